@@ -102,9 +102,18 @@ fn is_file(name: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<Option<String>, Failure> {
+    let folder = path.parent().unwrap_or(path);
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         // Without its flags, a node that was set up would start open to everybody.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && folder.exists() => {
+            let directory = folder.parent().unwrap_or(folder).display();
+            Err(fatal(&format!(
+                "cannot read {}: {error}; give all files to the node's user: chown -R USER: \
+                 {directory}",
+                path.display()
+            )))
+        }
         Err(error) if path.with_file_name("ca.key").exists() && is_needed(path, &error) => {
             Err(fatal(&format!("cannot read {}: {error}", path.display())))
         }

@@ -12,6 +12,9 @@ use super::flags::{self, Kind};
 use super::{discovery, limits};
 use crate::duration::Span;
 
+/// No token of `init` is shorter.
+const TOKEN_BYTES_MIN: usize = 64;
+
 /// Flags that must be set together.
 const PAIRS: &[(&str, &str)] =
     &[("http-cert", "http-key"), ("node-cert", "node-key"), ("otlp-cert", "otlp-key")];
@@ -174,6 +177,11 @@ fn check_cluster(values: &Values) -> Checked<()> {
     for text in join_list(join).filter(|text| !is_url_without_port(text)) {
         let is_address = Address::from_str(text)
             .is_ok_and(|address| !address.host.is_empty() && address.port > 0);
+        // A token of `init` must not reach a log.
+        ensure(
+            is_address || !text.starts_with("quorlite") || text.len() < TOKEN_BYTES_MIN,
+            || "-join takes addresses; for a token, run: quorlited join TOKEN DIR".to_owned(),
+        )?;
         ensure(is_address, || format!("{text} is an invalid join address"))?;
     }
     ensure(join.is_empty() || bootstraps || values.text("auto-restore").is_empty(), || {

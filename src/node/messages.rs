@@ -197,6 +197,8 @@ pub(super) enum Task {
     Alarm,
     /// The entry with this index was made from other pages than this node has.
     Differs(Index),
+    /// An entry was void here. That is rare, unless this node has another past than the others.
+    Skipped,
     /// Try to get rid of known damage.
     Mend,
     /// Check whether the local data matches a majority.

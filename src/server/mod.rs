@@ -24,7 +24,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::Mode;
+use rustix::fs::{Access, Mode};
+use rustix::io::Errno;
 use rustix::process::umask;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -191,6 +192,12 @@ fn limit_connections(api: &api::Api, extras: &Extras, connections_max: usize) {
 fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, ServerError> {
     for notice in &config.notices {
         log::warn!("{notice}");
+    }
+    if rustix::fs::access(&config.folder, Access::EXEC_OK) == Err(Errno::ACCESS) {
+        let folder = config.folder.display();
+        return Err(sentence(format!(
+            "{folder} is closed to this user: give it to the node's user with chown -R"
+        )));
     }
     adopt::check_start(config).map_err(sentence)?;
     keep_private(&config.folder);

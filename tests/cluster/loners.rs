@@ -249,3 +249,68 @@ fn a_node_that_waits_for_its_cluster_answers_no_read() {
         assert!(status >= 500 && text.contains("cluster's data yet"), "{target}: {status} {text}");
     }
 }
+
+#[test]
+fn two_wiped_nodes_that_have_found_each_other_give_way_also_after_a_restart() {
+    let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
+    cluster.node(1).execute(&WRITE);
+    cluster.converge(WAIT_MAX);
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    for number in [1, 2] {
+        cluster.node_mut(number).wipe();
+        cluster.spawn(number);
+        eventually("it is ready", WAIT_MAX, || cluster.node(number).is_ready().then_some(()));
+    }
+    cluster.spawn(3);
+    for number in [1, 2] {
+        let claim = cluster.node(number).directory().join("claimed");
+        eventually("it remembers the claim", WAIT_MAX, || claim.exists().then_some(()));
+        let reply = cluster.node(number).request("GET", "/db/query?level=none&q=SELECT+1", b"");
+        assert!(reply.status() == 503 && reply.text().contains("is empty"), "{}", reply.text());
+    }
+    cluster.node(3).request("POST", "/takeover", b"");
+    await_row(&mut cluster, &[1, 2, 3]);
+}
+
+#[test]
+fn a_node_of_another_cluster_takes_no_forwarded_write() {
+    let cluster = lone_nodes(1);
+    let mut peer = std::net::TcpStream::connect(cluster.node(1).raft).unwrap();
+    let body = json!(WRITE).to_string();
+    let request = format!(
+        "POST /forward/db/execute HTTP/1.0\r\nX-QUORLITE-CLUSTER: other\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    std::io::Write::write_all(&mut peer, request.as_bytes()).unwrap();
+    let answer = std::io::read_to_string(peer).unwrap();
+    assert!(answer.contains(" 421 "), "{answer}");
+    assert_eq!(cluster.node(1).rows("SELECT count(*) FROM sqlite_schema"), json!([[0]]));
+}
+
+#[test]
+fn a_node_notices_that_the_others_were_put_back_from_images() {
+    let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
+    cluster.node(1).execute(&WRITE[..1]);
+    cluster.converge(WAIT_MAX);
+    let images = [1, 2].map(|number| cluster.scratch().join(format!("image-{number}")));
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    for (number, image) in (1..).zip(&images) {
+        let directory = cluster.node(number).directory();
+        assert!(Command::new("cp").arg("-a").args([directory, image]).status().unwrap().success());
+        cluster.spawn(number);
+    }
+    cluster.spawn(3);
+    cluster.await_all_ready(WAIT_MAX);
+    cluster.node(1).execute(&["INSERT INTO t VALUES(2)"]);
+    cluster.converge(WAIT_MAX);
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    for (number, image) in (1..).zip(&images) {
+        cluster.node_mut(number).set_directory(image);
+        cluster.spawn(number);
+    }
+    eventually("they have a leader", WAIT_MAX, || cluster.node(1).is_ready().then_some(()));
+    cluster.node(1).execute(&["INSERT INTO t VALUES(3)"]);
+    cluster.node(1).execute(&["UPDATE t SET n = 1"]);
+    cluster.spawn(3);
+    await_row(&mut cluster, &[3]);
+}

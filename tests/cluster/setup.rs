@@ -381,3 +381,21 @@ fn repeating_mends_a_kill_at_each_step() {
         assert!((1..30).find(is_last).unwrap() > 8, "{command} was killed at each file");
     }
 }
+
+#[test]
+fn mistakes_in_flags_and_names_change_nothing() {
+    let (first, token) = founded();
+    let (flags, file) = (first.read("setup/flags"), first.scratch.path().join("backup.json"));
+    fs::write(&file, "{").unwrap();
+    for wrong in [["-auto-backup", file.to_str().unwrap()], ["-http-addr", "192.0.2.1:4001"]] {
+        let (code, _, err) = ran(&mut first.set_up("init", &wrong));
+        assert!(code == Some(1) && err.contains("nothing was changed"), "{err}");
+        assert_eq!(first.read("setup/flags"), flags);
+    }
+    let other = Place::new();
+    let (code, _, err) = ran(&mut other.set_up("init", &["-new-token"]));
+    assert!(code == Some(1) && err.contains("no token to replace"), "{err}");
+    let (code, _, err) = ran(&mut other.server(&["-join", &token]));
+    assert!(code == Some(1) && err.contains("join TOKEN") && !err.contains(&token), "{err}");
+    assert!(!other.data().exists());
+}

@@ -6,10 +6,11 @@
 //! | has no members | founds a cluster of one |
 //! | starts as a copy of a member that runs (see `twins`) | is refused |
 //! | was left out by a takeover | steps aside |
-//! | is alone without data, and its former cluster has called it back | begins anew |
+//! | has no data, and its former cluster has called it back | begins anew |
 //! | is alone and empty, and its flags name another cluster or other nodes | begins anew |
-//! | is alone with data, and `-join` names another cluster | is refused |
+//! | is alone with data, and `-join` names another cluster or a copy of it | is refused |
 //! | leads, and a voter's address answers as a cluster without data | calls that node back |
+//! | does not lead, and sees the same | says that it may hold the last copy |
 //! | anything else | serves |
 //!
 //! A server without flags founds a cluster, and a package starts it that way. So does a founder
@@ -19,6 +20,7 @@
 use super::files::Successor;
 use super::record::{Answers, Phase, Record, Stake};
 use crate::flaw::{Flaw, planted};
+use crate::node::cluster::membership::Member;
 use crate::node::joining::error::Twin;
 use crate::node::joining::info::Info;
 use crate::node::joining::twins;
@@ -40,6 +42,8 @@ pub(super) enum Action {
     /// Call these nodes back. They rejoin as learners under new incarnations, so none votes on the
     /// strength of promises that it has lost.
     Recall(Answers),
+    /// Tell the operator that the voter with this id has lost its data.
+    Warn(String),
     /// Do not start. A node that runs can only report it.
     Refuse(Obstacle),
 }
@@ -84,6 +88,10 @@ pub(super) fn decide(record: &Record, flags: &ClusterSettings, answers: &Answers
     if let Some(successor) = successor.filter(|_| !planted(Flaw::IgnoresTakeover)) {
         return Action::StepAside(successor);
     }
+    if let Some(address) = record.recalled.as_ref().filter(|_| record.stake != Stake::Data) {
+        let why = format!("the cluster at {address} has called it back");
+        return Action::BeginAnew { why, yields: false };
+    }
     let action = record.is_alone().then(|| for_loner(record, flags, answers)).flatten();
     action.or_else(|| recall(record, answers)).unwrap_or(Action::Serve)
 }
@@ -104,9 +112,6 @@ fn for_newcomer(record: &Record, flags: &ClusterSettings) -> Action {
 fn for_loner(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Option<Action> {
     let Record { own, membership, stake, phase, .. } = record;
     let anew = |why: String, yields| Some(Action::BeginAnew { why, yields });
-    if let Some(address) = record.recalled.as_ref().filter(|_| *stake != Stake::Data) {
-        return anew(format!("the cluster at {address} has called it back"), false);
-    }
     let is_empty = *stake == Stake::Nothing || planted(Flaw::DataGivesWay);
     // Every other way of founding names the cluster after an incarnation or has several members.
     let began_alone =
@@ -116,14 +121,19 @@ fn for_loner(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Opt
     }
     let others: Vec<_> = (answers.iter())
         .filter(|(address, info)| flags.join.contains(address) && info.members > 0)
-        .filter(|(_, info)| info.member.incarnation != own.incarnation)
+        .filter(|(_, info)| name(&info.member) != name(own))
         .collect();
-    if others.iter().any(|(_, info)| info.cluster.as_ref() == Some(&membership.cluster)) {
+    // A copy of this directory has the same ids, and is another cluster all the same.
+    let is_kin = |info: &Info| {
+        info.cluster.as_ref() == Some(&membership.cluster)
+            && info.member.incarnation != own.incarnation
+    };
+    if others.iter().any(|(_, info)| is_kin(info)) {
         return None;
     }
     let (address, other) = others.first()?;
     if is_empty {
-        let yields = other.unused && other.member.incarnation > own.incarnation;
+        let yields = other.is_unused_loner() && name(&other.member) > name(own);
         return anew(format!("-join names the cluster at {address}"), yields);
     }
     // The flags of a survivor name the nodes that it has left out, and those may have new disks.
@@ -133,12 +143,19 @@ fn for_loner(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Opt
         return None;
     }
     // An unused node joins this one when it restarts with the same flags.
-    let (address, _) = others.iter().find(|(_, it)| !it.unused || flags.bootstrap_expect <= 1)?;
+    let (address, _) =
+        others.iter().find(|(_, it)| !it.is_unused_loner() || flags.bootstrap_expect <= 1)?;
     Some(Action::Refuse(Obstacle::HasData(address.clone())))
 }
 
+/// Tells running nodes apart, also those on copies of one directory.
+fn name(node: &Member) -> (&str, &str) {
+    (&node.incarnation, &node.raft_address)
+}
+
 fn recall(record: &Record, answers: &Answers) -> Option<Action> {
-    let Phase::Running { recalls: Some(has_data) } = record.phase else { return None };
+    let Phase::Running { recalls } = record.phase else { return None };
+    let has_data = recalls.unwrap_or(true);
     let known = record.membership.members.values().chain(record.membership.left_out());
     // A node without flags would come back as a voter.
     let voters: Vec<_> = known.filter(|one| one.is_voter || one.is_joining).collect();
@@ -149,5 +166,6 @@ fn recall(record: &Record, answers: &Answers) -> Option<Action> {
             && voters.iter().any(|one| one.id == info.member.id && one.raft_address == *address)
     };
     let missed: Answers = answers.iter().filter(is_missed).cloned().collect();
-    (!missed.is_empty()).then_some(Action::Recall(missed))
+    let id = missed.first()?.1.member.id.clone();
+    Some(if recalls.is_some() { Action::Recall(missed) } else { Action::Warn(id) })
 }

@@ -1,11 +1,14 @@
 //! What a running node keeps in memory about where it belongs.
 
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 
+use super::files;
 use crate::node::cluster::identity::IdentityFile;
 use crate::node::directory::StartError;
 use crate::node::joining::calls::{Caller, Doorstep};
 use crate::node::settings::Settings;
+use crate::os;
 
 /// An error says why an order was dropped. The node then starts as it was.
 pub(crate) type Outcome = Result<(), StartError>;
@@ -34,6 +37,8 @@ pub(in crate::node) struct Desk {
     pub(super) is_ordered: Mutex<bool>,
     /// The Raft address of a node that has said that it has taken over.
     pub(super) told: Mutex<Option<String>>,
+    /// The node that had called this one as its member before the start, and the time of the start.
+    pub(super) claimed_before: Option<(String, Instant)>,
 }
 
 impl Desk {
@@ -44,6 +49,7 @@ impl Desk {
     ) -> Self {
         let doorstep = Doorstep::new(settings.own_member(&identity), identity);
         let (process, is_ordered, told) = Default::default();
-        Self { settings, doorstep, caller, process, is_ordered, told }
+        let claimed_before = files::take_claim(&settings.directory).map(|id| (id, os::now()));
+        Self { settings, doorstep, caller, process, is_ordered, told, claimed_before }
     }
 }

@@ -1,5 +1,6 @@
-//! Two files of the data directory, each one JSON value that is replaced atomically.
+//! Three files of the data directory. The last two are JSON values that are replaced atomically.
 //!
+//! * `claimed` names a node of another cluster that has called this one as its member.
 //! * `order` holds a command from its acceptance until it is carried out.
 //! * `superseded` names the node that has taken over without this one.
 
@@ -13,6 +14,7 @@ use serde_json::json;
 use crate::raft::Term;
 use crate::storage::durable;
 
+pub(in crate::node) const CLAIMED: &str = "claimed";
 const ORDER: &str = "order";
 pub(in crate::node) const SUPERSEDED: &str = "superseded";
 
@@ -80,6 +82,18 @@ impl fmt::Display for Successor {
 
 pub(in crate::node) fn successor(directory: &Path) -> io::Result<Option<Successor>> {
     read_json(&directory.join(SUPERSEDED))
+}
+
+/// Keeps a restart from serving before the node `caller` has called again.
+pub(super) fn note_claim(directory: &Path, caller: &str) {
+    if let Err(error) = fs::write(directory.join(CLAIMED), caller) {
+        log::warn!("the next start must learn again that node {caller} calls this one: {error}");
+    }
+}
+
+pub(super) fn take_claim(directory: &Path) -> Option<String> {
+    let caller = fs::read_to_string(directory.join(CLAIMED)).ok()?;
+    fs::remove_file(directory.join(CLAIMED)).ok().map(|()| caller)
 }
 
 pub(super) fn order(directory: &Path) -> io::Result<Option<Order>> {

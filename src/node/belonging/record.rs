@@ -16,9 +16,9 @@ pub(in crate::node) type Answers = Vec<(String, Info)>;
 /// What a node would lose by giving up its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Stake {
-    /// It is a cluster of its own that was never written to.
+    /// Its cluster was never written to.
     Nothing,
-    /// It is a cluster of its own, with nothing but what `-auto-restore` has loaded.
+    /// It holds nothing but what `-auto-restore` has loaded.
     Backup,
     /// Anything else, and every case of doubt.
     Data,
@@ -69,6 +69,9 @@ impl Record {
         let mut question = json!({ "cluster": cluster, "raft": self.own.raft_address });
         if let Some(takeover) = takeover {
             question["history"] = json!(takeover.history);
+        }
+        if self.successor.is_some() {
+            question["superseded"] = json!(true);
         }
         let former = self.membership.left_out().map(|one| &one.raft_address);
         let successor = self.successor.iter().map(|one| &one.address);

@@ -149,7 +149,16 @@ pub(super) fn cost(record: &Record, answers: &Answers, lacking: u64) -> String {
     } else {
         ""
     };
-    format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}")
+    let restored =
+        answers.iter().find(|(_, it)| it.restored && record.entry_of(&it.member).is_none());
+    let backup = restored.map_or_else(String::new, |(_, Info { member, .. })| {
+        format!(
+            " Node {} has restored a backup, and will put it aside. If this node was left out \
+             before that backup was made, the backup is newer: then do not take over.",
+            member.id
+        )
+    });
+    format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}{backup}")
 }
 
 /// Returns the node that has taken over, and the Raft address of its cluster's leader.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::decide::{Action, decide};
+use super::files;
 use super::record::{Answers, Phase, Record, Stake};
 use crate::flaw::{Flaw, planted};
 use crate::node::cluster::membership::is_address;
@@ -26,6 +27,9 @@ use crate::os::{self, lock};
 /// Interval between questions to nodes that are no members. They may be gone for good.
 const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);
 
+/// How long a claim from before the start counts. A claimant that still runs repeats it meanwhile.
+const CLAIM_KEPT: Duration = Duration::from_secs(6);
+
 /// Interval between two errors about a second cluster, so that they cannot fill the disk.
 const REPORT_EVERY: Duration = Duration::from_mins(1);
 
@@ -36,6 +40,7 @@ pub(in crate::node) struct Lookout {
     reported_at: Option<Instant>,
     /// The last look has let another node go first.
     has_yielded: bool,
+    has_noted_claim: bool,
     complaints: Complaints,
 }
 
@@ -52,6 +57,12 @@ impl Handle {
     pub(in crate::node) fn look(&self, lookout: &mut Lookout) {
         let (record, desk) = (self.record(), &self.inner.desk);
         let flags = &desk.settings.cluster;
+        if !lookout.has_noted_claim
+            && let Some(caller) = self.inner.own.missed_by().filter(|_| record.stake != Stake::Data)
+        {
+            files::note_claim(&desk.settings.directory, caller);
+            lookout.has_noted_claim = true;
+        }
         let is_out = record.successor.is_some();
         let is_urgent = !is_out && (record.told.is_some() || self.misses_member());
         let knows_others = is_out || record.is_alone() || record.membership.left_out().count() > 0;
@@ -72,6 +83,10 @@ impl Handle {
             Action::BeginAnew { yields: true, .. } if !has_yielded => lookout.has_yielded = true,
             Action::BeginAnew { why, .. } => self.restart_to_join(&why),
             Action::Recall(nodes) => self.recall(&record, nodes, &mut lookout.complaints),
+            Action::Warn(id) if is_due(&mut lookout.reported_at, REPORT_EVERY) => log::warn!(
+                "node {id} has lost its data. If no leader is elected, this node may hold the last \
+                 copy: `quorlite takeover` goes on with it"
+            ),
             Action::Refuse(why) if is_due(&mut lookout.reported_at, REPORT_EVERY) => {
                 log::error!("there are two clusters: {why}");
             }
@@ -108,9 +123,11 @@ impl Handle {
 
     fn restart_to_join(&self, why: &str) {
         let Some(process) = self.inner.desk.process.get() else {
-            return log::error!("this node was never written to, and {why}: restart it to join");
+            return log::error!(
+                "no client has written to this node, and {why}: restart it to join"
+            );
         };
-        log::warn!("this node was never written to, and {why}: it restarts to join");
+        log::warn!("no client has written to this node, and {why}: it restarts to join");
         (process.restart)();
     }
 
@@ -145,6 +162,8 @@ impl Handle {
             }
         } else if let Some((from, to)) = text("from").zip(text("to"))
             && !membership.members.is_empty()
+            // The caller knows of newer data than its own, and a backup may hold that.
+            && (question["superseded"] != true || self.stake() == Stake::Nothing)
             && !planted(Flaw::DeafToReplicas)
         {
             self.inner.own.complain_of_cluster(from, to);
@@ -158,12 +177,15 @@ impl Handle {
 
     /// Says why this node serves nobody, if it has lost its disk and founded a cluster by mistake.
     pub(crate) fn astray(&self) -> Option<String> {
-        let caller = self.inner.own.missed_by()?;
+        let before = self.inner.desk.claimed_before.as_ref();
+        let before = || before.filter(|(_, at)| os::since(*at) < CLAIM_KEPT).map(|(id, _)| &**id);
+        let caller = self.inner.own.missed_by().or_else(before)?;
         let (state, way_out) = match self.stake() {
             Stake::Data => return None,
             Stake::Nothing => ("is empty", "restart it with -join"),
             Stake::Backup => (
-                "has only a restored backup",
+                "has only a restored backup, which is the newer data only if a takeover has left \
+                 the caller out before",
                 "run `quorlited forget DIR` here, and restart it with -join in place of \
                  -auto-restore",
             ),
@@ -185,9 +207,9 @@ impl Handle {
 
     pub(in crate::node) fn stake(&self) -> Stake {
         let board = &self.inner.board;
-        let is_alone = board.consensus.with_raft(|it| it.membership.is_only(self.inner.own.id()));
+        let is_member = board.consensus.with_raft(|it| !it.membership.members.is_empty());
         let changed = board.writer.disk().changed.index;
-        if !is_alone || !board.has_applied_all() {
+        if !is_member || !board.has_applied_all() {
             Stake::Data
         } else if self.holds_nothing() {
             if board.is_restoring() { Stake::Backup } else { Stake::Nothing }

@@ -155,3 +155,17 @@ fn a_node_that_was_written_to_after_its_recall_keeps_its_data() {
         assert_eq!(matches!(action, Action::BeginAnew { .. }), stake != Stake::Data);
     }
 }
+
+#[test]
+fn a_copy_of_a_lone_node_is_another_cluster() {
+    let record = |stake| Record { stake, ..view(&["a"]) };
+    let (member, cluster) = (record(Stake::Data).own, Some(record(Stake::Data).membership.cluster));
+    let action = |stake, raft_address: &str| {
+        let member = Member { raft_address: raft_address.to_owned(), ..member.clone() };
+        let info = Info { member, cluster: cluster.clone(), ..loner("b", Stake::Data) };
+        decide(&record(stake), &joins("b"), &vec![("b".to_owned(), info)])
+    };
+    assert!(matches!(action(Stake::Data, &member.raft_address), Action::Serve), "it is itself");
+    assert!(matches!(action(Stake::Data, "b"), Action::Refuse(Obstacle::HasData(_))));
+    assert!(matches!(action(Stake::Nothing, "b"), Action::BeginAnew { .. }));
+}

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{StartError, sentence};
-use crate::node::belonging::files::{SUPERSEDED, remove_order};
+use crate::node::belonging::files::{CLAIMED, SUPERSEDED, remove_order};
 use crate::node::cluster::identity;
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
@@ -17,8 +17,18 @@ const ASIDE: &str = "forgotten-";
 
 /// The files to move, in order. A node with an identity but no log knows of its loss, so a crash
 /// midway cannot leave a node that trusts partial data.
-const CONTENT: [&str; 9] =
-    ["raft", "db", "bodies", "cdc", "damage", "left", SUPERSEDED, identity::COPY, "identity"];
+const CONTENT: [&str; 10] = [
+    "raft",
+    "db",
+    "bodies",
+    "cdc",
+    "damage",
+    "left",
+    CLAIMED,
+    SUPERSEDED,
+    identity::COPY,
+    "identity",
+];
 
 /// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {

@@ -28,9 +28,8 @@ impl Directory {
     pub(in crate::node) fn stake(&self) -> Result<Stake, StartError> {
         let file = fs::metadata(self.machine.readers().path()).map_err(sentence)?;
         let (changed, restored) = (self.machine.standing().changed.index, self.identity.restored());
-        let is_alone = self.membership().is_some_and(|(_, all)| all.members.len() == 1);
         let mut stake = match (changed, file.len()) {
-            _ if !is_alone => return Ok(Stake::Data),
+            _ if self.membership().is_none() => return Ok(Stake::Data),
             (0, ..=EMPTY_BYTES_MAX) => Stake::Nothing,
             _ if Some(changed) == restored => Stake::Backup,
             _ => return Ok(Stake::Data),
@@ -64,7 +63,7 @@ impl Directory {
         let lock = self.close();
         let aside = forget::move_aside(&settings.directory)?;
         log::warn!(
-            "this node was a cluster of its own that was never written to, and {why}: it starts as \
+            "no client has written to this node's cluster, and {why}: it starts as \
              a new node; its old files are in {}",
             aside.display()
         );

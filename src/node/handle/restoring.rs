@@ -74,10 +74,12 @@ impl Handle {
     /// Records that the database is a backup, so that it may give way to a cluster with later writes.
     pub(crate) fn note_restored(&self) {
         let Inner { board, desk, own, .. } = &*self.inner;
-        // No client has written yet, but another leader may have.
-        if board.consensus.with_raft(|view| view.membership.is_only(own.id()))
+        let changed = board.writer.disk().changed;
+        // No client has written through this node yet, but another leader may have taken writes.
+        let is_own = board.consensus.is_leading() && changed.term == self.term();
+        if (is_own || board.consensus.with_raft(|view| view.membership.is_only(own.id())))
             && desk.doorstep.restored().is_none()
-            && let Err(error) = desk.doorstep.note_restored(board.writer.disk().changed.index)
+            && let Err(error) = desk.doorstep.note_restored(changed.index)
         {
             log::warn!("the restored database counts as written to: {error}");
         }

@@ -144,7 +144,7 @@ impl Poll {
                 continue;
             }
             poll.bound.insert(info.member.incarnation.clone(), info.cluster.clone());
-            if info.unused {
+            if info.is_unused_loner() {
                 poll.unused.insert(info.member.incarnation, address);
             } else if info.members > 0 {
                 poll.living.push((info, address));

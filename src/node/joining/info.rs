@@ -29,10 +29,10 @@ pub(in crate::node) struct Info {
     /// The end of its log. Older versions omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) last: Option<Last>,
-    /// It is a cluster of its own that was never written to. Older versions omit it.
+    /// Its cluster was never written to. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) unused: bool,
-    /// It is a cluster of its own with nothing but a backup. Older versions omit it.
+    /// It holds nothing but a backup that it has restored. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) restored: bool,
     /// The takeover that began its history.
@@ -44,6 +44,10 @@ pub(in crate::node) struct Info {
 }
 
 impl Info {
+    pub(in crate::node) fn is_unused_loner(&self) -> bool {
+        self.unused && self.members == 1
+    }
+
     pub(in crate::node) fn from_json(value: &Value) -> Option<Self> {
         Self::deserialize(value).ok()
     }

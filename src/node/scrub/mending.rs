@@ -14,6 +14,9 @@ use crate::raft::Index;
 /// Time between two attempts. A peer that has the pages may be starting.
 const MEND_EVERY: Duration = Duration::from_secs(2);
 
+/// Time for the other followers to apply an entry that this node has skipped.
+const SKIP_SETTLES: Duration = Duration::from_millis(500);
+
 /// Time after a repair that has failed. Each attempt keeps the node from applying entries.
 const REPAIR_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
@@ -63,6 +66,33 @@ impl Scrub {
         }
     }
 
+    /// Checks that the voters have skipped the same entries. If most of them were put back from
+    /// images, they use terms and indexes again, and Raft takes different logs for equal.
+    pub(super) fn check_skipped(&mut self) {
+        std::thread::sleep(SKIP_SETTLES);
+        let (cluster, board) = (self.handle.cluster(), &self.handle.inner.board);
+        let voters = cluster.members.values().filter(|member| member.is_voter);
+        let changed: Vec<_> = voters.map(|voter| self.ask_sound(voter, "changed")).collect();
+        let last = changed.iter().flatten().max().copied().unwrap_or(0);
+        let is_level = board.wait_applied(last, MEND_EVERY).is_ok();
+        let own = board.writer.disk().changed.index;
+        if !is_level || own >= last || board.damage().is_some() {
+            return;
+        }
+        let what = format!(
+            "other nodes have applied entry {last}, which does not fit the data here (were data \
+             directories put back from images?)"
+        );
+        let differs = pages::is_outvoted(&changed, own + 1);
+        if differs {
+            let finding = Finding { page: None, table: None, what };
+            self.found(&[finding], Doubts { differs, ..Doubts::default() });
+            self.mend_soon();
+        } else {
+            log::error!("{what}: compare the nodes with `quorlite diff`, and repair the wrong one");
+        }
+    }
+
     fn is_outvoted(&mut self) -> bool {
         let Some((index, is_told)) = self.differs_at else { return false };
         let cluster = self.handle.cluster();
@@ -84,7 +114,11 @@ impl Scrub {
 
     /// The last entry that a member has applied, if it answers and is sound. This node is not.
     fn applied_by(&self, member: &Member) -> Option<Index> {
+        self.ask_sound(member, "applied")
+    }
+
+    fn ask_sound(&self, member: &Member, field: &str) -> Option<Index> {
         let answer = self.neighbours.ask(&member.raft_address, "sound", &serde_json::Value::Null);
-        answer.ok()?["applied"].as_u64()
+        answer.ok()?[field].as_u64()
     }
 }

@@ -141,6 +141,7 @@ impl Scrub {
                 Task::FetchBody(sha256) => self.fetch_body(&sha256),
                 Task::Compare => self.compare_and_tell(),
                 Task::Differs(index) => self.differs_at = Some((index, false)),
+                Task::Skipped => self.check_skipped(),
                 Task::Mend => self.mend(),
                 // A disk that has damaged one page may have damaged others.
                 Task::Alarm => {
@@ -385,6 +386,7 @@ impl Scrub {
                     self.differs_at = Some((index, false));
                     self.mend_soon();
                 }
+                Ok(Task::Skipped) => self.check_skipped(),
                 Ok(Task::Alarm) => self.is_alarmed = true,
                 Ok(task) => {
                     self.later.push_back(task);

@@ -26,7 +26,9 @@ pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value
 pub(in crate::node) fn answer_sound(handle: &Handle) -> Value {
     let (board, readers) = (&handle.inner.board, &handle.inner.readers);
     let is_sound = board.damage().is_none() && readers.unhealed().is_empty();
-    json!({ "applied": is_sound.then(|| board.writer.disk().applied.index) })
+    let disk = is_sound.then(|| board.writer.disk());
+    let (applied, changed) = disk.map(|disk| (disk.applied.index, disk.changed.index)).unzip();
+    json!({ "applied": applied, "changed": changed })
 }
 
 /// Whether a majority of the voters has applied the entry `index`. Each of them has then found the

@@ -211,6 +211,9 @@ impl Writer {
         if written == [Written::Differs] {
             return Err(self.found_different(false));
         }
+        if written.contains(&Written::Void) {
+            self.upkeep.note_skipped();
+        }
         let stamp = tasks[..written.len()].last().map(|task| task.stamp);
         let outcomes = vec![Vec::new(); written.len()];
         let void = written.into_iter().map(|one| one == Written::Void).collect();

@@ -75,6 +75,13 @@ impl Upkeep {
         }
     }
 
+    pub(super) fn note_skipped(&self) {
+        // One waiting task covers all entries.
+        if self.tasks.is_empty() {
+            self.tasks.try_send(Task::Skipped).ok();
+        }
+    }
+
     /// Asks for `task`, which may replace the database.
     pub(super) fn ask_for_repair(&mut self, task: Task) {
         if self.repaired_at.is_none_or(|at| os::since(at) >= REPAIR_EVERY) {

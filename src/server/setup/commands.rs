@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,13 +21,14 @@ use super::{
 };
 use crate::config::{Config, Parsed, remembered};
 use crate::server::lan;
+use crate::server::parts::Parts;
 use crate::storage::durable;
 use crate::{os, tls};
 
 const USAGE: &str = "\
 Usage: quorlited init [-new-token] [flags] DIR
        quorlited join [flags] TOKEN DIR
-TOKEN is what init prints, a file that holds it, or - for standard input.
+Flags come first. TOKEN is what init prints, a file that holds it, or - for standard input.
 quorlited help three-boxes explains both.
 ";
 
@@ -36,6 +38,9 @@ const RESERVED: &str = "-join -bootstrap-expect -disco-mode -auth -join-as -http
 
 /// How long a running node may take to restart and, after `join`, to become a member.
 const TAKE_UP_MAX: Duration = Duration::from_secs(60);
+
+/// A node that has not held its directory for so long has not survived its restart.
+const GONE_AFTER: Duration = Duration::from_secs(15);
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
@@ -76,7 +81,10 @@ pub fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8, String) {
 fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, SetupError> {
     let job = Job::begin(directory, flags)?;
     let is_new = Setup::of(&job.directory).is_none();
-    if renews && !is_new && holder(&job.directory).is_none() {
+    if renews && is_new {
+        return Err(SetupError::NotSetUp(job.directory));
+    }
+    if renews && holder(&job.directory).is_none() {
         return Err(SetupError::NotRunning(job.directory));
     }
     if is_new && Contents::of(&job.directory)?.has_peers {
@@ -109,6 +117,10 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?.bytes;
     let token = Token { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
     writeln!(io::stdout(), "{}", token.text())?;
+    if !setup.members().is_empty() && flags.iter().any(|flag| flag == "-fk=true") {
+        notes += "-fk counts once this node leads; to enforce foreign keys now, run: quorlite \
+                  execute 'PRAGMA foreign_keys=ON'\n";
+    }
     if job.config.http_address.is_loopback() || job.config.raft_address.is_loopback() {
         notes += "warning: this node listens on loopback, so no other box can join it\n";
     }
@@ -159,6 +171,16 @@ fn read_token(word: &OsStr) -> Result<Token, SetupError> {
     Token::parse(&io::read_to_string(source.take(TOKEN_BYTES_MAX)).map_err(SetupError::TokenFile)?)
 }
 
+/// Reads the files that the flags name, and checks that this box has their addresses.
+fn check_start(config: &Config) -> Result<(), SetupError> {
+    Parts::check(config.clone()).map_err(|why| SetupError::NoStart(why.to_string()))?;
+    let hosts = [&config.http_address, &config.raft_address].map(|it| it.host.parse::<IpAddr>());
+    hosts.into_iter().flatten().try_for_each(|host| {
+        let refused = |error| SetupError::NoStart(format!("cannot listen on {host}: {error}"));
+        UdpSocket::bind((host, 0)).map(drop).map_err(refused)
+    })
+}
+
 /// The shared files of a new cluster.
 fn new_files() -> Result<BTreeMap<String, String>, SetupError> {
     let (certificate, key) = tls::new_authority()?;
@@ -193,6 +215,8 @@ struct Job {
     directory: PathBuf,
     /// The text of the file of flags.
     flags: String,
+    /// Its text before this command.
+    old_flags: Option<String>,
     /// What those flags give, without the files of the set-up.
     config: Config,
 }
@@ -209,7 +233,10 @@ impl Job {
         }
         let name = |line: &str| line.split('=').next().unwrap_or_default().to_owned();
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
-        let mut flags = Setup::of(&directory).map_or(Ok(first_flags()), |it| it.read(FLAGS))?;
+        let path = directory.join(SETUP).join(FLAGS);
+        path.try_exists().map_err(|error| durable::at(&path, &error))?;
+        let old_flags = Setup::of(&directory).map(|it| it.read(FLAGS)).transpose()?;
+        let mut flags = old_flags.clone().unwrap_or_else(first_flags);
         for new in given {
             if is_reserved(new) {
                 return Err(SetupError::Reserved(name(new)));
@@ -226,7 +253,10 @@ impl Job {
         match Config::from_arguments(checked.chain([directory.clone().into()])) {
             Ok(Parsed::Start(config)) => {
                 contents::check_id(&directory, config.node_id.as_deref())?;
-                Ok(Self { directory, flags, config: *config })
+                if old_flags.as_ref() != Some(&flags) {
+                    check_start(&config)?;
+                }
+                Ok(Self { directory, flags, old_flags, config: *config })
             }
             Ok(_) => Err(SetupError::Reserved("-help".to_owned())),
             Err(failure) => Err(SetupError::Flags(failure)),
@@ -284,17 +314,24 @@ impl Job {
             // If the signal is not allowed, the wait ends with the advice to restart.
             kill_process(process, Signal::HUP).ok();
         }
-        let began = Instant::now();
-        loop {
+        let (began, mut seen) = (Instant::now(), Instant::now());
+        let why = loop {
             std::thread::sleep(ASK_EVERY);
+            if holder(&self.directory).is_some() {
+                seen = Instant::now();
+            }
             match judge(calls::own_node(setup, ASK_TOKEN)) {
                 Ok(accepted) => return Ok(accepted),
-                Err(_) if began.elapsed() < TAKE_UP_MAX => {}
-                Err(why) => {
-                    return Err(SetupError::NotTakenUp(self.directory.clone(), Box::new(why)));
-                }
+                Err(_) if began.elapsed() < TAKE_UP_MAX && seen.elapsed() < GONE_AFTER => {}
+                Err(why) => break why,
             }
+        };
+        let has_failed = matches!(why, SetupError::OldFlags) || holder(&self.directory).is_none();
+        if let Some(old) = self.old_flags.as_ref().filter(|old| has_failed && **old != self.flags) {
+            setup.write(FLAGS, old)?;
+            return Err(SetupError::FlagsTakenBack(self.directory.clone()));
         }
+        Err(SetupError::NotTakenUp(self.directory.clone(), Box::new(why)))
     }
 
     fn report(&self, setup: &Setup) -> String {

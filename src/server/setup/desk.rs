@@ -138,7 +138,9 @@ impl Desk {
             asked.into_iter().filter_map(|asked| asked.join().ok()).filter(|has| *has).count()
         });
         let voters = cluster.members.values().filter(|member| member.is_voter).count();
-        if answered <= voters / 2 {
+        if voters == 0 {
+            return Err(SetupError::Alone);
+        } else if answered <= voters / 2 {
             return Err(SetupError::NoMajority(answered, voters));
         }
         self.store(None)

@@ -67,13 +67,24 @@ pub(in crate::server) enum SetupError {
     #[error("only a running node can replace the token: start the one in {0}")]
     NotRunning(PathBuf),
     #[error(
-        "{0} is set up, but its running node does not serve with the set-up yet: {1}. Read its log, \
-         and restart it (systemctl restart quorlite)"
+        "{0} is set up, but its running node does not serve with the set-up yet. Read its log, \
+         and restart it (systemctl restart quorlite). The reason: {1}"
     )]
     NotTakenUp(PathBuf, Box<SetupError>),
     #[error("it runs with other flags than the remembered ones")]
     OldFlags,
-    #[error("it has not joined the others")]
+    #[error(
+        "the node in {0} could not start with the new flags, so they are not remembered. Its log \
+         says why. If it has stopped, start it again (systemctl restart quorlite)"
+    )]
+    FlagsTakenBack(PathBuf),
+    #[error("a node could not start with these flags, so nothing was changed: {0}")]
+    NoStart(String),
+    #[error("{0} is not set up, so it has no token to replace: is the name right?")]
+    NotSetUp(PathBuf),
+    #[error("{0}: run this with sudo, and give all files to the node's user: chown -R USER: DIR")]
+    Denied(io::Error),
+    #[error("it has not joined the others; can they reach its -raft-addr?")]
     Alone,
     #[error("this node has the id {0}, and an id never changes: leave -node-id out")]
     OtherId(String),
@@ -86,5 +97,12 @@ pub(in crate::server) enum SetupError {
     #[error(transparent)]
     Tls(#[from] tls::Unusable),
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Io(io::Error),
+}
+
+impl From<io::Error> for SetupError {
+    fn from(error: io::Error) -> Self {
+        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+        if is_denied { Self::Denied(error) } else { Self::Io(error) }
+    }
 }

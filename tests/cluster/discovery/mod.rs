@@ -127,7 +127,7 @@ fn unused_clusters_of_one_become_one_cluster() {
     nodes[2].spawn();
     await_all(&nodes, 3);
     for node in &nodes {
-        await_line(node, "was never written to");
+        await_line(node, "no client has written to");
         await_line(node, "is now a voter: it has caught up");
     }
 }
