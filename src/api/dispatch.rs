@@ -4,7 +4,8 @@ use super::encode::reply;
 use super::guards::{foreign, hosts};
 use super::params::{Origin, Params};
 use super::routes::{Match, Permission, Route};
-use super::{Api, RQLITE_VERSION, VERSION, hrana, routes};
+use super::sql::keys;
+use super::{Api, RQLITE_VERSION, VERSION, hrana, remote, routes};
 use crate::auth::{Credentials, Needed, Verdict};
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
@@ -30,6 +31,10 @@ impl Api {
     pub(super) fn answer_node(&self, request: &mut Request<'_>) -> Reply {
         if !routes::needs_leader(&request.method, &request.path) {
             return reply::text(404, "this endpoint is not forwarded: use the HTTP address");
+        }
+        let is_foreign = |name: &str| !name.is_empty() && name != self.node.cluster_name();
+        if request.header(remote::CLUSTER).is_some_and(is_foreign) {
+            return remote::misdirected();
         }
         self.answer_from(request, Origin::Node)
     }
@@ -59,6 +64,7 @@ impl Api {
         if foreign::is_foreign(request, self.settings.allow_origin.as_deref()) {
             return reply::text(403, foreign::REFUSAL);
         }
+        keys::move_to_own_path(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
             Match::Route(route) if route.permission == Permission::ByStatement => {
                 (hrana::routes::in_json(self.answer_route(route, request, origin)), None)
@@ -94,7 +100,8 @@ impl Api {
             origin.count(stat, 1);
         }
         match Params::parse(&request.query) {
-            Ok(params) => self.within_budget(route, request, &params.asked_by(origin)),
+            Ok(params) => keys::refusal(route, request, &params)
+                .unwrap_or_else(|| self.within_budget(route, request, &params.asked_by(origin))),
             Err(bad) => reply::text(400, &bad.to_string()),
         }
     }

@@ -12,12 +12,16 @@ use super::forward::{
     Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
 use super::params::{Flag, Origin, Params};
+use super::sql::keys;
 use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
 
 /// How long the leader may take for a session's request, such as a migration. The wait also ends
 /// when the client goes or the leader changes.
 const SESSION_WAIT_MAX: Duration = Duration::from_hours(1);
+
+/// Names the history of the node that forwards. Another cluster may run at its leader's address.
+pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
 
 /// The kind of request being forwarded.
 #[derive(Clone, Copy)]
@@ -67,6 +71,8 @@ impl Api {
                 Lookup::There(_) | Lookup::Nobody => Some(self.not_leader(request, params)),
             };
         }
+        request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER));
+        request.headers.push((CLUSTER.to_owned(), self.node.cluster_name()));
         let client = request.client.clone();
         let Request { method, path, query, headers, body: stream, .. } = request;
         let upload = match body {
@@ -88,7 +94,11 @@ impl Api {
                 stats::add(Stat::Forwarded, 1);
                 // A 401 means that the leader has different users, or that this node has none.
                 let is_refused = reply.status == 401;
-                Some(if is_refused { unauthorised(request, task) } else { reply })
+                Some(if is_refused {
+                    unauthorised(request, task)
+                } else {
+                    keys::relayed(request, reply)
+                })
             }
             Passed::NoLeader => Some(self.not_leader(request, params)),
             Passed::Failed { fate, why } => {
@@ -118,7 +128,7 @@ impl Api {
                 } else {
                     Failure::Unknown(format!(
                         "the answer was lost, and whether the request was carried out is not \
-                         known, look before you repeat it: {why}"
+                         known, look before you repeat it, at level strong: {why}"
                     ))
                 };
                 match task {
@@ -132,9 +142,7 @@ impl Api {
     /// Builds a non-leader's response to a request that needs the leader.
     pub(super) fn not_leader(&self, request: &Request<'_>, params: &Params) -> Reply {
         if params.origin == Origin::Node {
-            let mut refusal = reply::text(NOT_LEADER_STATUS, "not leader");
-            refusal.headers.push((NOT_LEADER, "1".into()));
-            return refusal;
+            return misdirected();
         }
         if let Some(why) = self.node.superseded() {
             return reply::text(503, &why);
@@ -150,6 +158,13 @@ impl Api {
         stats::add(Stat::LeaderNotFound, 1);
         reply::text(503, "leader not found")
     }
+}
+
+/// Tells a forwarding node that this one is not its leader.
+pub(super) fn misdirected() -> Reply {
+    let mut refusal = reply::text(NOT_LEADER_STATUS, "not leader");
+    refusal.headers.push((NOT_LEADER, "1".into()));
+    refusal
 }
 
 /// Builds the error for a request that this node authorized but the leader did not.

@@ -15,6 +15,9 @@ use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::db::state_machine::StateMachine;
 
+const NO_KEYS: &str = "nothing was written: a write cannot have a key until all nodes of the \
+                       cluster are upgraded from release 0.1.0";
+
 const NO_SESSIONS: &str = "a session cannot write until all nodes of the cluster are upgraded from \
                            release 0.1.0; /db/execute works meanwhile";
 
@@ -70,9 +73,13 @@ pub(super) fn route(
 
 /// Turns a request into an entry that holds its SQL. Refuses a session's call.
 pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
-    let Request { job, payload, reply, bytes, .. } = request;
+    let Request { job, payload, reply, bytes, terms, .. } = request;
     board.remove_in_flight(bytes);
     let (work, staged) = match job {
+        Job::Batch(_) if terms.key.is_some() => {
+            drop(reply.send(Err(ProposeError::Refused(NO_KEYS.to_owned()))));
+            return None;
+        }
         Job::Batch(batch) => (Work::Batch(batch), None),
         Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
         Job::Call(_) => {

@@ -127,6 +127,7 @@ pub use handle::restoring::Restored;
 pub use joining::calls::Reach;
 pub use joining::finding::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
+pub(crate) use proposals::Terms;
 pub use replay::{BodyOf, Replay, Unapplied};
 pub use requests::{
     Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, DigestError, Format,

@@ -4,15 +4,18 @@
 //! requests share one `NewEntry`. Their bytes count as in flight until the callers have an answer.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::board::Board;
 use super::loads::Staged;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::errand::Errand;
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Work, split_user};
+use crate::db::once::Key;
 use crate::db::outcome::Outcome;
+use crate::db::readers::Gone;
 use crate::memory::{self, Held};
+use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 
@@ -56,8 +59,27 @@ pub(super) struct Request {
     /// Bytes counted as in flight while the request waits.
     pub(super) bytes: u64,
     pub(super) allowance: Allowance,
+    pub(super) terms: Terms,
+}
+
+/// A write that has waited less begins unchecked. So ordinary writes cost no system call, and a
+/// client that closes its side of the connection early, as `nc` does, still writes.
+const ABANDONED_AFTER: Duration = Duration::from_millis(100);
+
+/// When a waiting write is not to run.
+#[derive(Clone, Default)]
+pub(crate) struct Terms {
     /// The request is dropped if it still waits to run then.
-    pub(super) begin_by: Option<Instant>,
+    pub(crate) begin_by: Option<Instant>,
+    /// When the request arrived, and whether its client has gone.
+    pub(crate) client: Option<(Instant, Gone)>,
+    pub(crate) key: Option<Arc<Key>>,
+}
+
+impl Terms {
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.client.as_ref().is_some_and(|(at, gone)| os::since(*at) > ABANDONED_AFTER && gone())
+    }
 }
 
 impl Request {
@@ -75,13 +97,13 @@ impl Request {
         let bytes = payload.len() as u64;
         board.add_in_flight(bytes);
         let stamp = Stamp::default();
-        Self { stamp, job, payload, reply, bytes, allowance, begin_by: None }
+        Self { stamp, job, payload, reply, bytes, allowance, terms: Terms::default() }
     }
 
     pub(super) fn of_errand(errand: Arc<Errand>, reply: AnswerSender) -> Self {
         let (job, stamp, allowance) = (Job::Call(errand), Stamp::default(), Allowance::Usual);
         let payload = Vec::new();
-        Self { stamp, job, payload, reply, bytes: 0, allowance, begin_by: None }
+        Self { stamp, job, payload, reply, bytes: 0, allowance, terms: Terms::default() }
     }
 
     pub(super) fn errand(&self) -> Option<&Errand> {

@@ -221,7 +221,7 @@ pub(super) fn propose(inner: &super::super::handle::Inner, payload: &str) -> Rep
     let reply = proposals::Reply::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
     // The caller detects a rejection by the closed channel.
-    drop(inner.submit(proposal, None));
+    drop(inner.submit(proposal, crate::node::Terms::default()));
     answer
 }
 

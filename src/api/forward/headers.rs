@@ -35,7 +35,7 @@ const STAYS: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RETURNS: [&str; 18] = [
+const RETURNS: [&str; 19] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -45,6 +45,7 @@ const RETURNS: [&str; 18] = [
     "Content-Type",
     "Digest",
     "ETag",
+    "Idempotent-Replayed",
     "Last-Modified",
     "Retry-After",
     "WWW-Authenticate",

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::keys;
 use crate::api::Api;
 use crate::api::body::{Form as BodyForm, Submission};
 use crate::api::encode::results::{self, Endpoint, Envelope, Form};
@@ -18,12 +19,14 @@ use crate::api::params::{self, Flag, Origin, Params};
 use crate::api::remote::{Carried, Task};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::command::{Batch, Statement, with_user};
+use crate::db::once::Unrun;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Method, Reply, Request};
 use crate::memory::{self, Held, Job, Short};
-use crate::node::{Allowance, Answer, Level, ProposeError, Query, ReadError};
+use crate::node::{Allowance, Answer, Level, ProposeError, Query, ReadError, Terms};
+use crate::os;
 use crate::stats::{self, Stat};
 
 /// Larger results of a write are encoded while they are sent.
@@ -76,7 +79,7 @@ pub(in crate::api) fn request(api: &Api, request: &mut Request<'_>, params: &Par
     };
     stats::add(Stat::RequestStatements, count(submission.statements.iter()));
     let call = Call { form, level, started };
-    if level == Level::Strong {
+    if level == Level::Strong || keys::is_keyed(request) {
         return api.write(request, params, submission, call);
     }
     let is_read_only = api.job(0, request, params).and_then(|mut job| {
@@ -187,26 +190,39 @@ impl Api {
         };
         let wait_max = self.settings.apply_timeout;
         let json_bytes = payload.len();
-        payload.extend(self.writing_user(request).iter().flat_map(|user| with_user(&[], user)));
+        let user = self.writing_user(request);
+        let key = keys::of(request, user.as_deref(), &batch, &payload);
+        payload.extend(user.iter().flat_map(|user| with_user(&[], user.as_bytes())));
         let allowance =
             if params.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
         let begin_by = turn_timeout(params).and_then(|wait| Instant::now().checked_add(wait));
-        let write = || self.node.execute_by(batch, &payload, wait_max, (allowance, begin_by));
-        match stats::timed_write(write) {
-            Ok(answer) => self.results(answer, held, params, call),
-            Err(ProposeError::NotLeader) => {
+        let terms = Terms { begin_by, client: Some((call.started, gone(request))), key };
+        let write = || self.node.execute_by(batch, &payload, wait_max, allowance, &terms);
+        match (stats::timed_write(write), terms.key.and_then(|key| os::lock(&key.unrun).take())) {
+            (Ok(answer), None) => self.results(answer, held, params, call),
+            (Ok(answer), Some(Unrun::Repeat(outcomes))) => {
+                let mut reply = self.results(Answer { outcomes, ..answer }, held, params, call);
+                reply.headers.push((keys::REPLAYED, "true".into()));
+                reply
+            }
+            (Ok(_), Some(unrun))
+            | (
+                Err(ProposeError::Refused(_)),
+                Some(unrun @ (Unrun::AnswerTooLarge | Unrun::BadTable(_))),
+            ) => keys::refused(&unrun),
+            (Err(ProposeError::NotLeader), _) => {
                 self.retry_elsewhere(request, params, &payload[..json_bytes], call.form)
             }
-            Err(error) => self.fail_results(error.into(), request, params, call.form),
+            (Err(error), _) => self.fail_results(error.into(), request, params, call.form),
         }
     }
 
     /// The sender of an admitted write. If everybody may write, nobody has verified the name.
-    fn writing_user(&self, request: &Request<'_>) -> Option<Vec<u8>> {
+    fn writing_user(&self, request: &Request<'_>) -> Option<String> {
         let (users, needed) = (self.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
         let anybody = users.check(&Credentials::None, request.peer.ip(), needed);
         let name = || users.name_of(&Credentials::read(request.headers_named("Authorization")));
-        (anybody == Verdict::Refused).then(name).flatten().map(String::into_bytes)
+        (anybody == Verdict::Refused).then(name).flatten()
     }
 
     fn read(
@@ -265,8 +281,7 @@ impl Api {
             statement_time_max: shorter(params.db_timeout, limits.query_time_max),
             result_bytes_max: limits.result_bytes_max,
         };
-        let client = request.client.clone();
-        let gone: Gone = Arc::new(move || client.is_gone());
+        let gone = gone(request);
         // Count before reading, or entries applied after the read began would go unreported.
         let unapplied = if level == Level::None { self.node.unapplied() } else { 0 };
         let mut job = self.job(READ_BYTES, request, params).map_err(Unread::Refused)?;
@@ -348,6 +363,11 @@ pub(in crate::api) fn form(endpoint: Endpoint, params: &Params) -> Form {
         fails: params.has(Flag::Fail),
         text: None,
     }
+}
+
+fn gone(request: &Request<'_>) -> Gone {
+    let client = request.client.clone();
+    Arc::new(move || client.is_gone())
 }
 
 fn count<T>(things: impl Iterator<Item = T>) -> u64 {

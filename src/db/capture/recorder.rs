@@ -12,6 +12,7 @@ use super::event::{self, Table};
 use super::hooks::{self, Change, Observer, Step};
 use super::journal::Journal;
 use super::unhooked::{self, Survey};
+use crate::db::once;
 use crate::db::run::connection::Writer;
 use crate::db::run::schema::Schema;
 use crate::db::sql::class::Class;
@@ -118,7 +119,8 @@ impl Recorder {
     }
 
     fn describe(&self, connection: &Connection, name: &str) -> Result<Option<Table>> {
-        if name.starts_with("sqlite_") || !(self.wanted.table)(name) {
+        // The answers that keys keep are no data of the application.
+        if name.starts_with("sqlite_") || name == once::TABLE || !(self.wanted.table)(name) {
             return Ok(None);
         }
         let (mut is_shadow, mut has_rowid) = (false, true);

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::calls::{Call, Called, Served};
+use super::once::Key;
 use super::place::Place;
 use super::size_limit::Growth;
 use crate::command::{Batch, Stamp, Statement};
@@ -46,16 +47,19 @@ pub struct Task<'a> {
     pub batch: &'a Batch,
 }
 
-/// A request of either kind.
+/// A request of any kind.
 #[derive(Clone, Copy)]
 pub(crate) enum Request<'a> {
     Batch(Task<'a>),
+    Keyed(Task<'a>, &'a Key),
     Call(Stamp, &'a Call),
 }
 
 impl Request<'_> {
     pub(super) fn stamp(self) -> Stamp {
-        let (Self::Batch(Task { stamp, .. }) | Self::Call(stamp, _)) = self;
+        let (Self::Batch(Task { stamp, .. })
+        | Self::Keyed(Task { stamp, .. }, _)
+        | Self::Call(stamp, _)) = self;
         stamp
     }
 

@@ -41,6 +41,7 @@ impl Applier {
             let count = requests.iter().zip(&*runs_alone).take_while(shares).count();
             match (count, requests[0]) {
                 (..=1, Request::Batch(task)) => return self.alone(&task),
+                (..=1, Request::Keyed(task, key)) => return self.once(&task, key),
                 (..=1, Request::Call(stamp, call)) => return self.call(call, stamp),
                 _ => {}
             }
@@ -67,6 +68,7 @@ impl Applier {
                     !(batch.transaction && (is_long || guard.is_legacy()))
                         && batch.statements.iter().all(is_plain)
                 }
+                Request::Keyed(..) => false,
                 Request::Call(_, call) => {
                     call.only_write().is_some_and(|it| is_plain(&it.statement))
                 }
@@ -108,6 +110,7 @@ impl Applier {
                 Request::Batch(Task { batch, .. }) => {
                     self.shared_batch(batch, limit(batch.instructions_max), place == 0)?
                 }
+                Request::Keyed(..) => None,
                 Request::Call(_, call) => {
                     let called = self.shared_call(call, limit(call.instructions_max))?;
                     let called = called.filter(|_| place == 0 || !self.is_sweeping());

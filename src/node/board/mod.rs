@@ -10,7 +10,7 @@ mod turnstile;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -85,6 +85,8 @@ pub(super) struct Board {
     is_restoring: AtomicBool,
     /// Bytes of entries that are proposed and not yet applied or refused.
     bytes_in_flight: AtomicU64,
+    /// Each caller holds a clone while it waits for a write that may commit.
+    pub(super) writes: Arc<()>,
     /// Since this node became leader, a comparison found that its data matches a majority.
     is_like_majority: AtomicBool,
     /// Describes any known damage to the database.

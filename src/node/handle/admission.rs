@@ -1,14 +1,12 @@
 //! Admits a read only if the node has its data, and a write only if there is room for it too.
 
-use std::time::Instant;
-
 use super::{Handle, Inner};
 use crate::command::{Batch, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::flaw::{Flaw, planted};
 use crate::memory::{self, Short};
 use crate::node::messages::{Event, Order};
-use crate::node::proposals::{Proposal, Request};
+use crate::node::proposals::{Proposal, Request, Terms};
 use crate::node::requests::{Answer, ProposeError};
 
 const RESTORING: &str =
@@ -25,18 +23,22 @@ impl Handle {
             let text = match (board.is_restoring(), board.is_caught_up()) {
                 _ if planted(Flaw::ReadsWithoutData) => return None,
                 (true, _) => RESTORING,
-                (_, false) if self.holds_nothing() && !self.is_whole_cluster() => NOT_RECEIVED,
+                (_, false) if self.holds_nothing() && self.expects_data() => NOT_RECEIVED,
                 _ => return None,
             };
             Some(text.to_owned())
         })
     }
 
-    /// Whether no other node can have data, and the log here has none that waits.
-    fn is_whole_cluster(&self) -> bool {
+    /// Whether data may be on its way. A survivor without a leader may wait for ever, so it answers
+    /// with the number of entries that it has not applied.
+    fn expects_data(&self) -> bool {
         let Inner { board, own, .. } = &*self.inner;
-        board.consensus.with_raft(|view| view.membership.is_only(own.id()))
-            && board.unapplied_since_start() == 0
+        let is_alone = board.consensus.with_raft(|view| view.membership.is_only(own.id()));
+        match board.unapplied_since_start() {
+            0 => !is_alone,
+            _ => is_alone || board.consensus.has_leader(),
+        }
     }
 
     /// Refuses writes until the initial restore is done, and on a node that is astray.
@@ -66,18 +68,20 @@ impl Handle {
 }
 
 impl Inner {
-    /// Sends SQL to the writer of a leader, and anything else to the consensus thread. The writer
-    /// drops SQL that it has not begun by `begin_by`.
+    /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
     pub(in crate::node) fn submit(
         &self,
         proposal: Proposal,
-        begin_by: Option<Instant>,
+        terms: Terms,
     ) -> Result<(), ProposeError> {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
         if is_run && self.board.consensus.is_leading() {
             self.board.admit(&proposal)?;
-            let request = Request { begin_by, ..Request::new(proposal, &self.board) };
+            let request = Request { terms, ..Request::new(proposal, &self.board) };
             return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
+        }
+        if terms.key.is_some() {
+            return Err(ProposeError::NotLeader);
         }
         self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)
     }

@@ -30,7 +30,7 @@ use super::consensus::EventSender;
 use super::copying::IncomingCopy;
 use super::loads::{HAND_OVER_STILL_MAX, Loads, Replaces, Staged};
 use super::messages::{Event, Order};
-use super::proposals::{Proposal, Reply};
+use super::proposals::{Proposal, Reply, Terms};
 use super::requests::{
     Accept, Allowance, Answer, AnswerReceiver, Backup, BackupError, BackupHead, Content, Format,
     LoadError, MemberError, ProposeError,
@@ -139,7 +139,7 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
-        self.execute_by(batch, payload, wait_max, (Allowance::Usual, None))
+        self.execute_by(batch, payload, wait_max, Allowance::Usual, &Terms::default())
     }
 
     /// Like `execute`, but admitted even when disk space is low. For requests that free space.
@@ -149,16 +149,17 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
-        self.execute_by(batch, payload, wait_max, (Allowance::Reserve, None))
+        self.execute_by(batch, payload, wait_max, Allowance::Reserve, &Terms::default())
     }
 
-    /// Like `execute`. A write that has not begun by `begin_by` is dropped, with `NotReady`.
+    /// Like `execute`. A write that `terms` drop fails with `NotReady`.
     pub(crate) fn execute_by(
         &self,
         batch: Batch,
         payload: &[u8],
         wait_max: Duration,
-        (allowance, begin_by): (Allowance, Option<Instant>),
+        allowance: Allowance,
+        terms: &Terms,
     ) -> Result<Answer, ProposeError> {
         self.check_ready()?;
         let Board { consensus, writer, .. } = &*self.inner.board;
@@ -170,7 +171,8 @@ impl Handle {
                 .map_err(|_| ProposeError::Stopped)?;
             opened.recv().map_err(|_| ProposeError::Stopped)?;
         }
-        self.propose_with(Work::Batch(batch), payload, wait_max, (allowance, None, begin_by))
+        let _under_way = Arc::clone(&self.inner.board.writes);
+        self.propose_with(Work::Batch(batch), payload, wait_max, (allowance, None, terms))
     }
 
     /// Proposes `work` and waits for its outcome.
@@ -183,7 +185,7 @@ impl Handle {
         // A read's entry is tiny, so low disk space must not fail it.
         let is_read = matches!(work, Work::Read);
         let allowance = if is_read { Allowance::Reserve } else { Allowance::Usual };
-        self.propose_with(work, payload, wait_max, (allowance, None, None))
+        self.propose_with(work, payload, wait_max, (allowance, None, &Terms::default()))
     }
 
     /// Like `propose`. The entry keeps `staged` alive even if the caller stops waiting.
@@ -192,7 +194,7 @@ impl Handle {
         work: Work,
         payload: &[u8],
         wait_max: Duration,
-        (allowance, staged, begin_by): (Allowance, Option<&Arc<Staged>>, Option<Instant>),
+        (allowance, staged, terms): (Allowance, Option<&Arc<Staged>>, &Terms),
     ) -> Result<Answer, ProposeError> {
         // A staged file belongs to a load, which has a pass already.
         let _pass = staged.is_none().then(|| self.inner.board.turnstile.enter());
@@ -204,7 +206,8 @@ impl Handle {
             let body = command.encode(payload);
             let (reply, answer) = oneshot::channel();
             let (reply, staged) = (Reply::One(reply), staged.map(Arc::clone));
-            self.inner.submit(Proposal { command, body, reply, staged, allowance }, begin_by)?;
+            self.inner
+                .submit(Proposal { command, body, reply, staged, allowance }, terms.clone())?;
             self.wait(&answer, wait_max)
         })
     }
@@ -324,12 +327,13 @@ impl Handle {
             self.hand_over(&staged)?;
         }
         let staged = Arc::new(staged);
-        let terms = (Allowance::Usual, Some(&staged), None);
+        let terms = (Allowance::Usual, Some(&staged), &Terms::default());
         let mut origin = origin.filter(|_| matches!(work, Work::Load { .. })).cloned();
         if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
             unknown.forebears.extend(staged.as_forebear().ok());
         }
         let origin = origin.unwrap_or_default().to_string();
+        let _under_way = Arc::clone(&self.inner.board.writes);
         let answer = self.propose_with(work, origin.as_bytes(), wait_max, terms);
         answer.map_err(LoadError::Propose)
     }

@@ -11,14 +11,15 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::Handle;
-use crate::command::{Statement, Work};
+use crate::command::{Batch, Statement, Work};
 use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::db::redact;
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
-use crate::node::requests::{Freshness, Level, ProposeError, Query, ReadError};
+use crate::node::proposals::Terms;
+use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_REST};
 use crate::node::status::ReadFaults;
 use crate::os;
@@ -71,6 +72,7 @@ impl Handle {
                 self.await_leader(query.level, query.wait_max).map(|()| 0)
             }
             Level::Strong => {
+                self.await_earlier_writes(query.wait_max);
                 let payload = describe(query.statements);
                 let answer = self.propose(Work::Read, payload.as_bytes(), query.wait_max);
                 answer.map(|answer| answer.index).map_err(|error| match error {
@@ -82,6 +84,17 @@ impl Handle {
                     ProposeError::Stopped => ReadError::Stopped,
                 })
             }
+        }
+    }
+
+    /// Lets the writes that have arrived end or be dropped, so that none of them commits after a
+    /// strong read. An empty write takes its turn behind them, and its outcome does not matter.
+    fn await_earlier_writes(&self, wait_max: Duration) {
+        let board = &self.inner.board;
+        if board.consensus.is_leading() && Arc::strong_count(&board.writes) > 1 && !self.is_legacy()
+        {
+            let terms = (Allowance::Reserve, None, &Terms::default());
+            drop(self.propose_with(Work::Batch(Batch::default()), b"[]", wait_max, terms));
         }
     }
 

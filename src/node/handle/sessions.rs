@@ -101,6 +101,9 @@ impl Handle {
     fn have_run(&self, errand: &Arc<Errand>, wait_max: Duration) -> Result<(), ProposeError> {
         self.check_ready()?;
         self.check_fault(false)?;
+        let commits = errand.call.rest().iter().any(|step| step.class().commits());
+        let may_commit = commits || !(errand.call.continues || errand.opens());
+        let _under_way = may_commit.then(|| Arc::clone(&self.inner.board.writes));
         let submit = || self.wait(&self.inner.send_errand(errand)?, wait_max);
         let first = submit();
         // A transaction does not survive the first attempt.

@@ -1,4 +1,4 @@
-//! Drops the writes that have waited for their whole timeout.
+//! Drops the writes that have waited for their whole timeout, and those whose client has gone.
 //!
 //! A request in the queue has had no effect, and only the writer thread takes it from there. So one
 //! that is dropped here is never applied.
@@ -13,6 +13,8 @@ use crate::os;
 const OVERDUE: &str = "nothing was written: earlier writes kept this one from beginning within its \
                        timeout; send it again, or raise the parameter timeout";
 
+const ABANDONED: &str = "nothing was written: the client had gone before this write could begin";
+
 impl Saver {
     /// How long the writer may sleep before a waiting request is overdue.
     pub(super) fn until_overdue(&self) -> Duration {
@@ -20,16 +22,20 @@ impl Saver {
     }
 
     fn overdue_at(&self) -> Option<Instant> {
-        self.requests.iter().filter_map(|request| request.begin_by).min()
+        self.requests.iter().filter_map(|request| request.terms.begin_by).min()
     }
 
     pub(super) fn drop_overdue(&mut self) {
+        // Each check is a system call, so the other requests are checked when their turn comes.
+        while let Some(first) = self.requests.pop_front_if(|first| first.terms.is_abandoned()) {
+            first.refuse(&self.board, ProposeError::NotReady(ABANDONED.to_owned()));
+        }
         let Some(first) = self.overdue_at() else { return };
         let now = os::now();
         if first > now {
             return;
         }
-        let is_overdue = |request: &Request| request.begin_by.is_some_and(|by| by <= now);
+        let is_overdue = |request: &Request| request.terms.begin_by.is_some_and(|by| by <= now);
         for request in std::mem::take(&mut self.requests) {
             if is_overdue(&request) {
                 request.refuse(&self.board, ProposeError::NotReady(OVERDUE.to_owned()));

@@ -177,7 +177,7 @@ impl Writer {
                 }
                 Job::Call(_) | Job::Script(_) => return false,
             };
-            recorded <= memory::scaled(RECORDS_BYTES_MAX)
+            recorded <= memory::scaled(RECORDS_BYTES_MAX) && !request.terms.is_abandoned()
         };
         let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().enumerate().take(count_max).take_while(shares).count();
@@ -288,10 +288,12 @@ impl Writer {
     fn draft(&mut self, requests: &[Request]) -> Result<(Vec<Drafted>, usize), Fault> {
         let pause = &mut pinning::meanwhile(&self.saver, &mut self.waiting_pins);
         let mut all = Vec::with_capacity(requests.len());
-        for &Request { stamp, ref job, .. } in requests {
+        for &Request { stamp, ref job, ref terms, .. } in requests {
             all.push(match job {
                 Job::Batch(batch) => {
-                    apply::Request::Batch(Task { id: EntryId::default(), stamp, batch })
+                    let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &terms.key);
+                    let keyed = |key| apply::Request::Keyed(task, key);
+                    key.as_deref().map_or(apply::Request::Batch(task), keyed)
                 }
                 Job::Call(errand) => apply::Request::Call(stamp, &errand.call),
                 Job::Script(staged) => {
@@ -415,6 +417,8 @@ fn asked(request: &Request, applied: &Applied, trail: Option<&Trail>) -> Asked {
     };
     let outcomes: Vec<_> = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
     let Asked { payload, outcomes } = match &request.job {
+        // A repeat has not run, so the history must not list it.
+        Job::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
         Job::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
         Job::Script(staged) => {
             let redact = if outcomes.contains(&None) { redact::idle_sql } else { redact::script };

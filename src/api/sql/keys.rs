@@ -1,0 +1,123 @@
+//! The header `Idempotency-Key`, which makes a write happen once. `db::once` keeps the keys.
+//!
+//! A server without keys would ignore the header. So a request that has it is forwarded and
+//! redirected to a path that such a server does not know.
+
+use std::sync::{Arc, Mutex};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::api::encode::reply;
+use crate::api::params::{Flag, Params};
+use crate::api::routes::{Permission, Route};
+use crate::command::Batch;
+use crate::db::once::{AGE_SECONDS, ANSWER_BYTES_MAX, Key, PLACES_MAX, TABLE, Unrun};
+use crate::http::{Reply, Request};
+
+const HEADER: &str = "Idempotency-Key";
+
+/// Marks the answer to a repeat.
+pub(in crate::api) const REPLAYED: &str = "Idempotent-Replayed";
+
+/// Limit on a key: the usual one of other APIs.
+const KEY_BYTES_MAX: usize = 255;
+
+/// Begins the paths that need a key.
+const PREFIX: &str = "/db/once/";
+
+const MALFORMED: &str = "this request needs one Idempotency-Key of 1 to 255 printable ASCII \
+                         characters; nothing was done";
+
+const ELSEWHERE: &str = "only /db/execute and /db/request take an Idempotency-Key, and not with \
+                         queue; nothing was done";
+
+const OLD_LEADER: &str = "the leader is of an older release, which has no Idempotency-Key; nothing \
+                          was done: upgrade it, or let another node lead";
+
+/// Gives a write that has a key the path that needs one.
+pub(in crate::api) fn move_to_own_path(request: &mut Request<'_>) {
+    let is_named = |name: &&str| request.path.starts_with(&format!("/db/{name}"));
+    if request.header(HEADER).is_some()
+        && let Some(name) = ["execute", "request"].into_iter().find(is_named)
+    {
+        request.path = format!("{PREFIX}{name}");
+    }
+}
+
+pub(super) fn is_keyed(request: &Request<'_>) -> bool {
+    request.path.starts_with(PREFIX)
+}
+
+/// Refuses a key that is malformed, or that the route could not honour.
+pub(in crate::api) fn refusal(
+    route: &Route,
+    request: &Request<'_>,
+    params: &Params,
+) -> Option<Reply> {
+    let writes = route.is_load() || route.permission == Permission::ByStatement;
+    let text = match is_keyed(request) {
+        true if params.has(Flag::Queue) => ELSEWHERE,
+        true if name(request).is_none() => MALFORMED,
+        false if writes && request.header(HEADER).is_some() => ELSEWHERE,
+        _ => return None,
+    };
+    Some(reply::text(400, text))
+}
+
+/// Explains the response of a leader that does not know the path.
+pub(in crate::api) fn relayed(request: &Request<'_>, reply: Reply) -> Reply {
+    if reply.status == 404 && is_keyed(request) { reply::text(501, OLD_LEADER) } else { reply }
+}
+
+/// The draft of the standard puts the key in quotes, and most clients do not.
+fn name<'r>(request: &'r Request<'_>) -> Option<&'r str> {
+    let mut all = request.headers_named(HEADER);
+    let name = all.next().filter(|_| all.next().is_none())?;
+    let name = name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name);
+    let is_printable = name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    (is_printable && (1..=KEY_BYTES_MAX).contains(&name.len())).then_some(name)
+}
+
+/// Returns the key of a write, if it has one. `json` holds its statements.
+pub(super) fn of(
+    request: &Request<'_>,
+    user: Option<&str>,
+    batch: &Batch,
+    json: &[u8],
+) -> Option<Arc<Key>> {
+    let name = is_keyed(request).then(|| name(request))??.to_owned();
+    let options = [batch.transaction, batch.returns_rows, batch.qualify_columns].map(u8::from);
+    let request = Sha256::new().chain_update(options).chain_update(json).finalize().into();
+    let user = user.unwrap_or_default().to_owned();
+    Some(Arc::new(Key { user, name, request, unrun: Mutex::default() }))
+}
+
+/// The response to a request that has neither run nor is a repeat.
+pub(super) fn refused(unrun: &Unrun) -> Reply {
+    let (status, why) = match unrun {
+        Unrun::Repeat(_) | Unrun::OtherRequest => {
+            (422, "this key was used for another request: take a new key for each".to_owned())
+        }
+        Unrun::TableFull => {
+            let why = format!(
+                "the {PLACES_MAX} places for keys were all taken within {} hours: try later, or \
+                 forget the keys that no client will repeat, as in DELETE FROM {TABLE} WHERE at < \
+                 unixepoch('now', '-1 hour')",
+                AGE_SECONDS / 3600
+            );
+            (507, why)
+        }
+        Unrun::AnswerTooLarge => {
+            let why = format!(
+                "the answer is too large to keep with its key, above {} MiB: return fewer rows, or \
+                 put many rows into one statement",
+                ANSWER_BYTES_MAX >> 20
+            );
+            (413, why)
+        }
+        Unrun::BadTable(why) => {
+            (409, format!("the table {TABLE} cannot keep keys ({why}): rename it or drop it"))
+        }
+    };
+    reply::text(status, &format!("nothing was written: {why}"))
+}

@@ -1,0 +1,259 @@
+//! Runs a request once for its key.
+//!
+//! The keys are rows of an ordinary table. A row is written in the draft together with its request,
+//! so both are in one entry. A repeat has an entry too, which changes nothing. So it is answered
+//! only after the first has committed.
+
+use std::sync::Mutex;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rusqlite::{Connection, OptionalExtension as _};
+use serde::{Deserialize, Serialize};
+
+use super::apply::{Applied, Applier, Committed, Task};
+use crate::command::Value;
+use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
+use crate::db::run::outcome::{Outcome, Rows, StatementResult};
+use crate::os;
+
+pub(crate) const TABLE: &str = "quorlite_keys";
+
+/// A key is kept at least this long. A script can then repeat its request on the next morning.
+pub(crate) const AGE_SECONDS: i64 = 24 * 3600;
+
+/// The bytes of an answer that take one place in the table. An ordinary answer takes one.
+const PLACE_BYTES: usize = 256;
+
+/// The places of all keys: eleven keys a second for a day. The table then has about 200 MB.
+pub(crate) const PLACES_MAX: i64 = 1_000_000;
+
+/// The newest places stay whatever their age, because a box's clock may leap when it is set.
+const PLACES_KEPT: i64 = 1000;
+
+/// Limit on a kept answer. It holds the counts of about 50,000 statements.
+pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// Old keys that each new one removes. More than one lets the table shrink, and few cost little.
+const FORGOTTEN_AT_ONCE: i64 = 4;
+
+/// `place` rises by the places of each row, so the first and the last row give the table's size.
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS main.quorlite_keys(place INTEGER PRIMARY KEY, \
+    user TEXT NOT NULL, key TEXT NOT NULL, at INTEGER NOT NULL, request BLOB NOT NULL, \
+    answer TEXT NOT NULL, UNIQUE(user, key))";
+
+const FIND: &str = "SELECT request, answer FROM main.quorlite_keys WHERE user = ?1 AND key = ?2";
+
+const IS_FULL: &str = "SELECT (SELECT max(place) FROM main.quorlite_keys) - place >= ?1 \
+    AND at >= ?2 FROM main.quorlite_keys ORDER BY place LIMIT 1";
+
+const FORGET: &str = "DELETE FROM main.quorlite_keys \
+    WHERE place IN (SELECT place FROM main.quorlite_keys ORDER BY place LIMIT ?1) \
+    AND at < ?2 AND place <= (SELECT max(place) FROM main.quorlite_keys) - ?3";
+
+const INSERT: &str = "INSERT INTO main.quorlite_keys(place, user, key, at, request, answer) \
+    VALUES((SELECT ifnull(max(place), 0) FROM main.quorlite_keys) + ?1, ?2, ?3, ?4, ?5, ?6)";
+
+/// The key of a request.
+#[derive(Debug)]
+pub(crate) struct Key {
+    /// Empty if everybody may write.
+    pub(crate) user: String,
+    pub(crate) name: String,
+    /// The SHA-256 of all that decides what the request does.
+    pub(crate) request: [u8; 32],
+    /// What the last run has found. `None` if the request itself has run.
+    pub(crate) unrun: Mutex<Option<Unrun>>,
+}
+
+/// Why a request with a key has changed nothing.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Unrun {
+    /// It has run before, with these outcomes.
+    Repeat(Vec<Outcome>),
+    OtherRequest,
+    TableFull,
+    AnswerTooLarge,
+    /// SQLite's message about a table of that name which is not ours.
+    BadTable(String),
+}
+
+/// A result as the table keeps it, in JSON.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Kept {
+    Written(i64, u64),
+    Failed(String),
+    Rows { columns: Vec<String>, types: Vec<String>, values: Vec<KeptValue> },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum KeptValue {
+    Null,
+    Integer(i64),
+    Text(String),
+    /// As text, because JSON has no infinity.
+    Real {
+        real: String,
+    },
+    Blob {
+        blob: String,
+    },
+}
+
+impl Applier {
+    /// Runs a request unless its key is known. If the key cannot be kept, the fault ends the draft.
+    pub(super) fn once(&mut self, task: &Task<'_>, key: &Key) -> Result<Committed, Fault> {
+        let now = task.stamp.unix_milliseconds / 1000;
+        self.start(task.stamp);
+        let unrun = self.unguarded(|connection| find(connection, key, now)).or_else(bad_table)?;
+        let is_new = unrun.is_none();
+        *os::lock(&key.unrun) = unrun;
+        if !is_new {
+            let applied = vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
+            return Ok(Committed { applied, trails: vec![None], ..Committed::default() });
+        }
+        let committed = self.alone(task)?;
+        let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
+        let unrun = match encode(outcomes) {
+            Some(answer) => self.keep_key(key, now, &answer)?,
+            None => Some(Unrun::AnswerTooLarge),
+        };
+        let Some(unrun) = unrun else { return Ok(committed) };
+        *os::lock(&key.unrun) = Some(unrun);
+        Err(Fault::new(FaultKind::Unavailable, "its key cannot be kept".to_owned()))
+    }
+
+    fn keep_key(&mut self, key: &Key, now: i64, answer: &str) -> Result<Option<Unrun>, Fault> {
+        // The database may grow by a key beyond its limit. Else a DELETE with a key could fail.
+        self.growth.limit(&self.writer, 0)?;
+        self.begin()?;
+        let connection = &self.writer.connection;
+        let places = i64::try_from(answer.len().div_ceil(PLACE_BYTES)).unwrap_or(PLACES_MAX);
+        let keep = || {
+            if !has_table(connection)? {
+                connection.execute_batch(CREATE)?;
+            }
+            let old = (FORGOTTEN_AT_ONCE.max(places), now - AGE_SECONDS, PLACES_KEPT);
+            connection.prepare_cached(FORGET)?.execute(old)?;
+            let row = (places, &key.user, &key.name, now, key.request, answer);
+            connection.prepare_cached(INSERT)?.execute(row)?;
+            self.commit()
+        };
+        let unrun = keep().map(|()| None).or_else(bad_table)?;
+        self.rollback()?;
+        self.clean_up().map(|()| unrun)
+    }
+}
+
+fn has_table(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.table_exists(Some("main"), TABLE)
+}
+
+fn find(connection: &Connection, key: &Key, now: i64) -> rusqlite::Result<Option<Unrun>> {
+    if !has_table(connection)? {
+        return Ok(None);
+    }
+    let read = |row: &rusqlite::Row<'_>| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, String>(1)?));
+    match connection.prepare_cached(FIND)?.query_row((&key.user, &key.name), read).optional()? {
+        Some((request, _)) if request != key.request => Ok(Some(Unrun::OtherRequest)),
+        Some((_, answer)) => Ok(Some(decode(&answer).map_or_else(
+            || Unrun::BadTable("the answer of this key was changed".to_owned()),
+            Unrun::Repeat,
+        ))),
+        None => {
+            let mut is_full = connection.prepare_cached(IS_FULL)?;
+            let is_full = is_full.query_row((PLACES_MAX, now - AGE_SECONDS), |row| row.get(0));
+            Ok((is_full.optional()? == Some(true)).then_some(Unrun::TableFull))
+        }
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is given to `or_else`")]
+fn bad_table(error: rusqlite::Error) -> Result<Option<Unrun>, Fault> {
+    match fault::classify(&error) {
+        Verdict::Outcome(message) => Ok(Some(Unrun::BadTable(message))),
+        Verdict::Fault(fault) => Err(fault),
+    }
+}
+
+/// Returns `None` if the answer is too large to keep.
+fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<String> {
+    let value = |value: &Value| match value {
+        Value::Null => KeptValue::Null,
+        Value::Integer(integer) => KeptValue::Integer(*integer),
+        Value::Real(real) => KeptValue::Real { real: format!("{real:?}") },
+        Value::Text(text) => KeptValue::Text(text.clone()),
+        Value::Blob(bytes) => KeptValue::Blob { blob: STANDARD.encode(bytes) },
+    };
+    let result = |outcome: &Outcome| match &outcome.result {
+        StatementResult::Written { last_insert_id, rows_affected } => {
+            Kept::Written(*last_insert_id, *rows_affected)
+        }
+        StatementResult::Failed(message) => Kept::Failed(message.clone()),
+        StatementResult::Rows(Rows { columns, declared, values }) => {
+            let values = values.iter().map(value).collect();
+            Kept::Rows { columns: columns.clone(), types: declared.clone(), values }
+        }
+    };
+    // The JSON is copied twice more, so what is far too large is not even encoded.
+    if outcomes.clone().map(Outcome::bytes).sum::<u64>() > 4 * ANSWER_BYTES_MAX as u64 {
+        return None;
+    }
+    let answer = serde_json::to_string(&outcomes.map(result).collect::<Vec<_>>());
+    answer.ok().filter(|answer| answer.len() <= ANSWER_BYTES_MAX)
+}
+
+fn decode(answer: &str) -> Option<Vec<Outcome>> {
+    let value = |kept| match kept {
+        KeptValue::Null => Some(Value::Null),
+        KeptValue::Integer(integer) => Some(Value::Integer(integer)),
+        KeptValue::Text(text) => Some(Value::Text(text)),
+        KeptValue::Real { real } => real.parse().ok().map(Value::Real),
+        KeptValue::Blob { blob } => STANDARD.decode(blob).ok().map(Value::Blob),
+    };
+    let outcome = |kept| {
+        let result = match kept {
+            Kept::Written(last_insert_id, rows_affected) => {
+                StatementResult::Written { last_insert_id, rows_affected }
+            }
+            Kept::Failed(message) => StatementResult::Failed(message),
+            Kept::Rows { columns, types, values } => {
+                let values: Vec<_> = values.into_iter().map(value).collect::<Option<_>>()?;
+                let is_whole = values.len().is_multiple_of(columns.len());
+                (is_whole && types.len() == columns.len()).then_some(())?;
+                StatementResult::Rows(Rows { columns, declared: types, values })
+            }
+        };
+        Some(Outcome { result, seconds: None })
+    };
+    serde_json::from_str::<Vec<Kept>>(answer).ok()?.into_iter().map(outcome).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_result_is_kept_exactly() {
+        let values = vec![
+            Value::Null,
+            Value::Integer(i64::MIN),
+            Value::Real(2.0),
+            Value::Real(f64::NEG_INFINITY),
+            Value::Real(5e-324),
+            Value::Text("a\0\"ü".to_owned()),
+            Value::Blob(vec![0, 255]),
+        ];
+        let rows = Rows { columns: vec!["a".to_owned()], declared: vec![String::new()], values };
+        let outcomes = [
+            StatementResult::Written { last_insert_id: -1, rows_affected: u64::MAX },
+            StatementResult::Failed("no such table".to_owned()),
+            StatementResult::Rows(rows),
+        ];
+        let outcomes = outcomes.map(|result| Outcome { result, seconds: None });
+        assert_eq!(decode(&encode(outcomes.iter()).unwrap()).unwrap(), outcomes);
+        assert_eq!(decode(r#"[{"columns":[],"types":[],"values":[1]}]"#), None);
+    }
+}
