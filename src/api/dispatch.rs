@@ -22,11 +22,19 @@ const NEEDS_UI: &str = "The console needs the password of a user with the permis
 
 impl Handler for Api {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
-        self.answer_from(request, Origin::Client)
+        request.headers.retain(|(name, value)| {
+            !(name.eq_ignore_ascii_case("Authorization") && Credentials::is_voucher(value))
+        });
+        self.answer_local(request)
     }
 }
 
 impl Api {
+    /// Handles a client's request that may have this node's voucher.
+    pub(crate) fn answer_local(&self, request: &mut Request<'_>) -> Reply {
+        self.answer_from(request, Origin::Client)
+    }
+
     /// Handles a forwarded request whose path prefix has been stripped.
     pub(super) fn answer_node(&self, request: &mut Request<'_>) -> Reply {
         if !routes::needs_leader(&request.method, &request.path) {

@@ -241,7 +241,10 @@ impl Api {
                 Reply { status: NOT_DONE, ..with_error(&error) }
             }
             Failure::InResults(error) => with_error(&error),
-            Failure::Unknown(error) => form.failed(with_error(&error).of_unknown_outcome()),
+            Failure::Unknown(error) => {
+                let error = format!("{error}; a read at level strong shows the final outcome");
+                form.failed(with_error(&error).of_unknown_outcome())
+            }
             Failure::NotDone(why) => Reply { status: NOT_DONE, ..with_error(&why) },
             Failure::NoRoom(why) => Reply { status: NO_ROOM, ..with_error(&why) },
             Failure::NotLeader | Failure::Text(..) | Failure::Busy(..) => {

@@ -128,7 +128,7 @@ impl Api {
                 } else {
                     Failure::Unknown(format!(
                         "the answer was lost, and whether the request was carried out is not \
-                         known, look before you repeat it, at level strong: {why}"
+                         known, look before you repeat it: {why}"
                     ))
                 };
                 match task {

@@ -7,7 +7,7 @@ use Path::{Exact, Prefix};
 
 use super::archive::{changes, past, revert};
 use super::cluster::{members, roles, scrub, takeover};
-use super::copies::{backup, delta, digest, inspect, load, scheduled, undo};
+use super::copies::{backup, delta, digest, inspect, load, mirror, scheduled, undo};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
 use super::monitoring::{leading, metrics, overview, status};
@@ -126,7 +126,7 @@ impl Route {
     /// Whether it works on uploaded or archived files.
     pub(super) fn works_on_files(&self) -> bool {
         self.is_load()
-            || self.path == Exact("/db/delta")
+            || self.method == Post && matches!(self.path, Exact("/db/delta" | "/db/mirror"))
             || self.permission == Permission::Backup && self.path.text().starts_with("/db/archive")
     }
 }
@@ -162,6 +162,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Head, Prefix("/db/backup"), Permission::Backup, backup::backup, None, None),
     route(Post, Exact("/db/delta"), Permission::Backup, delta::delta, Some(Stat::Backups), None),
     route(Get, Exact("/db/checksums"), Permission::Backup, delta::checksums, None, None),
+    route(Get, Exact("/db/mirror"), Permission::Backup, mirror::follow, None, None),
+    route(Post, Exact("/db/mirror"), Permission::Backup, mirror::compare, None, None),
     route(Post, Exact("/db/patch"), Permission::Load, delta::patch, Some(Stat::Loads), Some(JSON)),
     route(Get, Prefix("/db/digest"), Permission::Backup, digest::digest, Some(Stat::Digests), Some(JSON)),
     route(Post, Prefix("/db/load"), Permission::Load, load::load, Some(Stat::Loads), Some(PLAIN)),
@@ -228,6 +230,7 @@ const FORWARDED: &[Path] = &[
     Exact("/db/delta"),
     Exact("/db/checksums"),
     Exact("/db/patch"),
+    Exact("/db/mirror"),
     Prefix("/db/load"),
     Exact("/db/undo"),
     Prefix("/db/archive"),

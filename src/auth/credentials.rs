@@ -2,6 +2,9 @@
 //!
 //! Name and password are bytes, because clients may send invalid UTF-8. Such a name matches no
 //! user. The name ends at the first colon. A bearer token is a password without a name.
+//!
+//! With a voucher, a node says that a client of its Unix socket is a user. Its proof derives from
+//! that user's entry in the users file, so a leader with the same entry can check it.
 
 use std::fmt;
 
@@ -37,8 +40,25 @@ impl Credentials {
             ("bearer", "") => Self::None,
             ("bearer", token) => Self::Basic { name: Vec::new(), password: token.into() },
             ("basic", token) => Self::decode(token.as_bytes()),
+            ("voucher", token) => match Self::decode(token.as_bytes()) {
+                Self::Basic { name, password } => {
+                    Self::Basic { name: [&name, &b":"[..]].concat(), password }
+                }
+                other => other,
+            },
             _ => Self::Malformed,
         }
+    }
+
+    /// The name and the proof of a voucher. No other name can end with a colon.
+    pub(super) fn voucher(&self) -> Option<(&[u8], &[u8])> {
+        let Self::Basic { name, password } = self else { return None };
+        Some((name.strip_suffix(b":")?, password))
+    }
+
+    /// Whether a header's value is a voucher, which only a node may make.
+    pub(crate) fn is_voucher(value: &str) -> bool {
+        value.trim().get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("voucher"))
     }
 
     fn decode(base64: &[u8]) -> Self {

@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use subtle::ConstantTimeEq as _;
+
 use super::credentials::Credentials;
 use super::generation::{Generation, Guess};
 use super::password::{Key, Stored};
@@ -123,12 +125,19 @@ impl Users {
             Credentials::None | Credentials::Malformed => None,
         };
         let found = match caller.token() {
+            _ if let Some((name, _)) = caller.voucher() => generation.roster.find(name),
             Some(token) => {
                 generation.roster.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
             }
             None => by_name(caller),
         };
         found.map(|(name, _)| name.to_owned())
+    }
+
+    /// The value of an `Authorization` header with which a node vouches for this user.
+    pub(crate) fn voucher(&self, name: &str) -> Option<String> {
+        let proof = os::lock(&self.now).roster.find(name.as_bytes())?.1.password.proof();
+        Some(Credentials::header(name, &proof).replacen("Basic", "Voucher", 1))
     }
 
     fn check_user(
@@ -139,7 +148,12 @@ impl Users {
         needed: Needed<'_>,
     ) -> Verdict {
         let everybody = generation.roster.everybody;
-        if let Some((_, user)) = caller.token().and_then(|it| generation.roster.owner_of(it)) {
+        let vouched = |(name, proof): (&[u8], &[u8])| {
+            let found = generation.roster.find(name);
+            found.filter(|(_, user)| user.password.proof().as_bytes().ct_eq(proof).into())
+        };
+        let by_token = caller.token().and_then(|it| generation.roster.owner_of(it));
+        if let Some((_, user)) = by_token.or_else(|| caller.voucher().and_then(vouched)) {
             let is_allowed = user.permissions.and(everybody).cover(needed);
             return if is_allowed { Verdict::Allowed } else { Verdict::Refused };
         }

@@ -9,7 +9,7 @@ use super::failure::STATUSES;
 use super::hashing::HashPassword;
 use super::history::History;
 use super::keygen::Keygen;
-use super::{backup, bench, connection, diff, node, offsite, restore, revert, sql};
+use super::{backup, bench, connection, diff, lock, mirror, node, offsite, restore, revert, sql};
 use crate::manual;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
@@ -44,6 +44,10 @@ pub(super) enum Command {
     Execute(sql::Execute),
     /// Run the statements of a file, one after the other
     Script(sql::Script),
+    /// Run a command while no other box runs one under the same name
+    Lock(lock::Lock),
+    /// Keep a plain SQLite file up to date, for programs on this box
+    Mirror(mirror::Mirror),
     /// Print the CREATE statements of all tables, indexes, views and triggers
     Schema(sql::Schema),
     /// Print the names of all tables

@@ -21,10 +21,12 @@ pub(super) enum Status {
     LocalFile = 8,
     Interrupted = 9,
     Unchanged = 10,
+    Locked = 11,
+    LockLost = 12,
 }
 
 /// The meaning of each status, for the help text and the manual.
-pub(super) const STATUSES: [(Status, &str); 11] = [
+pub(super) const STATUSES: [(Status, &str); 13] = [
     (Status::Done, "done"),
     (Status::Refused, "an SQL error, or the server refused"),
     (Status::Usage, "the command line is wrong"),
@@ -39,6 +41,8 @@ pub(super) const STATUSES: [(Status, &str); 11] = [
         "interrupted by a signal; the text says so if a write may have been done",
     ),
     (Status::Unchanged, "nothing changed (backup --if-changed --exit-unchanged, watch --timeout)"),
+    (Status::Locked, "lock did not get the lock, and has not run the command"),
+    (Status::LockLost, "lock has lost the lock, and has ended the command"),
 ];
 
 /// Why a command ended early.
@@ -73,6 +77,11 @@ impl Failure {
     /// A local I/O error. `what` names the file and the operation.
     pub(super) fn local(what: impl fmt::Display, error: &io::Error) -> Failure {
         Failure::new(Status::LocalFile, format!("{what}: {error}"))
+    }
+
+    /// Whether another attempt may succeed, on this node or on another.
+    pub(super) fn may_pass(&self) -> bool {
+        matches!(self.status, Status::Unreachable | Status::NotReady | Status::Unknown)
     }
 
     /// A failure without a message.

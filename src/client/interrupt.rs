@@ -7,7 +7,7 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ static PUBLISHED: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// The number of writes sent but not yet answered.
 static IN_DOUBT: AtomicUsize = AtomicUsize::new(0);
+
+/// Whether a command handles the signals itself.
+static IS_LEFT_ALONE: AtomicBool = AtomicBool::new(false);
 
 /// Describes the progress of a command that writes in batches.
 static WRITTEN: Mutex<Option<String>> = Mutex::new(None);
@@ -56,11 +59,16 @@ pub(super) fn watch() -> io::Result<()> {
     let heard = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|&signal| !os::is_ignored(signal));
     let mut signals = Signals::new(heard)?;
     let wait = move || {
-        if signals.forever().next().is_some() {
+        if signals.forever().any(|_| !IS_LEFT_ALONE.load(Ordering::Relaxed)) {
             end();
         }
     };
     os::spawn("signals", wait).map(drop)
+}
+
+/// Keeps signals from ending the program. The caller has a handler of its own.
+pub(super) fn leave_signals_alone() {
+    IS_LEFT_ALONE.store(true, Ordering::Relaxed);
 }
 
 /// Stops signal handling before a normal exit. A handler that is already running wins, so the files

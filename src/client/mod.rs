@@ -27,6 +27,8 @@
 //! | `terminal`   | colours, progress, messages                                     |
 //! | `interrupt`  | signal handling and temporary files                             |
 //! | `sql`        | query, watch, execute, script, schema, tables, import           |
+//! | `lock`       | lock                                                            |
+//! | `mirror`     | mirror                                                          |
 //! | `backup`     | backup and dump                                                 |
 //! | `restore`    | restore, boot and undo                                          |
 //! | `revert`     | revert                                                          |
@@ -60,7 +62,9 @@ mod inspect;
 mod interrupt;
 mod keygen;
 mod local;
+mod lock;
 mod manual;
+mod mirror;
 mod node;
 mod offsite;
 mod output;
@@ -106,6 +110,9 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     {
         private::sweep(folder.as_ref(), FlockOperation::LockExclusive);
         return ExitCode::SUCCESS;
+    }
+    if given.get(1).is_some_and(|first| first == lock::guard::GUARD) {
+        return lock::guard::run(&given[2..]);
     }
     let arguments = match Arguments::try_parse_from(&given) {
         Ok(arguments) => arguments,
@@ -183,7 +190,9 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         Command::Man => Ok(Some(manual::page()?)),
         Command::HashPassword(asked) => Ok(Some(asked.text()?)),
         Command::Keygen(asked) => Ok(Some(asked.text(terminal)?)),
+        Command::Mirror(asked) => asked.text(),
         Command::Query(_)
+        | Command::Lock(_)
         | Command::Watch(_)
         | Command::Execute(_)
         | Command::Script(_)
@@ -223,6 +232,8 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
     match command {
         Command::Query(asked) => asked.run(session),
         Command::Watch(asked) => asked.run(session),
+        Command::Lock(asked) => asked.run(session),
+        Command::Mirror(asked) => asked.run(session),
         Command::Execute(asked) => asked.run(session),
         Command::Script(asked) => asked.run(session),
         Command::Schema(asked) => asked.run(session),

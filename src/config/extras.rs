@@ -2,14 +2,16 @@
 //! programs that build one.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use super::Failure;
 use super::arguments::Arguments;
+use super::{Failure, fatal};
 
 /// The values of the newer flags.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Extras {
+    pub(crate) socket: Option<SocketFlags>,
     /// The default of `PRAGMA recursive_triggers`.
     pub(crate) recursive_triggers: bool,
     /// Whether log entries keep the parameters of statements that changed the database.
@@ -26,11 +28,29 @@ pub(crate) struct Extras {
     pub(crate) blocking_max: Option<Duration>,
 }
 
+/// The three `-http-socket` flags.
+#[derive(Clone, Debug)]
+pub(crate) struct SocketFlags {
+    pub(crate) path: PathBuf,
+    pub(crate) mode: u32,
+    pub(crate) user: Option<String>,
+}
+
 impl Extras {
     /// Parses the arguments, excluding the program name.
     pub(crate) fn from_arguments(given: impl Iterator<Item = OsString>) -> Result<Self, Failure> {
         let Arguments { values, named, .. } = Arguments::read(given)?;
+        let text = |name| Some(values.text(name).to_owned()).filter(|text| !text.is_empty());
+        let (path, user) = (text("http-socket").map(PathBuf::from), text("http-socket-user"));
+        let mode = u32::from_str_radix(values.text("http-socket-mode"), 8).ok();
+        let mode = mode.filter(|mode| *mode <= 0o777);
+        let mode =
+            mode.ok_or_else(|| fatal("-http-socket-mode takes three octal digits, as 660"))?;
+        if path.is_none() && (user.is_some() || named.contains(&"http-socket-mode")) {
+            return Err(fatal("-http-socket-mode and -http-socket-user need -http-socket"));
+        }
         Ok(Self {
+            socket: path.map(|path| SocketFlags { path, mode, user }),
             recursive_triggers: values.switch("recursive-triggers"),
             keeps_parameters: !values.switch("history-no-parameters"),
             memory_bytes_max: Some(values.count("memory-max")).filter(|bytes| *bytes > 0),

@@ -65,6 +65,13 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("node-id", Text(""), "Permanent ID of this node; defaults to -raft-adv-addr"),
             Flag("http-addr", Text("localhost:4001"), "Address the HTTP API binds to"),
             Flag("http-adv-addr", Text(""), "Advertised HTTP address; defaults to -http-addr"),
+            Flag("http-socket", Text(""), "Path of a Unix socket that serves the HTTP API too"),
+            Flag("http-socket-mode", Text("660"), "File mode of that socket, in octal"),
+            Flag(
+                "http-socket-user",
+                Text(""),
+                "User of -auth that its clients are, unless they log in",
+            ),
             Flag("raft-addr", Text("localhost:4002"), "Address the Raft listener binds to"),
             Flag("raft-adv-addr", Text(""), "Advertised Raft address; defaults to -raft-addr"),
             Flag(

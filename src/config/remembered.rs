@@ -68,6 +68,7 @@ pub(crate) fn split(given: &[OsString]) -> Result<Option<Split>, Failure> {
         };
         let text = match name {
             _ if is_file(name) => absolute(&text),
+            "http-socket" => std::path::absolute(&text).map_or(text, |it| it.display().to_string()),
             _ if MAY_NAME_FILES.contains(&name) => {
                 text.split(',').map(absolute).collect::<Vec<_>>().join(",")
             }

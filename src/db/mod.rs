@@ -83,5 +83,5 @@ pub(crate) use run::{extensions, heap, stepping, trail};
 pub(crate) use sql::{class, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
-pub(crate) use write::{calls, once, redact};
+pub(crate) use write::{calls, mirror, once, redact};
 pub(crate) use write_back::Goal;

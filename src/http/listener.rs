@@ -6,14 +6,15 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::ToSocketAddrs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
-use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
 use super::connection::{self, Shared};
 use super::counters::{Count, Counters, Tally};
@@ -29,9 +30,11 @@ const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nServer: quorlite\r
     Content-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\nContent-Length: 46\r\n\
     Connection: close\r\n\r\nthere are too many connections, try again soon";
 
+const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
 /// A bound socket that is not serving yet.
 pub struct Listener {
-    socket: TcpListener,
+    socket: Socket,
     address: SocketAddr,
     limits: Limits,
     tally: Arc<Tally>,
@@ -46,7 +49,7 @@ impl Listener {
         for candidate in resolve(address).map_err(|error| at(address, &error))? {
             match bind(candidate) {
                 Ok(socket) => {
-                    let address = socket.local_addr()?;
+                    let address = socket.local_addr()?.as_socket().unwrap_or(candidate);
                     let tally = Arc::default();
                     return Ok(Self { socket, address, limits, tally, doorkeeper: None });
                 }
@@ -54,6 +57,15 @@ impl Listener {
             }
         }
         Err(at(address, &last))
+    }
+
+    /// Binds a Unix socket. Its clients have the address 0.0.0.0, which no other client has.
+    pub(crate) fn bind_unix(path: &Path, limits: Limits) -> io::Result<Self> {
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&SockAddr::unix(path)?)?;
+        socket.listen(BACKLOG)?;
+        Ok(Self { socket, address: LOCAL, limits, tally: Arc::default(), doorkeeper: None })
     }
 
     /// Enables TLS for all connections.
@@ -138,7 +150,7 @@ impl Drop for Server {
 
 /// State of the accept thread.
 struct Acceptor {
-    listener: TcpListener,
+    listener: Socket,
     /// Reaches EOF when the server stops.
     woken: UnixStream,
     shared: Arc<Shared>,
@@ -155,7 +167,8 @@ impl Acceptor {
                 Ok((socket, peer)) => {
                     failures = 0;
                     self.shared.tally.one(Count::Accepted);
-                    self.welcome(socket, peer);
+                    // A Unix socket takes the same calls as one of TCP.
+                    self.welcome(socket.into(), peer.as_socket().unwrap_or(LOCAL));
                 }
                 Err(error) if is_passing(error.kind()) => {}
                 Err(error) => {
@@ -214,7 +227,7 @@ impl Acceptor {
         self.spare = None;
         for _ in 0..BACKLOG {
             let Ok((socket, _)) = self.listener.accept() else { break };
-            self.refuse(&socket);
+            self.refuse(&socket.into());
         }
         self.spare = File::open("/dev/null").ok();
     }
@@ -261,7 +274,7 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Creates the listening socket. Accepted sockets inherit its options on Linux and the BSDs.
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
@@ -272,7 +285,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 fn at(address: &str, error: &io::Error) -> io::Error {

@@ -34,6 +34,7 @@ pub static PAGES: &[Page] = &[
     page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
     page!("transactions", "Applications: connect, transactions, what to retry"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
+    page!("recipes", "Scripts: a job queue, a nightly job, a watcher, a migration"),
     page!("console", "The page in the browser: queries, backups, the timeline"),
     page!("rescue", "Something went wrong: from what happened to the one command"),
     page!("backups", "Backup and restore, manual and scheduled"),

@@ -74,9 +74,16 @@ pub(crate) struct Terms {
     /// When the request arrived, and whether its client has gone.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<Key>>,
+    /// When it arrived, if it writes nothing and only waits for the writes before it.
+    pub(crate) looks_since: Option<Instant>,
 }
 
 impl Terms {
+    /// Whether it is such a look, and all writes before it will be checked before they begin.
+    pub(super) fn is_old_look(&self) -> bool {
+        self.looks_since.is_some_and(|at| os::since(at) > ABANDONED_AFTER)
+    }
+
     pub(super) fn is_abandoned(&self) -> bool {
         self.client.as_ref().is_some_and(|(at, gone)| os::since(*at) > ABANDONED_AFTER && gone())
     }

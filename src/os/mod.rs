@@ -4,6 +4,7 @@
 //! knows nothing about nodes or requests.
 
 mod eager;
+pub(crate) mod family;
 mod machine;
 mod worker;
 
@@ -118,13 +119,22 @@ pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration
 }
 
 /// Takes a shared POSIX lock on one byte, without waiting. It bars only other processes.
-#[expect(unsafe_code, reason = "rustix locks only whole files")]
 pub(crate) fn lock_shared(file: &File, byte: u8) -> io::Result<()> {
+    lock_part(file, libc::F_RDLCK, byte, 1)
+}
+
+/// Like `lock_shared`, but the lock is exclusive and on the first bytes.
+pub(crate) fn lock_first(file: &File, bytes: u64) -> io::Result<()> {
+    lock_part(file, libc::F_WRLCK, 0, bytes.try_into().unwrap_or(i32::MAX))
+}
+
+#[expect(unsafe_code, reason = "rustix locks only whole files")]
+fn lock_part(file: &File, kind: i32, start: u8, bytes: i32) -> io::Result<()> {
     // SAFETY: the structure is plain numbers, and the call only reads it.
     let code = unsafe {
         let mut lock: libc::flock = std::mem::zeroed();
-        lock.l_type = libc::F_RDLCK.try_into().expect("it is small");
-        (lock.l_start, lock.l_len) = (byte.into(), 1);
+        lock.l_type = kind.try_into().expect("it is small");
+        (lock.l_start, lock.l_len) = (start.into(), bytes.into());
         libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), libc::F_SETLK, &raw const lock)
     };
     if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

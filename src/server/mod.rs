@@ -14,6 +14,7 @@ mod restore;
 mod services;
 mod settings;
 mod setup;
+mod socket;
 mod supervisor;
 
 use std::ffi::OsString;
@@ -46,6 +47,7 @@ use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
 use services::Services;
 use setup::{Desk, Setup};
+use socket::Socket;
 use supervisor::Supervisor;
 
 pub use adopt::adopt;
@@ -112,8 +114,7 @@ fn serve(
     budget::install(config, extras, &parts)?;
     check_sqlite();
     let limits = settings::clients(config, extras, os::raise_files_max());
-    let connections_max = limits.connections_max;
-    let (listener, nodes_listener) = bind_both(config, limits, &parts)?;
+    let (listener, nodes_listener) = bind_both(config, limits.clone(), &parts)?;
     let ordered = prepare_directory(config, &parts)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
@@ -132,8 +133,8 @@ fn serve(
     let (api, queue) =
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
     queue.inherit(std::mem::take(queued));
-    limit_connections(&api, extras, connections_max);
-    let api = Arc::new(api);
+    let api = limit_connections(api, extras, limits.connections_max);
+    let socket = Socket::serve(extras, limits, parts.users.as_ref(), &api)?;
     let desk = Desk::of(config, node.handle(), &api);
     let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api, desk.clone())?;
     backup::prepare_log(parts.backups.as_ref(), &node.handle());
@@ -166,6 +167,7 @@ fn serve(
         node.hand_over();
     }
     node.handle().end_watches();
+    drop(socket);
     server.shutdown(GRACE);
     *queued = restart::end_queue(queue, end == End::Restart);
     settle(backups.as_mut(), &mut signals, &mut end);
@@ -181,11 +183,12 @@ fn obey_extras(node: &Node, extras: &Extras) {
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
 }
 
-fn limit_connections(api: &api::Api, extras: &Extras, connections_max: usize) {
+fn limit_connections(api: api::Api, extras: &Extras, connections_max: usize) -> Arc<api::Api> {
     if !extras.names_connections {
         api.spare_connections_of(connections_max);
     }
     api.limit_waiters_by(connections_max);
+    Arc::new(api)
 }
 
 /// Returns the configuration with its final addresses, or `None` if a signal ends the wait for them.

@@ -41,8 +41,7 @@ impl Connector for Dial {
         let stream = outbound::dial(address, time, KEEPALIVE_EVERY)?;
         #[cfg(target_os = "linux")]
         socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
-        let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
-        let socket = Socket::new(stream, LazyBuffers::new(sizes.0, sizes.1));
+        let socket = Socket::new(stream, details.config);
         let stream = Arc::downgrade(&socket.stream);
         (details.register_shutdown)(stream as Weak<dyn ShutdownHandle>)?;
         Ok(Some(socket))
@@ -51,7 +50,7 @@ impl Connector for Dial {
 
 /// One connection.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(crate) struct Socket {
     stream: Arc<TcpStream>,
     buffers: LazyBuffers,
     /// Output that leaves before the next read. ureq writes head and body separately, and each
@@ -64,7 +63,8 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    fn new(stream: TcpStream, buffers: LazyBuffers) -> Self {
+    pub(crate) fn new(stream: TcpStream, config: &ureq::config::Config) -> Self {
+        let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         let stream = Arc::new(stream);
         Self {
             stream,
@@ -160,7 +160,7 @@ mod tests {
     fn small_and_large_writes_arrive_in_order_also_without_a_read() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let socket = Socket::new(stream, LazyBuffers::new(1 << 16, 1 << 16));
+        let socket = Socket::new(stream, &outbound::config().build());
         let mut socket = TransportAdapter::new(socket.boxed(), Arc::new(Instant::now));
         let parts = [vec![1; 100], vec![2; UNSENT_BYTES_MAX], vec![3; 7]];
         parts.iter().for_each(|part| socket.write_all(part).unwrap());

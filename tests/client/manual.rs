@@ -208,7 +208,8 @@ fn replay(text: &str) -> String {
 /// Whether a command continues on the next line (open quote, backslash or here-document).
 fn is_open(typed: &str) -> bool {
     let is_quoted = typed.matches('\'').count() % 2 == 1;
-    is_quoted || typed.ends_with('\\') || (typed.contains("<< END") && !typed.ends_with("\nEND"))
+    let has_document = typed.contains("<< END") || typed.contains("<< 'END'");
+    is_quoted || typed.ends_with('\\') || (has_document && !typed.ends_with("\nEND"))
 }
 
 /// Runs a command. Returns its output with the date and address replaced by those in the manual.

@@ -4,9 +4,15 @@ pub(crate) mod backup;
 mod connection;
 mod fake;
 mod hashing;
+#[cfg(test)]
+mod locks;
 mod long;
 mod manual;
+#[cfg(test)]
+mod mirrors;
 mod node;
+#[cfg(test)]
+mod once;
 pub(crate) mod program;
 mod pseudo;
 mod restore;
@@ -15,6 +21,8 @@ mod sessions;
 mod shell;
 #[cfg(test)]
 mod shop;
+#[cfg(test)]
+mod socket;
 mod sql;
 mod transcript;
 #[cfg(test)]

@@ -63,6 +63,14 @@ impl Call {
         self
     }
 
+    /// Starts the client, with its messages in the file `errors` of its folder.
+    pub(crate) fn start(mut self) -> Running {
+        let path = self.command.get_current_dir().expect("it has a folder").join("errors");
+        let errors = std::fs::File::options().append(true).create(true).open(path);
+        self.command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors.expect("it opens"));
+        Running(self.command.spawn().expect("the client starts"))
+    }
+
     /// Runs the client until it exits.
     pub(crate) fn run(mut self) -> Ran {
         let (stdin, stdout, stderr) = (Stdio::piped(), Stdio::piped(), Stdio::piped());
@@ -84,6 +92,26 @@ impl Call {
         writer.expect("threads are there").join().expect("writing ends");
         let status = child.wait().expect("it can be waited for").code();
         Ran { status, stdout, stderr }
+    }
+}
+
+/// A client that is killed when this is dropped.
+pub(crate) struct Running(pub(crate) std::process::Child);
+
+impl Running {
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
+        let process = rustix::process::Pid::from_child(&self.0);
+        rustix::process::kill_process(process, signal).expect("it is a child");
+    }
+
+    pub(crate) fn status(&mut self) -> Option<i32> {
+        self.0.wait().expect("it is a child").code()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok();
     }
 }
 

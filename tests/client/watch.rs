@@ -64,3 +64,19 @@ fn an_older_server_is_not_polled_and_not_taken_for_the_leader() {
     let ready = quorlite_alone(home.path(), &["-H", &host, "ready", "--leader"]).run();
     assert_eq!((ready.status, &*ready.stdout), (Some(4), "not ready\n"), "{}", ready.stderr);
 }
+
+#[test]
+fn a_command_gets_each_result_and_misses_no_change_while_it_runs() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t AS SELECT 2 AS a"]);
+    let client = format!("{} -q -H {}", crate::client::program::PROGRAM, server.http());
+    let change = format!("echo \"<$(cat)>\"; {client} execute 'UPDATE t SET a = max(a - 1, 0)'");
+    let until = ["--until", "SELECT a = 0 FROM t", "SELECT a FROM t WHERE a"];
+    let watch = |command: &str| {
+        quorlite(&server, &[&["watch", "-f", "list", "--exec", command][..], &until].concat()).run()
+    };
+    assert_eq!(watch(&change).expect(), "<2>\n<1>\n<>\n");
+    watch("exit 3").fails(1, "--exec has failed");
+    let empty = quorlite(&server, &[&["watch", "-f", "jsonl"][..], &until].concat()).run();
+    assert_eq!(empty.expect(), "\n");
+}

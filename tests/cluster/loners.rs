@@ -181,11 +181,11 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
 /// Writes a file for `-auto-restore`, whose copy has the table and no row.
 fn restore_file(cluster: &Cluster) -> String {
     let folder = cluster.scratch();
-    let copy = rusqlite::Connection::open(folder.join("copy.db")).unwrap();
-    copy.execute_batch(WRITE[0]).unwrap();
+    let copy = rusqlite::Connection::open(folder.join("copy.db")).expect("it opens");
+    copy.execute_batch(WRITE[0]).expect("it is SQL");
     let file = folder.join("restore.json");
     let config = json!({ "type": "file", "sub": { "dir": folder, "name": "copy.db" } });
-    std::fs::write(&file, config.to_string()).unwrap();
+    std::fs::write(&file, config.to_string()).expect("it is written");
     file.display().to_string()
 }
 

@@ -34,6 +34,8 @@ mod loners;
 mod machines;
 mod members;
 mod partitions;
+#[cfg(test)]
+mod recipes;
 mod roles;
 mod room;
 mod rot;

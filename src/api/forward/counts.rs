@@ -27,6 +27,8 @@ const KINDS: &[Kind] = &[
     kind("/db/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
     kind("/db/query", Stat::QueryRequests, Stat::RemoteQueries, Some(Stat::RemoteQueriesFailed), Some(Stat::QueryRetries)),
     kind("/db/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
+    kind("/db/once/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
+    kind("/db/once/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
     kind("/db/backup", Stat::BackupRequests, Stat::RemoteBackups, None, None),
     kind("/db/delta", Stat::BackupRequests, Stat::RemoteBackups, None, None),
     kind("/db/load", Stat::LoadRequests, Stat::RemoteLoads, None, Some(Stat::LoadRetries)),

@@ -35,7 +35,7 @@ const STAYS: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RETURNS: [&str; 19] = [
+const RETURNS: [&str; 20] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -53,6 +53,7 @@ const RETURNS: [&str; 19] = [
     "X-QUORLITE-OUTCOME",
     "X-QUORLITE-RAFT-INDEX",
     "X-QUORLITE-RAFT-TERM",
+    "X-QUORLITE-REPLACED",
     "X-QUORLITE-SHA256",
     "X-QUORLITE-UNAPPLIED",
 ];

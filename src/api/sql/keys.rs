@@ -11,7 +11,9 @@ use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::routes::{Permission, Route};
 use crate::command::Batch;
-use crate::db::once::{AGE_SECONDS, ANSWER_BYTES_MAX, Key, PLACES_MAX, TABLE, Unrun};
+use crate::db::once::{
+    AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, Key, PLACES_MAX, TABLE, Unrun, is_key,
+};
 use crate::http::{Reply, Request};
 
 const HEADER: &str = "Idempotency-Key";
@@ -19,14 +21,8 @@ const HEADER: &str = "Idempotency-Key";
 /// Marks the answer to a repeat.
 pub(in crate::api) const REPLAYED: &str = "Idempotent-Replayed";
 
-/// Limit on a key: the usual one of other APIs.
-const KEY_BYTES_MAX: usize = 255;
-
 /// Begins the paths that need a key.
 const PREFIX: &str = "/db/once/";
-
-const MALFORMED: &str = "this request needs one Idempotency-Key of 1 to 255 printable ASCII \
-                         characters; nothing was done";
 
 const ELSEWHERE: &str = "only /db/execute and /db/request take an Idempotency-Key, and not with \
                          queue; nothing was done";
@@ -57,7 +53,9 @@ pub(in crate::api) fn refusal(
     let writes = route.is_load() || route.permission == Permission::ByStatement;
     let text = match is_keyed(request) {
         true if params.has(Flag::Queue) => ELSEWHERE,
-        true if name(request).is_none() => MALFORMED,
+        true if name(request).is_none() => {
+            &format!("this request needs one {HEADER}, and {KEY_RULE}; nothing was done")
+        }
         false if writes && request.header(HEADER).is_some() => ELSEWHERE,
         _ => return None,
     };
@@ -74,8 +72,7 @@ fn name<'r>(request: &'r Request<'_>) -> Option<&'r str> {
     let mut all = request.headers_named(HEADER);
     let name = all.next().filter(|_| all.next().is_none())?;
     let name = name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name);
-    let is_printable = name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-    (is_printable && (1..=KEY_BYTES_MAX).contains(&name.len())).then_some(name)
+    is_key(name).then_some(name)
 }
 
 /// Returns the key of a write, if it has one. `json` holds its statements.

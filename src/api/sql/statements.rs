@@ -196,7 +196,8 @@ impl Api {
         let allowance =
             if params.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
         let begin_by = turn_timeout(params).and_then(|wait| Instant::now().checked_add(wait));
-        let terms = Terms { begin_by, client: Some((call.started, gone(request))), key };
+        let terms =
+            Terms { begin_by, client: Some((call.started, gone(request))), key, looks_since: None };
         let write = || self.node.execute_by(batch, &payload, wait_max, allowance, &terms);
         match (stats::timed_write(write), terms.key.and_then(|key| os::lock(&key.unrun).take())) {
             (Ok(answer), None) => self.results(answer, held, params, call),

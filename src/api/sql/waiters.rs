@@ -23,7 +23,7 @@ pub(in crate::api) struct Waiters {
 }
 
 /// A request's place among the waiters.
-pub(super) struct Waiter<'w>(&'w Waiters);
+pub(in crate::api) struct Waiter<'w>(&'w Waiters);
 
 impl Default for Waiters {
     fn default() -> Self {
@@ -42,7 +42,7 @@ impl Waiters {
         (self.count.load(Ordering::Relaxed), self.max.load(Ordering::Relaxed))
     }
 
-    pub(super) fn enter(&self) -> Option<Waiter<'_>> {
+    pub(in crate::api) fn enter(&self) -> Option<Waiter<'_>> {
         let waiter = Waiter(self);
         let before = self.count.fetch_add(1, Ordering::Relaxed);
         (before < self.max.load(Ordering::Relaxed)).then_some(waiter)

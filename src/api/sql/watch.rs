@@ -35,6 +35,9 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// Limit of a result. It is held in memory, because its tag is sent before it.
 const RESULT_BYTES_MAX: usize = 16 << 20;
 
+/// The milliseconds since the database was replaced. A lock may then have a holder without a row.
+const REPLACED: &str = "X-QUORLITE-REPLACED";
+
 const UNCHANGED: u16 = 304;
 
 const TOO_MANY: &str =
@@ -187,6 +190,8 @@ fn look(
     if status == 200 {
         reply.headers.push(("ETag", tag.into()));
         reply.headers.push(("Cache-Control", "no-store".into()));
+        let ago = api.node.replaced_ago().map(|ago| ago.as_millis().to_string());
+        reply.headers.extend(ago.map(|ago| (REPLACED, ago.into())));
     }
     behind::note(&mut reply, unapplied);
     api.served(reply)

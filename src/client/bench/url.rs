@@ -55,7 +55,7 @@ impl Url {
 impl Url {
     /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
     pub(super) fn of(settings: &Settings) -> Result<Url, Failure> {
-        if settings.scheme != Scheme::Http || settings.prefix != "/" {
+        if settings.scheme != Scheme::Http || settings.prefix != "/" || settings.socket.is_some() {
             let text = "a benchmark connects by http:// only, and without a prefix";
             return Err(Failure::usage(text));
         }

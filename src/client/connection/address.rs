@@ -8,6 +8,14 @@ use super::settings::Scheme;
 /// The default port.
 pub(in crate::client) const PORT: u16 = 4001;
 
+/// Stands for a Unix socket in a URL. No server has the port 0.
+pub(super) const SOCKET: &str = "localhost:0";
+
+/// Whether a host is the path of a Unix socket.
+pub(super) fn is_path(host: &str) -> bool {
+    (host.starts_with('/') || host.starts_with("./")) && !host.starts_with("//")
+}
+
 /// A parsed node address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
@@ -58,7 +66,7 @@ impl Audience {
     pub(super) fn has(&self, host: &str) -> bool {
         let Audience::Only(hosts) = self else { return true };
         // An invalid host is rejected elsewhere.
-        let plain = |host: &str| host_of(host).unwrap_or_default().to_ascii_lowercase();
+        let plain = |host: &str| host_of(host).unwrap_or(host.to_owned()).to_ascii_lowercase();
         hosts.iter().any(|known| plain(known) == plain(host))
     }
 }
@@ -66,6 +74,9 @@ impl Audience {
 impl Place {
     /// Reads `[scheme:]//host[:port]`, with or without a slash at its end.
     pub(super) fn parse(text: &str, form: Form) -> Result<Place, BadAddress> {
+        if form == Form::UrlOrPlace && is_path(text) {
+            return Ok(Place { host: text.to_owned(), ..Place::default() });
+        }
         let wanted = match form {
             Form::Url => "http://HOST:PORT",
             Form::UrlOrPlace => "http://HOST:PORT or HOST:PORT",

@@ -14,11 +14,12 @@ use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout, http};
 
+use super::address::SOCKET;
 use super::answer::{Answer, TOO_MANY};
 use super::lost::{self, Lost};
 use super::redirect;
 use super::settings::{Scheme, Settings};
-use super::wire::{Watch, Wire};
+use super::wire::{Local, Watch, Wire};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::Doubt;
 use crate::duration;
@@ -133,7 +134,8 @@ impl Client {
         let wire = Arc::new(Wire::default());
         let layer = tls::Layer::new(&settings.trust())
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
-        let chain = outbound::connector(layer).chain(Watch(Arc::clone(&wire)));
+        let chain = Local(settings.socket.clone(), outbound::connector(layer))
+            .chain(Watch(Arc::clone(&wire)));
         let agent = Agent::with_parts(config, chain, DefaultResolver::default());
         let missed = vec![false; settings.nodes.len()];
         Ok(Client { settings, agent, wire, current: 0, missed, has_warned: false })
@@ -282,7 +284,7 @@ impl Client {
 
     fn follow(&self, node: &str, call: &mut Call<'_>) -> Result<Answer, Lost> {
         let user = self.settings.user_for(node);
-        let scheme = self.settings.scheme.name();
+        let scheme = if node == SOCKET { Scheme::Http } else { self.settings.scheme }.name();
         let text = format!("{scheme}://{node}{}{}", self.settings.prefix, call.target);
         let mut url: Uri = text
             .parse()
@@ -380,7 +382,7 @@ impl Client {
             .agent
             .configure_request(request)
             .allow_non_standard_methods(true)
-            .proxy(proxy::find(url).map_err(usage)?);
+            .proxy(proxy::find(url).map_err(usage)?.filter(|_| !is_socket(url)));
         if effect == Effect::Some {
             configured = configured.max_idle_age(Duration::ZERO);
         }
@@ -457,10 +459,15 @@ impl Read for Source<'_> {
     }
 }
 
+pub(super) fn is_socket(url: &Uri) -> bool {
+    url.authority().is_some_and(|authority| authority == SOCKET)
+}
+
 /// Returns `host:port`, prefixed with the scheme if that is https.
 pub(super) fn place(url: &Uri) -> String {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     match url.scheme_str() {
+        _ if is_socket(url) => "the socket".to_owned(),
         Some(scheme) if scheme == Scheme::Https.name() => format!("https://{authority}"),
         _ => authority.to_owned(),
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{Audience, BadAddress, PORT, host_of, node_of, split};
+use super::address::{Audience, BadAddress, PORT, SOCKET, host_of, is_path, node_of, split};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[command(next_help_heading = "Connection")]
 #[group(id = "connection")]
 pub(in crate::client) struct Arguments {
-    /// The node's name or address, with or without :PORT [default: 127.0.0.1]
+    /// The node's name or address, with or without :PORT, or the path of its -http-socket [default: 127.0.0.1]
     #[arg(short = 'H', long, global = true, value_name = "HOST", value_hint = clap::ValueHint::Hostname)]
     pub(super) host: Option<String>,
     /// The node's port [default: 4001]
@@ -82,6 +82,8 @@ pub(in crate::client) enum Scheme {
 pub(in crate::client) struct Settings {
     /// `host:port` of the nodes, IPv6 in brackets; never empty; the first is tried first.
     pub(in crate::client) nodes: Vec<String>,
+    /// The Unix socket that the node [`SOCKET`] stands for.
+    pub(in crate::client) socket: Option<PathBuf>,
     pub(in crate::client) scheme: Scheme,
     /// Begins and ends with a slash.
     pub(in crate::client) prefix: String,
@@ -194,12 +196,14 @@ impl Settings {
         terminal: Terminal,
     ) -> Result<Settings, Failure> {
         let (given, audience) = sources::complete(given.clone(), terminal)?;
-        let node = format!(
-            "{}:{}",
-            host_of(given.host.as_deref().unwrap_or(HOST))
-                .map_err(|why| Failure::usage(why.to_string()))?,
-            given.port.unwrap_or(PORT)
-        );
+        let host = given.host.as_deref().unwrap_or(HOST);
+        let socket = is_path(host).then(|| PathBuf::from(host));
+        let (node, audience) = match host_of(host) {
+            // `sources` has dropped a password that is not meant for it.
+            _ if socket.is_some() => (SOCKET.to_owned(), Audience::Any),
+            Ok(host) => (format!("{host}:{}", given.port.unwrap_or(PORT)), audience),
+            Err(why) => return Err(Failure::usage(why.to_string())),
+        };
         let mut nodes = vec![node];
         for text in &given.alternatives {
             let node = node_of(text).map_err(|why| Failure::usage(format!("-a: {why}")))?;
@@ -219,6 +223,7 @@ impl Settings {
         };
         Ok(Settings {
             nodes,
+            socket,
             scheme: given.scheme.unwrap_or_default(),
             prefix: prefix_of(given.prefix.as_deref().unwrap_or_default())?,
             user: password::complete(given.user, given.password_file.as_deref())?,
@@ -259,6 +264,7 @@ impl Settings {
     pub(super) fn of(node: &str) -> Settings {
         Settings {
             nodes: vec![node.to_owned()],
+            socket: None,
             scheme: Scheme::Http,
             prefix: "/".to_owned(),
             user: None,

@@ -8,14 +8,22 @@
 
 use std::fmt;
 use std::io::ErrorKind;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ureq::http::uri::Authority;
-use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, NextTimeout, Transport};
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, Either, NextTimeout, Transport,
+};
 use ureq::{Error, Timeout};
 
+use super::client::is_socket;
 use crate::os;
+use crate::storage::durable;
+use crate::transport::Socket;
 
 /// The state of the request in flight.
 #[derive(Debug, Default)]
@@ -42,6 +50,26 @@ impl Wire {
     /// Whether the server closed the connection during sending.
     pub(super) fn has_stopped_sending(&self) -> bool {
         self.has_stopped_sending.load(Ordering::Relaxed)
+    }
+}
+
+/// Connects to the Unix socket, or else as its inner connector does.
+#[derive(Debug)]
+pub(super) struct Local<C>(pub(super) Option<PathBuf>, pub(super) C);
+
+impl<C: Connector> Connector for Local<C> {
+    type Out = Either<C::Out, Socket>;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        chained: Option<()>,
+    ) -> Result<Option<Self::Out>, Error> {
+        let Some(path) = self.0.as_ref().filter(|_| is_socket(details.uri)) else {
+            return Ok(self.1.connect(details, chained)?.map(Either::A));
+        };
+        let stream = UnixStream::connect(path).map_err(|error| durable::at(path, &error))?;
+        Ok(Some(Either::B(Socket::new(OwnedFd::from(stream).into(), details.config))))
     }
 }
 

@@ -104,7 +104,9 @@ pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
         | Status::Unauthorised
         | Status::LocalFile
         | Status::Interrupted
-        | Status::Unchanged => text,
+        | Status::Unchanged
+        | Status::Locked
+        | Status::LockLost => text,
     };
     Failure::new(status, text)
 }

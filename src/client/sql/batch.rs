@@ -3,6 +3,7 @@
 use std::io::{self, Read as _};
 use std::panic::resume_unwind;
 
+use super::once::Once;
 use crate::api::query_file;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
@@ -78,6 +79,21 @@ impl Batch {
         let patience = Patience::Printing;
         let call = Call { method: "POST", target, headers: &[], body, effect, patience };
         Ok(Parts::of_success(session.client.send(call)?.successful()?, effect))
+    }
+
+    /// Like `stream`, for a write that may have a key.
+    pub(super) fn write(
+        &mut self,
+        session: &mut Session,
+        path: &str,
+        parameters: &[String],
+        once: &Once,
+    ) -> Result<Parts, Failure> {
+        if !once.is_on() {
+            return self.stream(session, path, parameters, Effect::Some);
+        }
+        self.body.push(b']');
+        once.send(session, &target(path, parameters), &self.body)
     }
 
     /// Like `stream`, but a thread runs the batch as queries of a file.

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use super::once::Once;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::query;
-use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::output::Format;
 use crate::client::results::{Done, Results};
@@ -22,6 +22,7 @@ Several statements run one after the other, also after one that failed, unless -
 
   quorlite execute 'INSERT INTO users(name, zip) VALUES(?, ?)' Ann 01234
   quorlite execute --transaction 'DELETE FROM a; DELETE FROM b'
+  quorlite execute --once=invoice-1042 'UPDATE accounts SET due = due - 100 WHERE id = 7'
 ";
 
 #[derive(Debug, clap::Args)]
@@ -34,9 +35,10 @@ pub(in crate::client) struct Execute {
     /// Run all statements or none of them
     #[arg(long)]
     transaction: bool,
-    /// Queue the write and return before it is applied; SQL errors are never reported, even with
-    /// --wait
-    #[arg(long, conflicts_with = "transaction")]
+    #[command(flatten)]
+    once: Once,
+    /// Queue the write and return before it is applied; SQL errors are reported only with --wait
+    #[arg(long, conflicts_with_all = ["transaction", "once"])]
     queue: bool,
     /// With --queue: wait until it is done
     #[arg(long, requires = "queue")]
@@ -53,6 +55,10 @@ pub(in crate::client) struct Execute {
 
 impl Execute {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        self.send(session).map_err(|failure| self.once.advise(failure))
+    }
+
+    fn send(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
         let mut asked = Vec::new();
         self.printing.add_to(&style, &mut asked);
@@ -67,7 +73,7 @@ impl Execute {
             asked.push(format!("timeout={}ns", timeout.as_nanos()));
         }
         let (mut batch, statements) = query::batch(self.sql.as_deref(), &self.parameters)?;
-        let parts = batch.stream(session, "db/execute", &asked, Effect::Some)?;
+        let parts = batch.write(session, "db/execute", &asked, &self.once)?;
         let check = |session: &mut Session, results: &Results<'_>| {
             if let Some(number) = results.sequence_number {
                 let object = format!("{{\"sequence_number\":{number}}}");

@@ -11,6 +11,7 @@
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
 //! | batch      | builds request bodies                         |
+//! | once       | writes with a key                             |
 //! | levels     | read consistency options                      |
 //! | printing   | output options                                |
 
@@ -19,6 +20,7 @@ mod catalog;
 mod execute;
 mod import;
 mod levels;
+mod once;
 mod parameters;
 mod printing;
 mod query;
@@ -36,7 +38,7 @@ pub(super) use import::Import;
 pub(super) use query::Query;
 pub(super) use script::Script;
 pub(super) use source::{is_stdin_ready, unreadable};
-pub(super) use watch::Watch;
+pub(super) use watch::{Question, Watch};
 
 /// Prints a non-fatal error, even with `--quiet`.
 fn complain(what: impl fmt::Display) {

@@ -97,13 +97,18 @@ pub(super) fn print_rows(
 ) -> Result<(), Failure> {
     printer.write(&mut session.output, style, rows)?;
     session.output.flush()?;
+    tell_of(session, printer, style, rows);
+    Ok(())
+}
+
+/// Says what the output of rows has lost, and their timing if requested.
+pub(super) fn tell_of(session: &Session, printer: &mut Printer, style: &Style, rows: &Rows<'_>) {
     match printer.new_loss(style, rows) {
         Some(loss) if loss.breaks_promise() => terminal::warn(loss),
         Some(loss) => session.terminal.remark(loss),
         None => {}
     }
     print_seconds(session, rows.seconds);
-    Ok(())
 }
 
 /// Prints how long a statement took.

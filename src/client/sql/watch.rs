@@ -3,6 +3,8 @@
 //! The server does the waiting. Each request names the last result by its tag, so any node can
 //! take the next one.
 
+use std::io::Write as _;
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -31,12 +33,14 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Help text below the options.
 const DETAILS: &str = "\
 The result is printed at once, and again after each change. Changes in quick succession may show as
-one. After the first answer, watch outlasts restarts and changes of the leader.
+one, and an empty result as an empty line. After the first answer, watch outlasts restarts and
+changes of the leader.
 
 Exits with 0 when --once or --until is met, and with 10 if --timeout passes first.
 
-  quorlite watch -f jsonl 'SELECT name, value FROM settings'
-  quorlite watch --once 'SELECT * FROM hosts' && systemctl reload dnsmasq
+  quorlite watch -f json 'SELECT name, value FROM settings'
+  quorlite watch -f tsv --no-headers 'SELECT address, name FROM hosts' \\
+      --exec 'cat > /run/hosts && systemctl reload dnsmasq'
   quorlite watch --until 'SELECT count(*) = 0 FROM jobs' --timeout 10m
 ";
 
@@ -52,6 +56,9 @@ pub(in crate::client) struct Watch {
     /// Exit once this query or expression is true
     #[arg(long, value_name = "SQL")]
     until: Option<String>,
+    /// Give each result to this shell command on its standard input; if it fails, exit with 1
+    #[arg(long, value_name = "COMMAND", requires = "sql")]
+    exec: Option<String>,
     /// Stop waiting after this long
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     timeout: Option<Duration>,
@@ -64,7 +71,7 @@ pub(in crate::client) struct Watch {
 }
 
 /// The request that is repeated.
-struct Question {
+pub(in crate::client) struct Question {
     target: String,
     body: Vec<u8>,
     /// The tag of the last result.
@@ -73,7 +80,10 @@ struct Question {
 
 impl Watch {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let style = self.printing.style(session)?;
+        let mut style = self.printing.style(session)?;
+        if self.exec.is_some() {
+            (style.is_terminal, style.has_colours) = (false, false);
+        }
         let (mut question, count) = self.question(&style)?;
         let began = Instant::now();
         let left =
@@ -93,8 +103,7 @@ impl Watch {
                     }
                 }
                 Err(failure) => {
-                    let may_pass = matches!(failure.status, Status::Unreachable | Status::NotReady);
-                    if is_first || !may_pass || left() <= ASK_EVERY {
+                    if is_first || !failure.may_pass() || left() <= ASK_EVERY {
                         return Err(failure);
                     }
                     if !was_away {
@@ -131,7 +140,7 @@ impl Watch {
             batch.push(&format!("SELECT ({condition}\n) IS TRUE AS met"), "", 1);
         }
         let (target, count) = (format!("db/query?{}", asked.join("&")), batch.len());
-        Ok((Question { target, body: batch.into_body(), tag: None }, count))
+        Ok((Question::new(target, batch.into_body()), count))
     }
 
     /// Prints the rows unless they are those in `shown`. Returns whether the wait is over.
@@ -155,10 +164,38 @@ impl Watch {
         let now = all.iter().map(|rows| format!("{:?}{:?}", rows.columns, rows.values)).collect();
         let before = shown.replace(now);
         let is_due = before != *shown && (before.is_some() || !self.once);
-        for rows in all.into_iter().filter(|_| is_due) {
-            printing::print_rows(session, &mut Printer::default(), style, rows)?;
+        if is_due && !all.is_empty() {
+            self.hand_on(session, style, &all)?;
         }
         Ok(is_met || self.once && is_due)
+    }
+
+    fn hand_on(
+        &self,
+        session: &mut Session,
+        style: &Style,
+        all: &[&Rows<'_>],
+    ) -> Result<(), Failure> {
+        let mut text = Vec::new();
+        for rows in all {
+            let mut printer = Printer::default();
+            printer.write(&mut text, style, rows)?;
+            printing::tell_of(session, &mut printer, style, rows);
+        }
+        let Some(command) = &self.exec else {
+            // A reader must learn that the rows are gone, and some formats print nothing then.
+            session.output.write_all(if text.is_empty() { b"\n" } else { &text })?;
+            return Ok(session.output.flush()?);
+        };
+        let ran = Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::piped()).spawn();
+        let ran = ran.and_then(|mut child| {
+            // The command need not read it.
+            child.stdin.take().map(|mut input| input.write_all(&text).ok());
+            child.wait()
+        });
+        let status = ran.map_err(|error| Failure::local("cannot run /bin/sh", &error))?;
+        let failed = || Failure::refused(format!("the command of --exec has failed ({status})"));
+        status.success().then_some(()).ok_or_else(failed)
     }
 
     fn time_out(&self) -> Result<(), Failure> {
@@ -173,8 +210,17 @@ impl Watch {
 }
 
 impl Question {
+    /// `target` ends with a parameter.
+    pub(in crate::client) fn new(target: String, body: Vec<u8>) -> Self {
+        Self { target, body, tag: None }
+    }
+
     /// Returns the result if it is new. It waits for that, but no longer than `left`.
-    fn ask(&mut self, session: &mut Session, left: Duration) -> Result<Option<Received>, Failure> {
+    pub(in crate::client) fn ask(
+        &mut self,
+        session: &mut Session,
+        left: Duration,
+    ) -> Result<Option<Received>, Failure> {
         let wait = left.min(WAIT_MAX);
         let time = wait.saturating_add(session.client.settings().timeout);
         let time = time.min(left.saturating_add(GRACE));

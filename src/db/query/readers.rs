@@ -104,6 +104,7 @@ struct Pool {
     cache: Option<Cache>,
     /// Incremented when the file or its schema changes. Connections of older generations are not reused.
     generation: u64,
+    replaced_at: Option<Instant>,
     idle: Vec<Reader>,
     lent: usize,
     watches: Vec<Weak<Watch>>,
@@ -113,8 +114,15 @@ impl Readers {
     /// Creates a pool that opens up to `connections_max` connections on demand. 0 means no limit.
     pub fn new(path: &Path, connections_max: usize) -> Self {
         let (idle, watches) = (Vec::new(), Vec::new());
-        let pool =
-            Pool { path: path.to_owned(), cache: None, generation: 0, idle, lent: 0, watches };
+        let pool = Pool {
+            path: path.to_owned(),
+            cache: None,
+            generation: 0,
+            replaced_at: None,
+            idle,
+            lent: 0,
+            watches,
+        };
         let shared = Arc::new(Shared {
             pool: Mutex::new(pool),
             returned: Condvar::new(),
@@ -195,11 +203,19 @@ impl Readers {
         let mut pool = lock(&self.shared.pool);
         let _old_cache = (cache.is_some() || pool.path != path)
             .then(|| std::mem::replace(&mut pool.cache, cache));
+        if pool.path != path {
+            pool.replaced_at = Some(os::now());
+        }
         path.clone_into(&mut pool.path);
         pool.generation += 1;
         let old = std::mem::take(&mut pool.idle);
         drop(pool);
         drop(old);
+    }
+
+    /// When another file has last become the database, if that was since the start.
+    pub(crate) fn replaced_at(&self) -> Option<Instant> {
+        lock(&self.shared.pool).replaced_at
     }
 
     /// Sets `PRAGMA foreign_keys` for later queries.

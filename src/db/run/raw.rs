@@ -112,7 +112,7 @@ pub(super) fn load_extension(connection: &Connection, path: &Path) -> Result<()>
 }
 
 /// Keeps a commit from moving pages, which it does in a database with `auto_vacuum=FULL`.
-pub(super) fn forbid_auto_vacuum(connection: &Connection) {
+pub(in crate::db) fn forbid_auto_vacuum(connection: &Connection) {
     extern "C" fn no_pages(_: *mut c_void, _: *const c_char, _: u32, _: u32, _: u32) -> u32 {
         0
     }

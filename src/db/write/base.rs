@@ -62,7 +62,7 @@ const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 /// many steps change it.
 const HELD_MAX: usize = 1024;
 
-const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
+pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
 
 /// A step and its encoded page changes.
 pub(in crate::db) struct Changed<'a> {
@@ -158,21 +158,6 @@ impl Base {
         self.connection.prepare_cached("PRAGMA page_count")?.query_row([], |row| row.get(0))
     }
 
-    /// Reads a page of the files. A missing page reads as zeros.
-    fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
-        let sql = "SELECT data FROM sqlite_dbpage('main') WHERE pgno=?1";
-        let mut select = self.connection.prepare_cached(sql)?;
-        let found = select.query_row([number], |row| {
-            let data = row.get_ref(0)?.as_blob()?;
-            into.copy_from_slice(&data[..into.len().min(data.len())]);
-            Ok(())
-        });
-        if found.optional()?.is_none() {
-            into.fill(0);
-        }
-        Ok(())
-    }
-
     /// The checksum of all pages in the files.
     pub(in crate::db) fn sum(&self) -> rusqlite::Result<Chain> {
         let mut chain = Chain::default();
@@ -207,7 +192,7 @@ impl Base {
     }
 
     fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<Written, Unwritten> {
-        let mut writing = Writing::new(self);
+        let mut writing = Writing::new(self, self.page_bytes, self.pages, &self.stale_counts);
         let mut count = 0;
         for Changed { changes, step } in steps {
             writing.take(*changes, *step)?;
@@ -226,12 +211,6 @@ impl Base {
             raw::forget_pages(&self.connection);
         }
         self.run("BEGIN IMMEDIATE")
-    }
-
-    pub(super) fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
-        self.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
-        let mut insert = self.connection.prepare_cached(INSERT)?;
-        checked::overwriting(number, || insert.execute((number, page))).map(drop)
     }
 
     /// Commits the transaction and shows it to reads, or rolls it back after a fault.
@@ -290,6 +269,47 @@ impl Base {
     }
 }
 
+/// Reads a page of the files. A missing page reads as zeros.
+pub(super) fn read_page(
+    connection: &Connection,
+    number: u32,
+    into: &mut [u8],
+) -> rusqlite::Result<()> {
+    let sql = "SELECT data FROM sqlite_dbpage('main') WHERE pgno=?1";
+    let found = connection.prepare_cached(sql)?.query_row([number], |row| {
+        let data = row.get_ref(0)?.as_blob()?;
+        into.copy_from_slice(&data[..into.len().min(data.len())]);
+        Ok(())
+    });
+    if found.optional()?.is_none() {
+        into.fill(0);
+    }
+    Ok(())
+}
+
+/// A database whose pages a transaction writes.
+pub(super) trait Files {
+    fn connection(&self) -> &Connection;
+
+    fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
+        read_page(self.connection(), number, into)
+    }
+
+    fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()>;
+}
+
+impl Files for Base {
+    fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
+        self.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
+        let mut insert = self.connection.prepare_cached(INSERT)?;
+        checked::overwriting(number, || insert.execute((number, page))).map(drop)
+    }
+}
+
 /// The result of a write transaction.
 pub(super) struct Written {
     /// Number of steps written.
@@ -308,28 +328,35 @@ pub(super) struct Ending {
 }
 
 /// An open write transaction.
-struct Writing<'b> {
-    base: &'b Base,
+pub(super) struct Writing<'b> {
+    base: &'b dyn Files,
+    page_bytes: usize,
+    stale_counts: &'b [[u8; 4]],
     /// Page count before the transaction. `pages` is the count after the steps so far.
     before: u32,
-    pages: u32,
+    pub(super) pages: u32,
     /// Pages that are yet to be written.
     held: BTreeMap<u32, Vec<u8>>,
     /// Set when no further step may be applied, because `page` could return stale content.
-    is_over: bool,
+    pub(super) is_over: bool,
     has_new_schema: bool,
 }
 
 impl<'b> Writing<'b> {
-    fn new(base: &'b Base) -> Self {
-        let (before, held) = (base.pages, BTreeMap::new());
-        Self { base, before, pages: before, held, is_over: false, has_new_schema: false }
+    pub(super) fn new(
+        base: &'b dyn Files,
+        page_bytes: usize,
+        pages: u32,
+        stale_counts: &'b [[u8; 4]],
+    ) -> Self {
+        let (held, is_over, has_new_schema) = Default::default();
+        Self { base, page_bytes, stale_counts, before: pages, pages, held, is_over, has_new_schema }
     }
 
     /// Applies one step, which must end with the leader's checksum.
-    fn take(&mut self, changes: &mut dyn BufRead, step: Step) -> Result<(), Unwritten> {
+    pub(super) fn take(&mut self, changes: &mut dyn BufRead, step: Step) -> Result<(), Unwritten> {
         let mut changes = Decoder::new(changes, step.from)?;
-        if changes.page_bytes != self.base.page_bytes {
+        if changes.page_bytes != self.page_bytes {
             return Err(Unwritten::Differs);
         }
         let mut last = self.pages;
@@ -341,7 +368,7 @@ impl<'b> Writing<'b> {
             let mut page = self.page(number)?;
             if number == 1 {
                 let cookie = page[SCHEMA_COOKIE].to_vec();
-                changes.patch_first(&mut page, &self.base.stale_counts)?;
+                changes.patch_first(&mut page, self.stale_counts)?;
                 self.has_new_schema |= page[SCHEMA_COOKIE] != cookie;
             } else {
                 changes.patch(&mut page)?;
@@ -366,7 +393,7 @@ impl<'b> Writing<'b> {
         if let Some(page) = self.held.get(&number) {
             return Ok(page.clone());
         }
-        let mut page = vec![0; self.base.page_bytes];
+        let mut page = vec![0; self.page_bytes];
         if number <= self.before {
             self.base.read(number, &mut page)?;
             without_counters(number, &mut page);
@@ -376,14 +403,14 @@ impl<'b> Writing<'b> {
 
     /// Adds zeroed pages, because the file may hold stale data past the end of the database.
     fn add_empty(&mut self, pages: Range<u32>) -> rusqlite::Result<()> {
-        let unused = PENDING_BYTE / self.base.page_bytes + 1;
+        let unused = PENDING_BYTE / self.page_bytes + 1;
         for number in pages.filter(|number| *number as usize != unused) {
-            self.hold(number, vec![0; self.base.page_bytes])?;
+            self.hold(number, vec![0; self.page_bytes])?;
         }
         Ok(())
     }
 
-    fn hold(&mut self, number: u32, page: Vec<u8>) -> rusqlite::Result<()> {
+    pub(super) fn hold(&mut self, number: u32, page: Vec<u8>) -> rusqlite::Result<()> {
         self.held.insert(number, page);
         if self.held.len() > HELD_MAX {
             self.is_over = true;
@@ -404,14 +431,14 @@ impl<'b> Writing<'b> {
     }
 
     /// Writes the remaining pages and returns whether page 1 changed.
-    fn finish(mut self) -> rusqlite::Result<bool> {
+    pub(super) fn finish(mut self) -> rusqlite::Result<bool> {
         self.write_held()?;
         let first = self.held.remove(&1);
         if let Some(first) = &first {
             self.base.insert(1, first)?;
         }
         if self.pages < self.before {
-            self.base.connection.prepare_cached(INSERT)?.execute((self.pages + 1, Null))?;
+            self.base.connection().prepare_cached(INSERT)?.execute((self.pages + 1, Null))?;
         }
         Ok(first.is_some())
     }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
-use super::base::{Base, Changed, Ending, PENDING_BYTE, SCHEMA_COOKIE};
+use super::base::{Base, Changed, Ending, Files as _, PENDING_BYTE, SCHEMA_COOKIE};
 use super::changes::{Decoder, without_counters};
 use crate::db::cache::{Page, Pages, Version};
 use crate::db::files::wal;

@@ -7,6 +7,7 @@ pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
 pub(super) mod holding;
+pub(crate) mod mirror;
 pub(crate) mod once;
 mod pausing;
 pub(super) mod place;

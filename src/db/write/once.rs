@@ -54,6 +54,13 @@ const FORGET: &str = "DELETE FROM main.quorlite_keys \
 const INSERT: &str = "INSERT INTO main.quorlite_keys(place, user, key, at, request, answer) \
     VALUES((SELECT ifnull(max(place), 0) FROM main.quorlite_keys) + ?1, ?2, ?3, ?4, ?5, ?6)";
 
+pub(crate) const KEY_RULE: &str = "a key has 1 to 255 printable ASCII characters";
+
+/// The length is the usual limit of other APIs.
+pub(crate) fn is_key(name: &str) -> bool {
+    (1..=255).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
 /// The key of a request.
 #[derive(Debug)]
 pub(crate) struct Key {

@@ -37,7 +37,7 @@ pub(in crate::node) fn open(
             None => log::info!("no members yet: waiting for a cluster to belong to"),
         },
         Action::Serve | Action::Recall(_) | Action::Warn(_) => {
-            tell_of_idle_flags(&record, settings)
+            tell_of_idle_flags(&record, settings);
         }
     }
     Ok(directory)

@@ -25,6 +25,7 @@ pub(in crate::node) struct DiskView {
     pub(in crate::node) changed: EntryId,
     /// The random seed of the `changed` entry.
     pub(in crate::node) changed_seed: u64,
+    pub(in crate::node) chain: Option<u64>,
     /// The text of [`Standing::membership`], which has the lineage.
     pub(in crate::node) membership: Arc<str>,
     pub(in crate::node) checkpoint: EntryId,
@@ -37,6 +38,7 @@ impl DiskView {
     /// Takes what identifies the data.
     pub(in crate::node) fn follow(&mut self, standing: &Standing) {
         (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
+        self.chain = standing.chain;
         if *self.membership != standing.membership {
             self.membership = standing.membership.as_str().into();
         }

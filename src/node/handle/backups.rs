@@ -113,13 +113,13 @@ impl Backups {
         }
     }
 
-    /// Pins a snapshot and starts streaming a backup of it.
+    /// Pins a snapshot and starts streaming a backup of it. Also returns its chain.
     pub(super) fn start(
         &self,
         writer: &Sender<Order>,
         format: &Format,
         compress: bool,
-    ) -> Result<Backup, BackupError> {
+    ) -> Result<(Backup, Option<u64>), BackupError> {
         // A dump has a job of its own, which includes the buffers.
         let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
         let slot = self.slot(if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
@@ -132,7 +132,8 @@ impl Backups {
         } else {
             (length, source)
         };
-        Ok(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) })
+        let source = Box::new(Slotted { source, _slot: slot });
+        Ok((Backup { id, tag, length, source }, standing.chain))
     }
 
     /// Pins a snapshot and streams its pages from byte `offset` on, if all nodes have these pages.

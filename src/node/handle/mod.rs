@@ -8,6 +8,7 @@ pub(super) mod backups;
 pub(super) mod digest;
 mod entries;
 pub(super) mod liveness;
+mod mirrors;
 pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
@@ -248,7 +249,7 @@ impl Handle {
     /// Pins a snapshot and starts streaming a backup of it.
     pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
         self.refuse_damaged()?;
-        self.inner.backups.start(&self.inner.orders, format, compress)
+        self.inner.backups.start(&self.inner.orders, format, compress).map(|(backup, _)| backup)
     }
 
     /// Like [`Self::backup`], but the source begins at byte `offset` of the database file. The

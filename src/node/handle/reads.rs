@@ -93,7 +93,8 @@ impl Handle {
         let board = &self.inner.board;
         if board.consensus.is_leading() && Arc::strong_count(&board.writes) > 1 && !self.is_legacy()
         {
-            let terms = (Allowance::Reserve, None, &Terms::default());
+            let terms = Terms { looks_since: Some(os::now()), ..Terms::default() };
+            let terms = (Allowance::Reserve, None, &terms);
             drop(self.propose_with(Work::Batch(Batch::default()), b"[]", wait_max, terms));
         }
     }

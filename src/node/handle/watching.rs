@@ -33,6 +33,16 @@ impl Handle {
         Ok(self.standing() != seen)
     }
 
+    /// How long ago a load or a copy has replaced the database, if that was since the start.
+    pub(crate) fn replaced_ago(&self) -> Option<Duration> {
+        self.inner.readers.replaced_at().map(crate::os::since)
+    }
+
+    /// Waits until this leader has applied the entries of those before it.
+    pub(crate) fn await_own_entries(&self, wait_max: Duration) -> Result<(), ReadError> {
+        self.await_leader(crate::node::Level::Weak, wait_max)
+    }
+
     /// Ends all waits for a change, so that they do not hold up the shutdown.
     pub(crate) fn end_watches(&self) {
         self.inner.board.writer.changes.end();

@@ -16,7 +16,7 @@ use crate::stats::{self, Stat};
 
 /// Greets the leader once, on a thread of its own, because a dead address must delay nothing.
 pub(super) fn start(
-    node: &Arc<impl Door + Caller + Send + Sync + 'static>,
+    node: &Arc<impl Door + Caller + Send + 'static>,
     doorstep: &Doorstep,
     addresses: &[String],
 ) -> io::Result<()> {

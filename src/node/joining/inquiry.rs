@@ -24,7 +24,7 @@ use crate::transport::CallError;
 const UNKNOWN_CALL: u16 = 409;
 
 /// Tells all other members at once that this node has started.
-pub(super) fn announce(own: &Member, node: &(impl Door + Caller + Sync)) {
+pub(super) fn announce(own: &Member, node: &(impl Door + Caller)) {
     let (question, members) = (json!({ "started": own.node_id() }), node.membership().members);
     thread::scope(|scope| {
         for member in members.values().filter(|member| member.id != own.id) {

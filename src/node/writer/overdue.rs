@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::saving::Saver;
-use crate::node::proposals::Request;
+use crate::node::proposals::Terms;
 use crate::node::requests::ProposeError;
 use crate::os;
 
@@ -35,9 +35,18 @@ impl Saver {
         if first > now {
             return;
         }
-        let is_overdue = |request: &Request| request.terms.begin_by.is_some_and(|by| by <= now);
+        self.drop_all(|terms| terms.begin_by.is_some_and(|by| by <= now));
+    }
+
+    pub(super) fn drop_old_looks(&mut self) {
+        if self.requests.iter().any(|request| request.terms.is_old_look()) {
+            self.drop_all(Terms::is_old_look);
+        }
+    }
+
+    fn drop_all(&mut self, is_dropped: impl Fn(&Terms) -> bool) {
         for request in std::mem::take(&mut self.requests) {
-            if is_overdue(&request) {
+            if is_dropped(&request.terms) {
                 request.refuse(&self.board, ProposeError::NotReady(OVERDUE.to_owned()));
             } else {
                 self.requests.push_back(request);

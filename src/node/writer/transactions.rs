@@ -31,7 +31,12 @@ impl Writer {
     pub(super) fn serve_holder(&mut self) -> bool {
         loop {
             self.watch_holder();
-            let Some(request) = self.saver().continuing.pop_front() else { break };
+            let next = self.saver().continuing.pop_front();
+            let Some(request) = next else {
+                // No write has begun behind an open transaction, so a read need not wait for it.
+                self.holder.as_ref().inspect(|_| self.saver().drop_old_looks());
+                break;
+            };
             let ticket = &request.errand().expect("only sessions continue").ticket;
             if !self.holder.as_ref().is_some_and(|holder| holder.is(ticket)) {
                 request.refuse(&self.board, ProposeError::Refused(DROPPED.to_owned()));

@@ -27,17 +27,21 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 63] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 67] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
     ("POST", "/db/request", &["query", "execute"]),
+    ("POST", "/db/once/execute", &["execute"]),
+    ("POST", "/db/once/request", &["query", "execute"]),
     ("GET", "/db/sql", &["query"]),
     ("POST", "/db/sql", &["query"]),
     ("GET", "/db/backup", &["backup"]),
     ("HEAD", "/db/backup", &["backup"]),
     ("POST", "/db/delta", &["backup"]),
     ("GET", "/db/checksums", &["backup"]),
+    ("GET", "/db/mirror", &["backup"]),
+    ("POST", "/db/mirror", &["backup"]),
     ("POST", "/db/patch", &["load"]),
     ("GET", "/db/digest", &["backup"]),
     ("GET", "/db/history", &["backup"]),
@@ -94,11 +98,14 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 63] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 26] = [
+pub(super) const FORWARDED: [&str; 29] = [
     "/db/history",
     "/db/execute",
     "/db/query",
     "/db/request",
+    "/db/once/execute",
+    "/db/once/request",
+    "/db/mirror",
     "/db/backup",
     "/db/delta",
     "/db/checksums",

@@ -7,6 +7,7 @@ mod sending;
 
 use super::complain;
 use super::levels::Levels;
+use super::once::Once;
 use super::printing::Printing;
 use super::source::{self, Shown, Source};
 use crate::client::failure::{Failure, Status};
@@ -40,13 +41,15 @@ A script with nothing but that pragma sets the cluster.
 ";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = DETAILS)]
+#[command(after_help = DETAILS, mut_arg("once", |once| once.requires("transaction")))]
 pub(in crate::client) struct Script {
     /// The file; - is standard input
     file: String,
     /// Run the file as one transaction, ignoring any BEGIN and COMMIT in it
     #[arg(long)]
     transaction: bool,
+    #[command(flatten)]
+    once: Once,
     /// Continue after an error; the exit status is still 1
     #[arg(long, conflicts_with = "transaction")]
     keep_going: bool,
@@ -130,7 +133,9 @@ impl Script {
             has_failed: false,
             progress,
         };
-        let ran = runner.run();
+        // A key belongs to one request, so the transaction must not go to a session.
+        runner.stream.is_missing = self.once.is_on();
+        let ran = runner.run().map_err(|failure| self.once.advise(failure));
         runner.stream.close(&mut runner.session.client);
         ran
     }

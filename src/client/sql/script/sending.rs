@@ -114,8 +114,12 @@ impl Runner<'_> {
         let last = statements.last().expect("there is one");
         match last.class {
             _ if self.begun.is_some() && self.nesting.is_open() => {
+                let why = match self.script.once.is_on() {
+                    true => "--once needs a single request",
+                    false => "this server has no sessions",
+                };
                 let text = format!(
-                    "this server has no sessions, and a transaction of more than {} MiB is too \
+                    "{why}, and a transaction of more than {} MiB is too \
                      large for one request, so nothing of it was sent: `quorlite restore` runs a \
                      file of any size, all of it or nothing",
                     TRANSACTION_BYTES_MAX >> 20
@@ -159,8 +163,11 @@ impl Runner<'_> {
         let mut asked = self.asked.clone();
         asked.extend(is_transaction.then(|| "transaction".to_owned()));
         let is_read = statements.iter().all(|it| it.class.is_read());
-        let effect = if is_read { Effect::None } else { Effect::Some };
-        let parts = match batch.stream(self.session, "db/request", &asked, effect) {
+        let parts = match is_read {
+            true => batch.stream(self.session, "db/request", &asked, Effect::None),
+            false => batch.write(self.session, "db/request", &asked, &self.script.once),
+        };
+        let parts = match parts {
             Ok(parts) => parts,
             Err(failure) => return Ok(Some(failure)),
         };

@@ -104,6 +104,11 @@ impl<F: FnMut(&mut Vec<u8>) -> io::Result<()>> Read for Pieces<F> {
     }
 }
 
+/// Returns the stream of the pieces that `next` puts into an empty buffer.
+pub(crate) fn in_pieces(next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
+    Pieces { piece: Cursor::default(), next }
+}
+
 /// Streams the checksums of `old`, which has `length` bytes.
 pub fn checksums(mut old: impl Read, length: u64) -> impl Read {
     let (block_bytes, mut left) = blocks_of(length);

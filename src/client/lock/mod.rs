@@ -1,0 +1,368 @@
+//! `lock`: runs a command on one box at a time.
+//!
+//! A holder counts its lease from before it sent the write, and a waiter from after it saw it. Both
+//! count on their own box's steady clock. So the holder's lease always ends first.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `row` | the lock in the database |
+//! | `guard` | the process that runs the command |
+
+pub(super) mod guard;
+mod row;
+
+use std::ffi::OsString;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use self::guard::{End, Guard};
+use self::row::{Claim, Row, Seen};
+use super::failure::{Failure, Status};
+use super::session::Session;
+use super::terminal;
+use super::values::read_duration;
+use crate::duration;
+use crate::os::family::uptime;
+
+/// The shortest lease outlasts an election, and the longest fits the row.
+const LEASES: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(2)..=Duration::from_hours(24);
+
+/// Limit on a name, as on a file's.
+const NAME_BYTES_MAX: usize = 255;
+
+/// Pause after a request that has failed.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// How long a release is tried. The lock is free after its lease anyway.
+const RELEASE_MAX: Duration = Duration::from_secs(10);
+
+/// Help text below the options.
+const DETAILS: &str = "\
+Ends with the command's status; with 11 if it did not get the lock, and with 12 if the lease was lost
+and the command was ended. The command gets the name in QUORLITE_LOCK, and a rising number in
+QUORLITE_FENCE. If a holder has vanished, getting the lock takes one lease, also with --no-wait.
+
+  quorlite lock deploy -- ./migrate.sh
+  quorlite -q lock nightly --at-least 1h -- nightly-job
+";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct Lock {
+    /// The lock's name
+    #[arg(value_parser = read_name)]
+    name: String,
+    /// Give up at once if the lock is held
+    #[arg(long, conflicts_with = "timeout")]
+    no_wait: bool,
+    /// Give up after this long
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    timeout: Option<Duration>,
+    /// Keep the lock for this long even after a quick command, and give up if another run keeps it
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    at_least: Option<Duration>,
+    /// How long the lock outlasts a holder that vanishes; it is renewed after a third of that
+    #[arg(long, value_name = "DURATION", value_parser = read_lease, default_value = "1m")]
+    lease: Duration,
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+fn read_name(text: &str) -> Result<String, &'static str> {
+    let is_name = (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
+    is_name.then(|| text.to_owned()).ok_or("a name has 1 to 255 bytes, and no control character")
+}
+
+fn read_lease(text: &str) -> Result<Duration, &'static str> {
+    let lease = read_duration(text).ok().filter(|lease| LEASES.contains(lease));
+    lease.ok_or("a lease is a duration from 2s to 24h")
+}
+
+/// What a waiter does next.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Take,
+    Wait(Duration),
+    GiveUp,
+}
+
+/// What a waiter knows beside the row.
+#[derive(Clone, Copy)]
+struct Waiter {
+    /// The leader's clock.
+    now: i64,
+    /// How long it has seen this row.
+    unchanged: Duration,
+    /// Whether it has seen another row before.
+    has_seen_life: bool,
+    /// The rest of `--timeout`.
+    left: Duration,
+    has_at_least: bool,
+}
+
+impl Waiter {
+    fn step(self, row: &Row) -> Step {
+        let lease = Duration::from_millis(row.lease.into());
+        let kept =
+            Duration::from_millis(row.kept_until.saturating_sub(self.now).try_into().unwrap_or(0));
+        let held = row.holder.as_ref().map(|_| lease.saturating_sub(self.unchanged));
+        let (held, age) = (held.unwrap_or_default(), self.now.saturating_sub(row.renewed));
+        // The clock proves nothing, but a waiter that always gave up would never get a dead lock.
+        let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_life);
+        match kept.max(held) {
+            Duration::ZERO => Step::Take,
+            _ if !kept.is_zero() && self.has_at_least => Step::GiveUp,
+            wait if !self.left.is_zero() => Step::Wait(wait.min(self.left)),
+            _ if kept.is_zero() && seems_dead => Step::Wait(held),
+            _ => Step::GiveUp,
+        }
+    }
+}
+
+/// A lock that this run holds. The times are uptimes.
+struct Held {
+    claim: Claim,
+    fence: i64,
+    /// When the last write that has succeeded was sent.
+    renewed: Duration,
+    /// Why the last renewal has failed.
+    trouble: Option<Failure>,
+}
+
+impl Held {
+    /// The last tenth of the lease allows for clocks of different speeds, and for the killing.
+    fn end(&self) -> Duration {
+        self.renewed + self.claim.lease * 9 / 10
+    }
+
+    fn until_renewal(&self) -> Duration {
+        let due = (self.renewed + self.claim.lease / 3).saturating_sub(uptime());
+        if self.trouble.is_some() { RETRY_AFTER } else { due }
+    }
+
+    fn renew_if_due(&mut self, session: &mut Session) {
+        let sent = uptime();
+        if sent < self.renewed + self.claim.lease / 3 || sent >= self.end() {
+            return;
+        }
+        self.trouble = match self.claim.renew(session) {
+            Ok(true) => {
+                self.renewed = sent;
+                None
+            }
+            Ok(false) => {
+                self.renewed = sent.saturating_sub(self.claim.lease);
+                Some(Failure::refused("its row was changed or removed"))
+            }
+            Err(failure) => {
+                session.client.move_on();
+                Some(failure)
+            }
+        };
+    }
+
+    fn release(&self, session: &mut Session) {
+        let began = Instant::now();
+        while let Err(failure) = self.claim.release(session) {
+            if began.elapsed() >= RELEASE_MAX.min(self.end().saturating_sub(uptime())) {
+                let text = "the lock is not released, and is free when its lease ends";
+                return terminal::warn(format_args!("quorlite: {text}: {failure}"));
+            }
+            session.client.move_on();
+            sleep(RETRY_AFTER);
+        }
+    }
+}
+
+impl Lock {
+    pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let mut held = self.acquire(session)?;
+        let variables =
+            [("QUORLITE_LOCK", self.name.clone()), ("QUORLITE_FENCE", held.fence.to_string())];
+        let guard = Guard::start(&self.command, variables, (held.end(), self.lease * 3 / 20));
+        let mut guard = guard.map_err(|error| {
+            held.release(session);
+            Failure::local("cannot start the command", &error)
+        })?;
+        let end = loop {
+            if let Some(end) = guard.wait(held.until_renewal()) {
+                break end;
+            }
+            held.renew_if_due(session);
+            guard.set_end(held.end());
+        };
+        let End::Status(status) = end else {
+            held.claim.release(session).ok();
+            let why = held.trouble.map_or("this process was held up".to_owned(), |it| it.text);
+            let text = format!("the lock {} is lost, so the command was ended: {why}", self.name);
+            return Err(Failure::new(Status::LockLost, text));
+        };
+        held.release(session);
+        signal_hook::low_level::exit(status)
+    }
+
+    /// Waits for the lock. After the first answer, it outlasts restarts and elections.
+    fn acquire(&self, session: &mut Session) -> Result<Held, Failure> {
+        let claim = Claim::new(&self.name, self.lease);
+        let mut wait =
+            Wait { began: Instant::now(), question: claim.question(), seen: None, changes: 0 };
+        let (fence, renewed) = loop {
+            match self.look(session, &claim, &mut wait) {
+                Ok(Some(taken)) => break taken,
+                Ok(None) => {}
+                Err(failure) => {
+                    let limit = self.limit().saturating_add(RELEASE_MAX);
+                    let is_away = wait.seen.is_none() && failure.status == Status::Unreachable;
+                    let is_late = wait.began.elapsed() >= limit;
+                    if is_away || is_late || !failure.may_pass() {
+                        return Err(failure);
+                    }
+                    session.client.move_on();
+                    sleep(RETRY_AFTER * 4);
+                    wait.question = claim.question();
+                }
+            }
+        };
+        let mut held = Held { claim, fence, renewed, trouble: None };
+        // A restore takes the row away from a holder, which learns that only at its next renewal.
+        let mut start = None;
+        while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
+            if start.is_none()
+                && let Ok((_, replaced)) = held.claim.clock(session)
+            {
+                let rest = replaced.map(|age| self.lease.saturating_sub(age)).unwrap_or_default();
+                start = Some(uptime() + rest);
+                if rest.is_zero() {
+                    break;
+                }
+                session.terminal.remark("quorlite: the database was just restored, so a holder may still run; waiting for its lease");
+            }
+            sleep(RETRY_AFTER);
+            held.renew_if_due(session);
+        }
+        Ok(held)
+    }
+
+    fn limit(&self) -> Duration {
+        if self.no_wait { Duration::ZERO } else { self.timeout.unwrap_or(Duration::MAX) }
+    }
+
+    /// Takes one step of the wait. Returns the fencing number and the start of the lease.
+    fn look(
+        &self,
+        session: &mut Session,
+        claim: &Claim,
+        wait: &mut Wait,
+    ) -> Result<Option<(i64, Duration)>, Failure> {
+        let step = match &wait.seen {
+            None => Step::Wait(session.client.settings().timeout),
+            Some((Some(row), since)) if !claim.is_own(row) => {
+                let (now, _) = claim.clock(session)?;
+                let left = self.limit().saturating_sub(wait.began.elapsed());
+                let (has_seen_life, has_at_least) = (wait.changes > 1, self.at_least.is_some());
+                Waiter { now, unchanged: since.elapsed(), has_seen_life, left, has_at_least }
+                    .step(row)
+            }
+            Some(_) => Step::Take,
+        };
+        let row = wait.seen.as_ref().and_then(|(row, _)| row.as_ref());
+        let time = match step {
+            Step::GiveUp => {
+                session.terminal.remark(format_args!("quorlite: {}", self.refusal(row)));
+                return Err(Failure::silent(Status::Locked));
+            }
+            Step::Wait(time) => time,
+            Step::Take => {
+                let (sent, token) = (uptime(), row.map(|row| row.token.as_str()));
+                if let Some(fence) =
+                    claim.take(session, token, self.at_least.unwrap_or_default())?
+                {
+                    return Ok(Some((fence, sent)));
+                }
+                wait.question = claim.question();
+                self.lease
+            }
+        };
+        if let Some(row) = row::next(session, &mut wait.question, time)?
+            && wait.seen.as_ref().is_none_or(|(before, _)| *before != row)
+        {
+            (wait.seen, wait.changes) = (Some((row, Instant::now())), wait.changes + 1);
+        }
+        Ok(None)
+    }
+
+    fn refusal(&self, row: Option<&Row>) -> String {
+        let holder =
+            row.and_then(|row| row.holder.as_deref()?.rsplit_once(' ')?.0.rsplit_once(' '));
+        let state = holder.map_or("kept after a run (--at-least)".to_owned(), |(host, process)| {
+            format!("held by process {process} on {host}")
+        });
+        let waited = self.timeout.map(|time| format!(" after {}", duration::print(time)));
+        format!("the lock {} is {state}{}", self.name, waited.unwrap_or_default())
+    }
+}
+
+/// The state of a wait for the lock.
+struct Wait {
+    began: Instant,
+    question: super::sql::Question,
+    /// The last answer, and when it first came.
+    seen: Option<(Seen, Instant)>,
+    /// The number of different answers.
+    changes: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn held() -> Row {
+        let holder = Some("box 1 a".to_owned());
+        Row { holder, token: String::new(), lease: 60_000, renewed: 100_000, kept_until: 0 }
+    }
+
+    const PATIENT: Waiter = Waiter {
+        now: 101_000,
+        unchanged: Duration::ZERO,
+        has_seen_life: false,
+        left: Duration::MAX,
+        has_at_least: false,
+    };
+
+    #[test]
+    fn no_clock_frees_a_lock_before_its_lease_was_watched() {
+        for now in [i64::MIN, 0, 100_000, 161_000, i64::MAX] {
+            for left in [Duration::ZERO, Duration::MAX] {
+                let row = Row { kept_until: i64::MIN, ..held() };
+                let after = |unchanged| Waiter { now, left, unchanged, ..PATIENT }.step(&row);
+                assert_ne!(after(59 * SECOND), Step::Take, "{now}");
+                assert_eq!(after(60 * SECOND), Step::Take, "{now}");
+            }
+        }
+    }
+
+    #[test]
+    fn without_patience_only_a_holder_that_seems_dead_is_waited_for() {
+        let hasty = Waiter { left: Duration::ZERO, ..PATIENT };
+        assert_eq!(hasty.step(&held()), Step::GiveUp);
+        for now in [161_000, 100_000] {
+            assert_eq!(Waiter { now, ..hasty }.step(&held()), Step::Wait(60 * SECOND));
+        }
+        assert_eq!(
+            Waiter { now: 100_000, has_seen_life: true, ..hasty }.step(&held()),
+            Step::GiveUp
+        );
+    }
+
+    #[test]
+    fn a_kept_lock_is_waited_for_only_by_who_keeps_none() {
+        let kept = Row { holder: None, kept_until: 103_000, ..held() };
+        assert_eq!(PATIENT.step(&kept), Step::Wait(2 * SECOND));
+        assert_eq!(Waiter { has_at_least: true, ..PATIENT }.step(&kept), Step::GiveUp);
+        assert_eq!(Waiter { has_at_least: true, now: 103_000, ..PATIENT }.step(&kept), Step::Take);
+    }
+}

@@ -1,0 +1,164 @@
+//! A lock's row in the table `quorlite_locks`.
+//!
+//! Every change gives the row a new random token. A waiter that has seen one token for a whole
+//! lease knows that the holder has stopped, whatever the wall clocks say. It takes the lock only if
+//! the token is still that one. All writes may be repeated.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::failure::Failure;
+use crate::client::results::{Outcome, Received};
+use crate::client::session::Session;
+use crate::client::sql::Question;
+use crate::os;
+
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorlite_locks(name TEXT PRIMARY KEY, \
+    holder TEXT, token TEXT NOT NULL, fence INTEGER NOT NULL, lease INTEGER NOT NULL, \
+    renewed INTEGER NOT NULL, kept_until INTEGER NOT NULL) WITHOUT ROWID";
+
+/// The leader's clock in milliseconds.
+const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
+
+const LOOK: &str = "SELECT json_object('holder', holder, 'token', token, 'lease', lease, \
+    'renewed', renewed, 'kept_until', kept_until) FROM quorlite_locks WHERE name = ?";
+
+/// The milliseconds since a file has replaced the leader's database.
+const REPLACED_HEADER: &str = "x-quorlite-replaced";
+
+/// The times are in milliseconds, by the leader's clock.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+pub(super) struct Row {
+    /// `None` after a release.
+    pub(super) holder: Option<String>,
+    pub(super) token: String,
+    pub(super) lease: u32,
+    pub(super) renewed: i64,
+    pub(super) kept_until: i64,
+}
+
+/// One run's claim on a lock.
+pub(super) struct Claim {
+    name: String,
+    holder: String,
+    pub(super) lease: Duration,
+}
+
+impl Claim {
+    pub(super) fn new(name: &str, lease: Duration) -> Self {
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let holder = format!("{host} {} {}", std::process::id(), os::random_name());
+        Self { name: name.to_owned(), holder, lease }
+    }
+
+    pub(super) fn is_own(&self, row: &Row) -> bool {
+        row.holder.as_ref() == Some(&self.holder)
+    }
+
+    pub(super) fn question(&self) -> Question {
+        Question::new(
+            "db/query?transaction".to_owned(),
+            json!([[LOOK, self.name]]).to_string().into(),
+        )
+    }
+
+    /// Takes the lock if its token is still `seen`. Returns the fencing number.
+    ///
+    /// The number follows the clock, so that it also rises after a restore of an older row.
+    pub(super) fn take(
+        &self,
+        session: &mut Session,
+        seen: Option<&str>,
+        at_least: Duration,
+    ) -> Result<Option<i64>, Failure> {
+        let sql = format!(
+            "INSERT INTO quorlite_locks VALUES(?1, ?2, ?3, {NOW}, ?4, {NOW}, iif(?5, {NOW} + ?5, 0)) \
+             ON CONFLICT DO UPDATE SET holder = ?2, token = ?3, fence = max(fence + 1, {NOW}), \
+             lease = ?4, renewed = {NOW}, kept_until = excluded.kept_until \
+             WHERE token IS ?6 OR holder = ?2 RETURNING fence"
+        );
+        let (lease, kept) = (self.lease.as_millis(), at_least.as_millis());
+        let take = json!([sql, self.name, self.holder, os::random_name(), lease, kept, seen]);
+        self.write(session, &json!([[CREATE], take]))
+    }
+
+    /// Returns whether the lock is still this run's.
+    pub(super) fn renew(&self, session: &mut Session) -> Result<bool, Failure> {
+        self.update(session, &format!("renewed = {NOW}")).map(|fence| fence.is_some())
+    }
+
+    pub(super) fn release(&self, session: &mut Session) -> Result<(), Failure> {
+        self.update(session, "holder = NULL").map(drop)
+    }
+
+    fn update(&self, session: &mut Session, change: &str) -> Result<Option<i64>, Failure> {
+        let sql = format!(
+            "UPDATE quorlite_locks SET token = ?, {change} WHERE name = ? AND holder = ? \
+             RETURNING fence"
+        );
+        let update = json!([[sql, os::random_name(), self.name, self.holder]]);
+        absent_as_none(self.write(session, &update))
+    }
+
+    /// One request may take an eighth of the lease, so that another node can be tried in time.
+    fn write(&self, session: &mut Session, statements: &Value) -> Result<Option<i64>, Failure> {
+        let patience = Patience::Within(self.lease / 8);
+        let (target, body) = ("db/execute?transaction", statements.to_string());
+        let (body, effect) = (Body::Json(body.as_bytes()), Effect::None);
+        let call = Call { method: "POST", target, headers: &[], body, effect, patience };
+        value(&Received::of(session.client.send(call)?, effect)?)
+    }
+
+    /// Returns the leader's clock, and how long ago its database was replaced.
+    pub(super) fn clock(&self, session: &mut Session) -> Result<(i64, Option<Duration>), Failure> {
+        let body = json!([format!("SELECT {NOW}")]).to_string();
+        let (target, body) = ("db/query?watch=1s", Body::Json(body.as_bytes()));
+        let (effect, patience) = (Effect::None, Patience::Within(self.lease / 8));
+        let call = Call { method: "POST", target, headers: &[], body, effect, patience };
+        let answer = session.client.send(call)?;
+        let replaced = answer.header(REPLACED_HEADER).and_then(|text| text.parse().ok());
+        let now = value(&Received::of(answer, effect)?)?.ok_or_else(Failure::not_of_this_api)?;
+        Ok((now, replaced.map(Duration::from_millis)))
+    }
+}
+
+/// Waits up to `time` for another row than the question has seen. The inner `None` is no row.
+pub(super) fn next(
+    session: &mut Session,
+    question: &mut Question,
+    time: Duration,
+) -> Result<Option<Seen>, Failure> {
+    let text = match question.ask(session, time) {
+        Ok(None) => return Ok(None),
+        Ok(Some(received)) => value::<String>(&received),
+        Err(failure) => Err(failure),
+    };
+    let row = absent_as_none(text)?.map(|text| serde_json::from_str(&text)).transpose();
+    let bad = |error| Failure::refused(format!("the lock's row in quorlite_locks is odd: {error}"));
+    Ok(Some(row.map_err(bad)?))
+}
+
+/// The row, if there is one.
+pub(super) type Seen = Option<Row>;
+
+/// The table appears with the first lock, and a restore may take it away.
+fn absent_as_none<T>(found: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
+    match found {
+        Err(failure) if failure.text.starts_with("no such table") => Ok(None),
+        found => found,
+    }
+}
+
+/// The first value of the last statement.
+fn value<T: for<'d> Deserialize<'d>>(received: &Received) -> Result<Option<T>, Failure> {
+    match received.results()?.results.last() {
+        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
+        Some(Outcome::Rows(rows)) => (rows.values.iter().flatten().next())
+            .map(|cell| serde_json::from_str(cell.get()).map_err(|_| Failure::not_of_this_api()))
+            .transpose(),
+        Some(Outcome::Done(_)) | None => Ok(None),
+    }
+}

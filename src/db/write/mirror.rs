@@ -1,0 +1,351 @@
+//! A plain SQLite file that follows the database, for readers in other processes.
+//!
+//! It is written through `sqlite_dbpage` in WAL mode, so readers see whole entries and never wait.
+//! Its pages are the node's, but for the schema's version. A restore can bring another schema with
+//! the same version, which readers would not notice. So the mirror counts its own.
+//!
+//! A response for a mirror has numbers of eight bytes, in little-endian order:
+//!
+//! | response | content |
+//! |---|---|
+//! | to checksums | a [`Position`], then a delta |
+//! | to a position | the last entry covered, the last one applied, then steps |
+//! | a step | its entry, the chain after it, the length of its changes, the changes |
+
+use std::cell::RefCell;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufRead, Read};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+
+use super::base::{self, Files, SCHEMA_COOKIE, Unwritten, Writing};
+use super::changes::{Chain, without_counters};
+use super::draft::Step;
+use crate::db::copies::delta::{self, Patched};
+use crate::db::run::fault::{Fault, FaultKind};
+use crate::db::run::raw;
+
+/// How long another writer or a reader may hold the mirror up, before it tries again.
+const BUSY_MAX: Duration = Duration::from_secs(2);
+
+/// A larger WAL is copied into the file, and shrinks to this size. It is SQLite's usual one.
+const WAL_BYTES_KEPT: u64 = 4 << 20;
+
+/// The offset of the page size, and the length of the header (SQLite: fileformat2.html, 1.3).
+const PAGE_SIZE_AT: usize = 16;
+const HEADER_BYTES: usize = 100;
+
+/// Which state of which database a mirror has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// A checksum of the cluster's name. Two clusters may load different files at one index.
+    pub(crate) cluster: u64,
+    pub(crate) index: u64,
+    pub(crate) chain: u64,
+}
+
+impl Position {
+    pub(crate) fn text(self) -> String {
+        format!("{}-{}-{}", self.cluster, self.index, self.chain)
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let numbers: Option<Vec<u64>> = text.split('-').map(|it| it.parse().ok()).collect();
+        let [cluster, index, chain] = numbers?.try_into().ok()?;
+        Some(Self { cluster, index, chain })
+    }
+
+    pub(crate) fn bytes(self) -> Vec<u8> {
+        encode(&[self.cluster, self.index, self.chain])
+    }
+
+    pub(crate) fn read(from: &mut dyn Read) -> io::Result<Self> {
+        let [cluster, index, chain] = decode(from)?;
+        Ok(Self { cluster, index, chain })
+    }
+}
+
+pub(crate) fn encode(numbers: &[u64]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
+}
+
+fn decode<const N: usize>(from: &mut dyn Read) -> io::Result<[u64; N]> {
+    let mut bytes = [[0; 8]; N];
+    from.read_exact(bytes.as_flattened_mut())?;
+    Ok(bytes.map(u64::from_le_bytes))
+}
+
+/// Why a mirror was not updated. It still holds whole entries.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MirrorError {
+    #[error("it was changed by another program, or is damaged")]
+    Changed,
+    #[error("it cannot be mended in place")]
+    Unusable,
+    #[error("the answer was cut short: {0}")]
+    Cut(#[from] io::Error),
+    #[error("{0}")]
+    Local(String),
+}
+
+impl From<rusqlite::Error> for MirrorError {
+    fn from(error: rusqlite::Error) -> Self {
+        match error.sqlite_error_code() {
+            Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => Self::Unusable,
+            _ => Self::Local(error.to_string()),
+        }
+    }
+}
+
+impl From<Unwritten> for MirrorError {
+    fn from(error: Unwritten) -> Self {
+        match error {
+            Unwritten::Differs | Unwritten::Fault(Fault { kind: FaultKind::Damaged, .. }) => {
+                Self::Changed
+            }
+            Unwritten::Fault(fault) => Self::Local(fault.to_string()),
+        }
+    }
+}
+
+pub(crate) struct Mirror {
+    connection: Connection,
+    path: PathBuf,
+    page_bytes: usize,
+    pages: u32,
+    /// Page 1 as the node has it, and the version of the schema that the file has instead.
+    first: RefCell<(Vec<u8>, u32)>,
+    /// What shows another program's write, as the last commit has left it.
+    traces: Traces,
+}
+
+/// SQLite's count of other connections' commits, and the inode, size and time of file and WAL.
+type Traces = (i64, [Option<(u64, u64, i64, i64)>; 2]);
+
+/// The name of a file that belongs to `path`.
+pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
+    PathBuf::from([path.as_os_str(), ending.as_ref()].join("".as_ref()))
+}
+
+impl Mirror {
+    /// Opens a file of any content. Only [`Self::mend`] makes it a mirror.
+    pub(crate) fn open(path: &Path) -> Result<Self, MirrorError> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Connection::open_with_flags(path, flags)?;
+        connection.busy_timeout(BUSY_MAX)?;
+        raw::forbid_auto_vacuum(&connection);
+        // The WAL and its index stay, because a reader without the right to write cannot make them.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        // A writable schema may be a damaged one.
+        connection.execute_batch(&format!(
+            "PRAGMA writable_schema=ON; PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;
+             PRAGMA wal_autocheckpoint=0; PRAGMA journal_size_limit={WAL_BYTES_KEPT}"
+        ))?;
+        let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, u32>(0));
+        let (page_bytes, pages) = (number("page_size")? as usize, number("page_count")?);
+        let mut first = vec![0; page_bytes];
+        base::read_page(&connection, 1, &mut first)?;
+        let version = u32::from_be_bytes(first[SCHEMA_COOKIE].try_into().expect("it has four"));
+        let (path, first, traces) = (path.to_owned(), (first, version).into(), Traces::default());
+        let mut mirror = Self { connection, path, page_bytes, pages, first, traces };
+        mirror.traces = mirror.find_traces()?;
+        Ok(mirror)
+    }
+
+    /// Closes the file, and writes its header again, so that it opens even if that was destroyed.
+    /// Returns false if its name has gone to another file.
+    pub(crate) fn close(self) -> bool {
+        let inode = self.inode();
+        let Self { connection, path, first, .. } = self;
+        drop(connection);
+        let is_own = |file: &File| file.metadata().ok().map(|found| found.ino()) == inode;
+        let file = OpenOptions::new().read(true).write(true).open(path).ok().filter(is_own);
+        let (first, mut start) = (first.into_inner().0, [0; 24]);
+        file.is_some_and(|file| {
+            let is_whole = file.read_exact_at(&mut start, 0).is_ok() && first.starts_with(&start);
+            is_whole || file.write_all_at(&first, 0).is_ok()
+        })
+    }
+
+    fn find_traces(&self) -> rusqlite::Result<Traces> {
+        let commits = self.connection.pragma_query_value(None, "data_version", |row| row.get(0))?;
+        let of = |ending| {
+            let found = fs::metadata(beside(&self.path, ending)).ok()?;
+            Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
+        };
+        Ok((commits, ["", "-wal"].map(of)))
+    }
+
+    /// The checksums for a delta.
+    pub(crate) fn checksums(&self) -> Result<Vec<u8>, MirrorError> {
+        let (length, mut sums) = (u64::from(self.pages) * self.page_bytes as u64, Vec::new());
+        let _snapshot = self.connection.unchecked_transaction()?;
+        let read = delta::checksums(self.content(), length).read_to_end(&mut sums);
+        read.map(|_| sums).map_err(|_| MirrorError::Unusable)
+    }
+
+    fn content(&self) -> impl Read + '_ {
+        let mut numbers = 1..=self.pages;
+        delta::in_pieces(move |page: &mut Vec<u8>| {
+            let Some(number) = numbers.next() else { return Ok(()) };
+            page.resize(self.page_bytes, 0);
+            base::read_page(&self.connection, number, page).map_err(io::Error::other)
+        })
+    }
+
+    /// Applies the delta for [`Self::checksums`], in one transaction.
+    pub(crate) fn mend(&mut self, delta: &mut dyn Read) -> Result<(), MirrorError> {
+        self.transaction(|mirror, writing| {
+            let mut new = Patched::new(mirror.content(), delta)?;
+            let (mut page, mut old) = (vec![0; mirror.page_bytes], vec![0; mirror.page_bytes]);
+            let pages = u32::try_from(new.length() / page.len() as u64).unwrap_or(u32::MAX);
+            for number in 1..=pages.max(1) {
+                new.read_exact(&mut page).map_err(|error| match error {
+                    _ if new.is_misfit() => MirrorError::Changed,
+                    _ if new.sha256().is_some() => MirrorError::Unusable,
+                    error => error.into(),
+                })?;
+                base::read_page(&mirror.connection, number, &mut old)?;
+                if number == 1 && page[PAGE_SIZE_AT..][..2] != old[PAGE_SIZE_AT..][..2] {
+                    return Err(MirrorError::Unusable);
+                } else if number == 1 {
+                    // No version of the node's is like this one, so readers get a new one.
+                    mirror.first.borrow_mut().0.clear();
+                }
+                if number == 1 || number > mirror.pages || page != old {
+                    writing.hold(number, page.clone())?;
+                }
+            }
+            writing.pages = pages;
+            Ok(())
+        })?;
+        // A WAL that was damaged must not be needed again.
+        self.checkpoint("TRUNCATE")
+    }
+
+    /// Only this changes the file itself. Readers or a full disk may put it off.
+    fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
+        if self.check_untouched().is_ok() {
+            self.connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")).ok();
+            let (_, now) = self.find_traces()?;
+            if now[0].map(|(inode, ..)| inode) == self.inode() {
+                self.traces.1 = now;
+            }
+        }
+        Ok(())
+    }
+
+    fn inode(&self) -> Option<u64> {
+        self.traces.1[0].map(|(inode, ..)| inode)
+    }
+
+    /// Applies the response to a position. Returns whether the node had no later entries.
+    pub(crate) fn follow(
+        &mut self,
+        at: &mut Position,
+        from: &mut dyn BufRead,
+    ) -> Result<bool, MirrorError> {
+        let [covered, applied] = decode(from)?;
+        self.check_untouched()?;
+        while !from.fill_buf()?.is_empty() {
+            let mut reached = *at;
+            self.transaction(|_, writing| {
+                while !writing.is_over && !from.fill_buf()?.is_empty() {
+                    let [index, chain, bytes] = decode(from)?;
+                    let step = Step { from: Chain(reached.chain), to: Chain(chain) };
+                    let mut changes = (&mut *from).take(bytes);
+                    let taken = writing.take(&mut changes, step);
+                    // A response that has broken off says nothing about the file.
+                    io::copy(&mut changes, &mut io::sink())?;
+                    taken?;
+                    reached = Position { index, chain, ..reached };
+                }
+                Ok(())
+            })?;
+            *at = reached;
+            if self.traces.1[1].is_some_and(|(_, bytes, ..)| bytes > WAL_BYTES_KEPT) {
+                self.checkpoint("PASSIVE")?;
+            }
+        }
+        at.index = covered;
+        Ok(covered >= applied)
+    }
+
+    /// Takes all tables away, so that the readers of a file that is replaced get errors.
+    pub(crate) fn retire(mut self) {
+        let emptied = self.transaction(|mirror, writing| {
+            let mut first = std::mem::take(&mut mirror.first.borrow_mut().0);
+            first[HEADER_BYTES..].fill(0);
+            // A leaf without cells, whose content begins at the end of the page.
+            first[HEADER_BYTES] = 13;
+            first.copy_within(PAGE_SIZE_AT..=PAGE_SIZE_AT, HEADER_BYTES + 5);
+            Ok(writing.hold(1, first)?)
+        });
+        drop(emptied);
+    }
+
+    fn check_untouched(&self) -> Result<(), MirrorError> {
+        let is_same = self.find_traces().is_ok_and(|now| now == self.traces);
+        is_same.then_some(()).ok_or(MirrorError::Changed)
+    }
+
+    fn transaction(
+        &mut self,
+        work: impl FnOnce(&Self, &mut Writing<'_>) -> Result<(), MirrorError>,
+    ) -> Result<(), MirrorError> {
+        let before = self.first.borrow().clone();
+        // Loading the schema parses pages, which must not be in the cache when they are written.
+        base::read_page(&self.connection, 1, &mut [])?;
+        raw::forget_pages(&self.connection);
+        let write = || {
+            let transaction = rusqlite::Transaction::new_unchecked(
+                &self.connection,
+                rusqlite::TransactionBehavior::Immediate,
+            )?;
+            self.check_untouched()?;
+            let mut writing = Writing::new(self, self.page_bytes, self.pages, &[]);
+            let done = work(self, &mut writing).and_then(|()| {
+                let pages = writing.pages;
+                writing.finish()?;
+                transaction.commit()?;
+                Ok(pages)
+            });
+            Ok::<_, MirrorError>(done)
+        };
+        let done = write()?;
+        self.traces.1[1] = self.find_traces()?.1[1];
+        self.pages = done.inspect_err(|_| *self.first.borrow_mut() = before)?;
+        Ok(())
+    }
+}
+
+impl Files for Mirror {
+    fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
+        if number != 1 {
+            return base::read_page(&self.connection, number, into);
+        }
+        into.copy_from_slice(&self.first.borrow().0);
+        Ok(())
+    }
+
+    fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
+        let mut own = page.to_vec();
+        if number == 1 {
+            let (first, version) = &mut *self.first.borrow_mut();
+            let is_new = first.get(SCHEMA_COOKIE) != page.get(SCHEMA_COOKIE);
+            *version = version.wrapping_add(is_new.into());
+            without_counters(number, &mut own);
+            first.clone_from(&own);
+            own[SCHEMA_COOKIE].copy_from_slice(&version.to_be_bytes());
+        }
+        self.connection.prepare_cached(base::INSERT)?.execute((number, own)).map(drop)
+    }
+}

@@ -1,0 +1,79 @@
+//! A process and its descendants: passing a socket on, and ending all of them.
+
+use std::collections::BTreeSet;
+use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, io};
+
+use rustix::io::{Errno, FdFlags, fcntl_setfd};
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use rustix::time::{ClockId, clock_gettime};
+
+/// Interval between two looks at the processes that are to end.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// The time since the boot. Unlike `Instant`, it goes on while the machine is suspended.
+pub(crate) fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+}
+
+/// Takes a descriptor that the parent has left open for this process alone.
+#[expect(unsafe_code, reason = "only a number names an inherited descriptor")]
+pub(crate) fn inherited(number: RawFd) -> io::Result<OwnedFd> {
+    if number <= 2 {
+        return Err(Errno::BADF.into());
+    }
+    fs::symlink_metadata(format!("/proc/self/fd/{number}"))?;
+    // SAFETY: it is open, and the caller has opened nothing yet.
+    let owned = unsafe { OwnedFd::from_raw_fd(number) };
+    fcntl_setfd(&owned, FdFlags::CLOEXEC)?;
+    Ok(owned)
+}
+
+/// Makes the kernel kill the command when the calling thread ends.
+#[expect(unsafe_code, reason = "only the child itself can ask for that")]
+pub(crate) fn die_with_parent(command: &mut Command) {
+    let ask = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
+    // SAFETY: it makes one system call, and allocates nothing.
+    unsafe { command.pre_exec(ask) };
+}
+
+/// Makes orphans among this process's descendants its children, so that none can get away.
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Ok(process::set_child_subreaper(Some(process::getpid()))?)
+}
+
+/// Sends SIGTERM to each child, and SIGKILL from the [`uptime`] `kill_at` on. Returns when no
+/// descendant is left.
+pub(crate) fn end_descendants(kill_at: Duration) {
+    let mut asked = BTreeSet::new();
+    loop {
+        match process::wait(WaitOptions::NOHANG) {
+            Err(Errno::CHILD) => return,
+            Ok(Some(_)) | Err(_) => continue,
+            Ok(None) => {}
+        }
+        for child in children() {
+            // A child may have ended meanwhile.
+            if uptime() >= kill_at {
+                process::kill_process(child, Signal::KILL).ok();
+            } else if asked.insert(child.as_raw_pid()) {
+                process::kill_process(child, Signal::TERM).ok();
+            }
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+}
+
+fn children() -> impl Iterator<Item = Pid> {
+    let own = std::process::id().to_string();
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
+        let process = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let status = fs::read(entry.path().join("stat")).ok()?;
+        // The name comes before, in brackets, and may hold anything.
+        let after_name = status.rsplit(|byte| *byte == b')').next()?;
+        (after_name.split(|byte| *byte == b' ').nth(2)? == own.as_bytes()).then_some(process)
+    })
+}

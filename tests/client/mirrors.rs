@@ -1,0 +1,155 @@
+//! `mirror`, judged by plain SQLite connections.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use rusqlite::Connection;
+use rusqlite::types::Value;
+
+use crate::client::program::{Running, quorlite};
+use crate::support::disk::Disk;
+use crate::support::eventually;
+use crate::support::server::{START_MAX, Server};
+
+const FILL: &str = "INSERT INTO t SELECT randomblob(3000) FROM generate_series(1, 1000)";
+
+fn start(server: &Server, folder: &Path) -> (Running, PathBuf) {
+    let path = folder.join("mirror.db");
+    let mirror = quorlite(server, &["mirror", path.to_str().unwrap()]).start();
+    eventually("it is there", START_MAX, || path.exists().then_some(()));
+    (mirror, path)
+}
+
+fn value(reader: &Connection, sql: &str) -> Option<Value> {
+    reader.query_row(sql, [], |row| row.get(0)).ok()
+}
+
+fn await_value(reader: &Connection, sql: &str, wanted: i64) {
+    eventually(sql, START_MAX, || (value(reader, sql) == Some(wanted.into())).then_some(()));
+    assert_eq!(value(reader, "PRAGMA integrity_check"), Some("ok".to_owned().into()));
+}
+
+fn errors(server: &Server) -> String {
+    fs::read_to_string(server.scratch().join("errors")).unwrap()
+}
+
+fn restore(server: &Server, sql: &str) {
+    let path = server.scratch().join("other.db");
+    fs::remove_file(&path).ok();
+    Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+    assert!(server.post_bytes("/db/load", &fs::read(path).unwrap()).is_success());
+}
+
+#[test]
+fn an_open_reader_follows_every_kind_of_change_without_a_comparison() {
+    let server = Server::fresh();
+    server.execute(&["PRAGMA auto_vacuum=FULL", "VACUUM", "CREATE TABLE t(a)"]);
+    let (_mirror, path) = start(&server, server.scratch());
+    let reader = Connection::open(path).unwrap();
+    for (sql, question, wanted) in [
+        (FILL, "SELECT count(*) FROM t", 1000),
+        ("ALTER TABLE t ADD b DEFAULT 7", "SELECT max(b) FROM t", 7),
+        ("DELETE FROM t WHERE rowid > 10", "SELECT count(*) FROM t", 10),
+        ("CREATE VIRTUAL TABLE f USING fts5(x)", "SELECT count(*) FROM f", 0),
+        ("INSERT INTO f VALUES('a b')", "SELECT count(*) FROM f('b')", 1),
+        ("DROP TABLE t; VACUUM", "SELECT count(*) FROM sqlite_schema WHERE name = 't'", 0),
+    ] {
+        server.execute(&[sql]);
+        await_value(&reader, question, wanted);
+    }
+    assert_eq!(errors(&server), "");
+}
+
+#[test]
+fn a_restore_with_the_same_schema_version_reaches_open_readers() {
+    let server = Server::fresh();
+    restore(&server, "CREATE TABLE t(a, b); INSERT INTO t VALUES(1, zeroblob(99999))");
+    let (_mirror, path) = start(&server, server.scratch());
+    let reader = Connection::open(&path).unwrap();
+    await_value(&reader, "SELECT a FROM t", 1);
+    restore(&server, "CREATE TABLE t(b, a); INSERT INTO t VALUES(2, 3)");
+    await_value(&reader, "SELECT a FROM t", 3);
+    server.execute(&["UPDATE t SET a = 4", "CREATE TABLE u(c)"]);
+    await_value(&reader, "SELECT a + (SELECT count(*) FROM u) FROM t", 4);
+    assert_eq!(errors(&server), "");
+    restore(&server, "PRAGMA page_size=1024; CREATE TABLE t(a); INSERT INTO t VALUES(5)");
+    let anew = || value(&Connection::open(&path).ok()?, "SELECT a FROM t");
+    eventually("it is made anew", START_MAX, || {
+        (path.exists() && anew() == Some(5.into())).then_some(())
+    });
+    assert_eq!(value(&reader, "SELECT a FROM t"), None, "an old reader must not read old data");
+}
+
+#[test]
+fn writes_and_damage_of_others_are_put_right_also_after_a_kill() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)", FILL, "CREATE TABLE n AS SELECT 0 AS n"]);
+    let (mut mirror, path) = start(&server, server.scratch());
+    let open = || File::options().write(true).open(&path).unwrap();
+    let harms: [&dyn Fn(); 6] = [
+        &|| Connection::open(&path).unwrap().execute_batch("DROP TABLE t").unwrap(),
+        &|| open().write_all_at(&[7; 9000], 400_000).unwrap(),
+        &|| open().write_all_at(&[0; 50], 0).unwrap(),
+        &|| open().write_all_at(&[9; 3000], 100).unwrap(),
+        &|| open().set_len(20_000).unwrap(),
+        &|| fs::remove_file(&path).unwrap(),
+    ];
+    let both = [false, true].into_iter().flat_map(|is_killed| harms.map(|it| (is_killed, it)));
+    for (round, (is_killed, harm)) in (1..).zip(both) {
+        if is_killed {
+            drop(mirror);
+            harm();
+            mirror = start(&server, server.scratch()).0;
+        } else {
+            harm();
+        }
+        server.execute(&["UPDATE n SET n = n + 1"]);
+        await_sound(&path, 2 * round - 1);
+        // The next harm comes after the checkpoint that ends a comparison.
+        server.execute(&["UPDATE n SET n = n + 1"]);
+        await_sound(&path, 2 * round);
+    }
+}
+
+fn await_sound(path: &Path, count: i64) {
+    let sql = "SELECT n FROM n, pragma_integrity_check WHERE integrity_check = 'ok' \
+                   AND (SELECT count(*) FROM t) = 1000";
+    eventually(&format!("write {count}"), START_MAX, || {
+        let flags = rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY;
+        let found = value(&Connection::open_with_flags(path, flags).ok()?, sql);
+        (found == Some(count.into())).then_some(())
+    });
+}
+
+#[test]
+fn it_overwrites_no_other_file_runs_once_and_tells_its_age() {
+    let mut server = Server::fresh();
+    fs::write(server.scratch().join("own.db"), "precious").unwrap();
+    quorlite(&server, &["mirror", "own.db"]).run().fails(1, "is no mirror");
+    let (mirror, _) = start(&server, server.scratch());
+    quorlite(&server, &["mirror", "--once", "mirror.db"]).run().fails(1, "another process");
+    server.kill9();
+    let age =
+        || quorlite(&server, &["mirror", "--age", "mirror.db"]).run().stdout.trim().parse::<u64>();
+    eventually("it grows older", START_MAX, || age().ok().filter(|age| (2..600).contains(age)));
+    drop(mirror);
+    assert!(age().is_ok_and(|age| (1..600).contains(&age)));
+    quorlite(&server, &["mirror", "--once", "mirror.db"]).run().fails(3, "cannot reach");
+}
+
+#[test]
+fn on_a_full_disk_it_stays_whole_and_catches_up_later() {
+    let Some(disk) = Disk::mount(32) else { return };
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    let (_mirror, path) = start(&server, disk.path());
+    let reader = Connection::open(path).unwrap();
+    await_value(&reader, "SELECT count(*) FROM t", 1000);
+    disk.fill(500_000);
+    server.execute(&[FILL]);
+    eventually("it says so", START_MAX, || errors(&server).contains("full").then_some(()));
+    await_value(&reader, "SELECT count(*) FROM t", 1000);
+    disk.release();
+    await_value(&reader, "SELECT count(*) FROM t", 2000);
+}

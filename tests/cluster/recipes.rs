@@ -1,0 +1,135 @@
+//! Keys, locks, mirrors and sockets on three nodes, while leaders are killed and cut off.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::client::program::{Call, quorlite_alone};
+use crate::cluster::harness::{Between, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::links::Rule;
+use crate::support::eventually;
+
+/// Returns a maker of clients that begin with a given node, and know the others.
+fn clients(cluster: &Cluster) -> impl Fn(usize, &[&str]) -> Call + Sync + use<> {
+    let all: Vec<_> = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
+    let home = cluster.scratch().to_owned();
+    move |first, words| {
+        let known = ["-q", "-H", &all[first % all.len()], "-a", &all.join(",")];
+        quorlite_alone(&home, &[&known, words].concat())
+    }
+}
+
+/// Runs `work` on several threads while the leader is killed or cut off in turn.
+fn amid_failures(cluster: &mut Cluster, threads: usize, work: impl Fn(usize, &AtomicBool) + Sync) {
+    let (is_over, work) = (&AtomicBool::new(false), &work);
+    std::thread::scope(|scope| {
+        for number in 0..threads {
+            scope.spawn(move || work(number, is_over));
+        }
+        for round in 0..4 {
+            std::thread::sleep(Duration::from_millis(700));
+            let leader = cluster.leader();
+            if round % 2 == 0 {
+                cluster.kill9(leader);
+                cluster.leader_instead_of(leader);
+                cluster.spawn(leader);
+                continue;
+            }
+            for other in cluster.others(leader) {
+                for (from, to) in [(leader, other), (other, leader)] {
+                    cluster.links().set(from, to, Rule { is_cut: true, ..Rule::default() });
+                }
+            }
+            cluster.other_leader(leader);
+            cluster.heal_network();
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+}
+
+#[test]
+fn payments_happen_once_and_a_mirror_shows_only_whole_ones() {
+    let mut cluster = Cluster::start(Plan::default()).expect("proxies need no rights");
+    let client = clients(&cluster);
+    let schema = "CREATE TABLE accounts AS SELECT value id, 100 due, zeroblob(2000) note \
+                  FROM generate_series(0, 9); CREATE TABLE paid(payer)";
+    client(0, &["execute", "--once", "--transaction", schema]).run().expect();
+    let path = cluster.scratch().join("mirror.db");
+    client(1, &["mirror", "--once", "mirror.db"]).run().expect();
+    let _mirror = client(1, &["mirror", "mirror.db"]).start();
+    let number = |reader: &rusqlite::Connection, sql: &str| {
+        reader.busy_timeout(CONVERGE_MAX).unwrap();
+        reader.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap()
+    };
+    let sent = std::sync::atomic::AtomicI64::new(0);
+    amid_failures(&mut cluster, 5, |payer, is_over| {
+        let reader = rusqlite::Connection::open(&path).unwrap();
+        let pay = format!(
+            "UPDATE accounts SET due = due - 1 WHERE id = {payer}; INSERT INTO paid VALUES({payer}); \
+             UPDATE accounts SET due = due + 1 WHERE id = 9"
+        );
+        while !is_over.load(Ordering::Relaxed) {
+            client(payer, &["execute", "--once", "--once-for", "5m", &pay]).run().expect();
+            sent.fetch_add(1, Ordering::Relaxed);
+            assert_eq!(number(&reader, "SELECT sum(due) FROM accounts"), 1000);
+        }
+    });
+    let (sent, reader) = (sent.into_inner(), rusqlite::Connection::open(&path).unwrap());
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(1).rows("SELECT count(*) FROM paid"), json!([[sent]]));
+    let has_all = || number(&reader, "SELECT count(*) FROM paid") == sent;
+    eventually("the mirror has all", CONVERGE_MAX, || has_all().then_some(()));
+}
+
+#[test]
+fn commands_under_one_lock_never_overlap() {
+    let mut cluster = Cluster::start(Plan::default()).expect("proxies need no rights");
+    let client = clients(&cluster);
+    let job = "for step in 1 2 3 4 5; do echo $QUORLITE_FENCE >> steps; sleep 0.05; done";
+    amid_failures(&mut cluster, 3, |number, is_over| {
+        while !is_over.load(Ordering::Relaxed) {
+            let ran = client(number, &["lock", "x", "--lease", "4s", "--", "sh", "-c", job]).run();
+            assert!(matches!(ran.status, Some(0 | 12)), "{ran:?}");
+        }
+    });
+    let steps = fs::read_to_string(cluster.scratch().join("steps")).unwrap();
+    assert!(steps.lines().count() > 5 && steps.lines().is_sorted(), "{steps}");
+}
+
+#[test]
+fn a_follower_vouches_for_the_user_of_its_socket() {
+    let plan = Plan { between: Between::Nothing, ..Plan::steady() };
+    let mut cluster = Cluster::start(plan).expect("it needs nothing");
+    let (users, home) = (cluster.scratch().join("users.json"), cluster.scratch().to_owned());
+    let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
+    let everybody = json!({"username": "*", "perms": ["status", "ready", "join", "query"]});
+    let app = json!({"username": "app", "password": hash, "perms": ["execute", "backup"]});
+    fs::write(&users, json!([everybody, app]).to_string()).unwrap();
+    let socket = |number: usize| format!("{}/{number}.sock", home.display());
+    for number in 1..=3 {
+        cluster.kill9(number);
+        let flags = [
+            "-auth",
+            users.to_str().unwrap(),
+            "-http-socket-user",
+            "app",
+            "-http-socket",
+            &socket(number),
+        ];
+        cluster.node_mut(number).recipe.flags.extend(flags.map(str::to_owned));
+        cluster.spawn(number);
+    }
+    cluster.await_all_ready(CONVERGE_MAX);
+    let follower = cluster.others(cluster.leader())[0];
+    let run =
+        |host: &str, words: &[&str]| quorlite_alone(&home, &[&["-H", host], words].concat()).run();
+    let write = ["execute", "--once=k", "CREATE TABLE t(a)"];
+    run(&socket(follower), &write).expect();
+    let owner = run(&socket(follower), &["query", "-f", "list", "SELECT user FROM quorlite_keys"]);
+    assert_eq!(owner.expect(), "app\n");
+    run(&socket(follower), &["snapshot"]).fails(5, "401");
+    run(&socket(follower), &[&["-u", "app:wrong"][..], &write].concat()).fails(5, "401");
+    run(&cluster.node(follower).http.to_string(), &write).fails(5, "401");
+}
