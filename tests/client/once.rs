@@ -181,7 +181,7 @@ fn a_write_whose_client_has_gone_is_dropped_and_a_strong_read_is_final() {
     let long = "INSERT INTO t SELECT sum(value) FROM generate_series(1, 30000000)";
     let mut client = server.client();
     client.send("POST", "/db/execute", &[], Some(json!([long]).to_string().as_bytes())).unwrap();
-    let counted = || server.get("/debug/vars?key=http.execute_stmts_rx").json();
+    let counted = || server.get("/debug/vars?key=http").json()["http"]["execute_stmts_rx"].clone();
     eventually("it has arrived", START_MAX, || (counted() == 2).then_some(()));
     drop(client);
     let seen = look()["results"][0]["values"][0][0].clone();

@@ -169,7 +169,7 @@ fn the_walk_through_works_as_printed() {
     let strangers = "find /var/lib/quorlite ! -user quorlite -o -perm /077";
     assert_eq!(boxes.attempt(2, strangers), (true, String::new()));
     let crontab =
-        quorlite::manual::find("client").unwrap().text.split("0 3 * * * ").nth(1).unwrap();
+        quorlite::manual::find("recipes").unwrap().text.split("0 3 * * * ").nth(1).unwrap();
     let job = crontab.lines().next().unwrap().replace("nightly-job", "echo ran");
     eventually("the job runs on one box", PATIENCE, || {
         ((1..=3).map(|number| boxes.attempt(number, &job).1).collect::<String>() == "ran\n")

@@ -78,9 +78,10 @@ impl World {
         self.plan.drops = self.plan.drops.min(30);
         self.nodes = (0..=boxes).map(|at| Node::new(at, 0, &self.exchange)).collect();
         let all: Vec<String> = self.nodes[..boxes].iter().map(|it| it.address.clone()).collect();
+        let has_one_voter = self.random.chance(300);
         for node in &mut self.nodes[1..] {
             node.flags.join = all.iter().filter(|it| **it != node.address).cloned().collect();
-            node.flags.is_voter = self.random.chance(600);
+            node.flags.is_voter = self.random.chance(600) && !has_one_voter;
             node.priority = self.random.chance(300).then_some(90);
         }
         self.nodes[0].has_backup = self.random.chance(500);

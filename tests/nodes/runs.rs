@@ -95,11 +95,11 @@ fn every_planted_mistake_is_found() {
 #[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_about_belonging_is_found() {
     for (flaw, first, words) in [
+        (Flaw::DeafToReplicas, 0, "serves without its data"),
         (Flaw::CopyStarts, 0, "a copy of a running member starts"),
         (Flaw::IgnoresTakeover, 0, "two clusters serve"),
         (Flaw::DataGivesWay, 0, "has given up what a client has written"),
         (Flaw::BackupStays, 0, "not one cluster"),
-        (Flaw::DeafToReplicas, 0, "serves without its data"),
         (Flaw::ReadsWithoutData, 0, "answers reads without its data"),
     ] {
         find(flaw, MISHAPS_FROM + first, words);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::support::client::Client;
 use crate::support::eventually;
@@ -52,8 +52,11 @@ fn a_write_that_cannot_begin_within_its_timeout_is_never_applied() {
 fn a_linearizable_read_does_not_wait_behind_a_strong_read() {
     let server = server();
     let (mut long, mut readers) = (server.client(), Vec::new());
-    let endless = json!([count_to(1 << 60)]).to_string();
-    long.send("POST", "/db/execute", &[], Some(endless.as_bytes())).expect("it is sent");
+    // Behind a write that may commit, a strong read would wait before it has an entry.
+    let step = |baton: &Value, sql: &str| json!({"baton": baton, "requests": [{"type": "execute", "stmt": {"sql": sql}}]});
+    let open = server.post("/v2/pipeline", &step(&Value::Null, "BEGIN IMMEDIATE")).json();
+    let endless = step(&open["baton"], &count_to(1 << 60)).to_string();
+    long.send("POST", "/v2/pipeline", &[], Some(endless.as_bytes())).expect("it is sent");
     eventually("strong reads are committed, and wait for the write", PATIENCE, || {
         let mut strong = server.client();
         strong.send("GET", "/db/query?level=strong&q=SELECT+1", &[], None).expect("it is sent");

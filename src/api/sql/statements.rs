@@ -290,12 +290,9 @@ impl Api {
             Ok(reading) => reading,
             Err(ReadError::NotLeader) => return Err(Unread::NotLeader),
             Err(error) => {
-                return Err(Unread::Refused(self.fail_results(
-                    error.into(),
-                    request,
-                    params,
-                    form,
-                )));
+                let mut refusal = self.fail_results(error.into(), request, params, form);
+                behind::note(&mut refusal, unapplied);
+                return Err(Unread::Refused(refusal));
             }
         };
         let shows_index = params.has(Flag::RaftIndex);

@@ -12,6 +12,11 @@ pub(in crate::db) fn is_blank(sql: &str) -> bool {
     head(sql).is_none()
 }
 
+/// Whether the result may depend on the database. That of `SELECT 1` does not.
+pub(crate) fn may_read_table(sql: &str) -> bool {
+    solid(sql).any(|token| ["FROM", "IN", "PRAGMA"].iter().any(|word| token.is_word(word)))
+}
+
 /// Whether `sql` must not share a transaction with other requests, because it may end the
 /// transaction, cannot run in one, or changes the connection's state.
 pub fn must_run_alone(sql: &str) -> bool {

@@ -15,9 +15,19 @@ const RESTORING: &str =
 const NOT_RECEIVED: &str =
     "this node does not have its cluster's data yet; try again when /readyz says that it is ready";
 
+const NOT_APPLIED: &str = "this node has its data only in its log, and cannot apply that without a \
+                           leader: start the other nodes, or see `quorlite manual rescue`";
+
 impl Handle {
     /// Says why this node answers no read, if it does not hold the data of its cluster.
     pub(in crate::node) fn absent_data(&self) -> Option<String> {
+        let is_stranded = || self.is_stranded() && !planted(Flaw::ReadsWithoutData);
+        self.awaited_data().or_else(|| is_stranded().then(|| NOT_APPLIED.to_owned()))
+    }
+
+    /// Like `absent_data`, for data that is on its way. A survivor may wait for ever, so it still
+    /// gives an incomplete copy, and answers a query that reads no table.
+    pub(super) fn awaited_data(&self) -> Option<String> {
         let board = &self.inner.board;
         self.astray().or_else(|| {
             let text = match (board.is_restoring(), board.is_caught_up()) {
@@ -30,8 +40,12 @@ impl Handle {
         })
     }
 
-    /// Whether data may be on its way. A survivor without a leader may wait for ever, so it answers
-    /// with the number of entries that it has not applied.
+    /// Whether all of this node's data is in entries that it cannot apply yet.
+    fn is_stranded(&self) -> bool {
+        let board = &self.inner.board;
+        !board.is_caught_up() && self.holds_nothing() && board.unapplied_since_start() > 0
+    }
+
     fn expects_data(&self) -> bool {
         let Inner { board, own, .. } = &*self.inner;
         let is_alone = board.consensus.with_raft(|view| view.membership.is_only(own.id()));

@@ -274,7 +274,7 @@ impl Handle {
 
     /// Fails if the data is damaged or absent, because its backup could be mistaken for a good one.
     fn refuse_damaged(&self) -> Result<(), BackupError> {
-        self.absent_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
+        self.awaited_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
         self.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
     }
 

@@ -16,6 +16,7 @@ use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::db::redact;
+use crate::db::scan;
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
 use crate::node::proposals::Terms;
@@ -51,12 +52,13 @@ impl Handle {
     /// Waits until the query's level is met. Returns the index of a strong read's entry, or 0.
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let board = &self.inner.board;
-        self.refuse_without_data(query.level)?;
         if (query.level != Level::None || query.freshness.is_some())
             && let Some(why) = self.superseded()
         {
             return Err(ReadError::Unavailable(why));
         }
+        let reads_table = || query.statements.iter().any(|one| scan::may_read_table(&one.sql));
+        self.refuse_without_data(query.level, reads_table)?;
         if query.level == Level::None
             && board.consensus.needs().has_others
             && let Some(damage) = self.damage()
@@ -100,16 +102,21 @@ impl Handle {
     }
 
     /// A read that a follower passes on to its leader needs no data here.
-    fn refuse_without_data(&self, level: Level) -> Result<(), ReadError> {
+    fn refuse_without_data(
+        &self,
+        level: Level,
+        reads_table: impl Fn() -> bool,
+    ) -> Result<(), ReadError> {
         let is_local = level == Level::None || self.inner.board.consensus.is_leading();
         let why = is_local.then(|| self.absent_data()).flatten();
+        let why = why.filter(|_| self.awaited_data().is_some() || reads_table());
         why.map_or(Ok(()), |why| Err(ReadError::Unavailable(why)))
     }
 
     /// Waits until this leader may read at level weak, or else at level linearizable.
     pub(super) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
         let board = &self.inner.board;
-        self.refuse_without_data(level)?;
+        self.refuse_without_data(level, || true)?;
         if level != Level::Weak {
             return board.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
         }

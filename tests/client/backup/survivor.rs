@@ -82,6 +82,7 @@ fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
     let reply = survivor.get(OWN);
     let unapplied = reply.header("X-QUORLITE-UNAPPLIED").parse().ok();
     assert!(unapplied >= Some(ROWS), "{unapplied:?} of {ROWS}: {}", reply.text());
+    assert!(reply.status() == 503 && reply.text().contains("only in its log"), "{}", reply.text());
     let query = ["query", "--level", "none", "SELECT 1"];
     let asked = quorlite(survivor, &query).run();
     assert_eq!((asked.status, asked.stderr.lines().count()), (Some(0), 1), "{}", asked.stderr);
