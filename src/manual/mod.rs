@@ -23,32 +23,37 @@ macro_rules! page {
     };
 }
 
-/// All pages, in the order in which a new user needs them.
+/// How many pages at the start of `PAGES` are guides, which one follows from top to bottom.
+const GUIDES: usize = 6;
+
+/// All pages: the guides, and then the reference.
 pub static PAGES: &[Page] = &[
     page!("start", "Getting started: run a node, first statements"),
-    page!("install", "Services, packages for boards, containers"),
-    page!("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
     page!("three-boxes", "A secure cluster by init and join, with backups and losses"),
-    page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
+    page!("applications", "Connect a program or an ORM, and know what to retry"),
+    page!("recipes", "Scripts: a job queue, a nightly job, a watcher, a migration"),
+    page!("rescue", "Something went wrong: from what happened to the one command"),
+    page!("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
+    page!("install", "Services, packages for boards, containers"),
+    page!("upgrading", "The steps from an older release"),
+    page!("operations", "Monitoring, disks, damage, memory"),
+    page!("users", "Users, permissions, TLS and the cluster's secret"),
+    page!("flags", "All flags of the server, by topic"),
+    page!("cluster", "Members, read levels, leaders, lost majorities, clocks"),
     page!("two-boxes", "Two machines: what they survive, takeover and rejoin"),
     page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
-    page!("transactions", "Applications: connect, transactions, what to retry"),
-    page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
-    page!("recipes", "Scripts: a job queue, a nightly job, a watcher, a migration"),
-    page!("console", "The page in the browser: queries, backups, the timeline"),
-    page!("rescue", "Something went wrong: from what happened to the one command"),
     page!("backups", "Backup and restore, manual and scheduled"),
     page!("archive", "Going back in time: history, restore to any moment"),
     page!("compare", "Query and compare backups, get a table back, undo a restore"),
     page!("histories", "What a target holds, and which state is the newest"),
     page!("offsite", "Encrypted backups, several targets, append-only buckets"),
     page!("deltas", "Slow links: transfer only what changed, resume a download"),
+    page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
+    page!("console", "The page in the browser: queries, backups, the timeline"),
+    page!("api", "The HTTP API: all endpoints and parameters"),
+    page!("transactions", "Sessions: guarantees, migrations, limits, tested clients"),
     page!("cdc", "Change data capture: send every changed row to an endpoint"),
     page!("extensions", "Loading SQLite extensions"),
-    page!("users", "Users, permissions, TLS and the cluster's secret"),
-    page!("operations", "Service, disks, limits, monitoring, upgrades"),
-    page!("flags", "All flags of the server, by topic"),
-    page!("api", "The HTTP API: all endpoints and parameters"),
     page!("sqlite", "Where SQL differs from plain SQLite, and why"),
     page!("rqlite", "What is the same as in rqlite, and what is not"),
     page!("performance", "Measured speed, with commands and hardware"),
@@ -62,12 +67,16 @@ pub fn find(name: &str) -> Option<&'static Page> {
     PAGES.iter().find(|page| page.name == name)
 }
 
-/// The list of all pages, a line each.
+/// The list of all pages, a line each, under the headings of the guides and the reference.
 #[must_use]
 pub fn topics() -> String {
     let mut text = String::new();
-    for Page { name, about, .. } in PAGES {
-        writeln!(text, "  {name:<12} {about}").expect("a String takes everything");
+    let (guides, reference) = PAGES.split_at(GUIDES);
+    for (heading, pages) in [(" Guides\n", guides), (" Reference\n", reference)] {
+        text.push_str(heading);
+        for Page { name, about, .. } in pages {
+            writeln!(text, "  {name:<12} {about}").expect("a String takes everything");
+        }
     }
     text
 }

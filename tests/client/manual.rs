@@ -167,6 +167,8 @@ fn blocks_of_code_are_what_they_say() {
             let is_right = match language {
                 "json" => serde_json::from_str::<serde_json::Value>(code).is_ok(),
                 "sh" => Command::new("bash").args(["-n", "-c", code]).status().unwrap().success(),
+                // `scripts/check-applications` runs the programs of that page.
+                "js" | "python" => file.ends_with("applications.md"),
                 _ => ["console", "crontab", "text"].contains(&language),
             };
             assert!(is_right, "{}: this is no {language}:\n{code}", file.display());
@@ -213,7 +215,7 @@ fn is_open(typed: &str) -> bool {
 }
 
 /// Runs a command. Returns its output with the date and address replaced by those in the manual.
-fn run(server: &Server, typed: &str) -> String {
+pub(super) fn run(server: &Server, typed: &str) -> String {
     let folder = Path::new(PROGRAM).parent().expect("it is in a folder").display();
     let path = std::env::var("PATH").expect("there is a PATH");
     let address = server.http().to_string();
