@@ -3,6 +3,10 @@
 import contextlib
 import functools
 import json
+import os
+import re
+import subprocess
+import sys
 import tempfile
 import unittest
 from collections.abc import Callable
@@ -326,3 +330,21 @@ class SqlAlchemy(unittest.TestCase):
         with self.session.begin() as session:
             session.add(Author(name="again"))
         self.assertEqual(self.stored(), ["again"])
+
+
+class Guide(unittest.TestCase):
+    @on_empty_cluster
+    def test_the_programs_of_the_page_applications_run_as_printed(self) -> None:
+        page = subprocess.check_output([os.environ["QUORLITED"], "help", "applications"], text=True)
+        (table,) = re.findall(r"^\$ quorlite execute '(.*)'$", page, re.MULTILINE)
+        fetch(f"{cluster.leader}/db/execute", [table])
+        runners = {"js": ["node", "--input-type=module"], "python": [sys.executable]}
+        printed = ""
+        for language, code in re.findall(r"\n```(js|python)\n(.*?)\n```", page, re.DOTALL):
+            printed += subprocess.check_output(
+                runners[language],
+                input=code.replace("http://localhost:4001", cluster.follower),
+                env={**os.environ, "TOKEN": TOKEN},
+                text=True,
+            )
+        self.assertEqual(printed, "[(1, 'fiona'), (2, 'declan')]\n")

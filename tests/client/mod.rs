@@ -3,6 +3,8 @@
 pub(crate) mod backup;
 mod connection;
 mod fake;
+#[cfg(test)]
+pub(crate) mod guides;
 mod hashing;
 #[cfg(test)]
 mod locks;

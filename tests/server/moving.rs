@@ -9,6 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::client::guides::{blocks, call_it_data, start_as, succeed};
 use crate::support::database;
 use crate::support::server::{Options, Server, run};
 
@@ -316,4 +317,36 @@ fn an_empty_folder_of_extensions_and_a_queued_null_are_accepted() {
     assert_eq!(reply.status(), 200);
     assert!(reply.json()["sequence_number"].is_u64());
     assert_eq!(server.post("/db/execute", &json!(null)).status(), 400);
+}
+
+/// A Quorlite node stands in for rqlite and libSQL, and `cp` for Litestream.
+#[test]
+fn the_commands_of_the_guide_bring_the_data() {
+    let (old, new) = (Server::fresh(), Server::fresh());
+    let follow = |block: &str| {
+        let (from, to) = (old.http().to_string(), new.http().to_string());
+        let typed = block.replace("old-host:4001", &from).replace("old-host:8080", &from);
+        let litestream = r#"litestream() { [ "$1 $2" = "restore -o" ] && cp app.db "$3"; }"#;
+        succeed(&new, &format!("{litestream}\n{}", typed.replace("new-host", &to)));
+    };
+    let [backup, adopt, settle, back, file, replica, dump] = blocks("moving", "sh")[..] else {
+        panic!("a block is not tested");
+    };
+    old.execute(&["CREATE TABLE t(v)", "INSERT INTO t VALUES (1), (2)"]);
+    follow(settle);
+    assert_eq!(old.value("PRAGMA schema_version"), 3, "a table came and went");
+    for block in [backup, file, replica, dump] {
+        new.execute(&["DROP TABLE IF EXISTS t"]);
+        follow(block);
+        assert_eq!(new.value("SELECT sum(v) FROM t"), 3, "{block}");
+    }
+    new.execute(&["INSERT INTO t VALUES (4)"]);
+    follow(back);
+    assert_eq!(old.value("SELECT sum(v) FROM t"), 7);
+
+    let (mut server, (adopt, start)) = (rqlite(false), adopt.split_once('\n').unwrap());
+    call_it_data(&server);
+    succeed(&server, adopt);
+    start_as(&mut server, start);
+    assert_eq!(server.value("SELECT sum(v) FROM t"), 3);
 }

@@ -1,0 +1,202 @@
+//! Runs the commands of the guides that stand outside `console` blocks, which `manual` replays.
+//!
+//! `tests/cluster/boxes.rs` runs "Three boxes", `tests/server/moving.rs` runs "Moving in", and
+//! `tests/applications/test_python.py` runs the programs of "Applications".
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use serde_json::{Value, json};
+
+use super::manual::run;
+use super::program::quorlite_alone;
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::support::server::{Options, Server};
+use crate::support::{eventually, rot};
+
+const IDS: &str = "SELECT group_concat(id ORDER BY id) FROM t";
+
+/// Returns the code of a page's blocks in this language.
+pub(crate) fn blocks(page: &str, language: &str) -> Vec<&'static str> {
+    let blocks = quorlite::manual::find(page).unwrap().text.split("\n```").skip(1).step_by(2);
+    blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// Runs commands that must all succeed, and returns their output.
+pub(crate) fn succeed(server: &Server, typed: &str) -> String {
+    let printed = run(server, &format!("set -e\n{typed}\necho the end"));
+    printed.strip_suffix("the end\n").unwrap_or_else(|| panic!("{typed}\n{printed}")).to_owned()
+}
+
+/// Lets `data` name the server's directory in the commands of a guide.
+pub(crate) fn call_it_data(server: &Server) {
+    symlink(server.directory(), server.scratch().join("data")).unwrap();
+}
+
+/// Starts the server as `quorlited FLAGS data` does, but on free ports.
+pub(crate) fn start_as(server: &mut Server, typed: &str) {
+    let words: Vec<&str> = typed.split(' ').collect();
+    let ["quorlited", flags @ .., "data"] = words.as_slice() else { panic!("{typed}") };
+    server.change_flags(flags);
+    server.start();
+}
+
+#[test]
+fn the_first_command_starts_a_node() {
+    let [typed] = blocks("start", "sh")[..] else { panic!("a block is not tested") };
+    start_as(&mut Options::default().build(), typed);
+}
+
+/// A node with an archive. After the backup `good.db`, row 2 was deleted and row 9 was added.
+struct Mishap {
+    server: Server,
+    /// The line that names the archive.
+    export: String,
+    /// A time before the mistake.
+    moment: String,
+}
+
+impl Mishap {
+    fn new() -> Self {
+        let mut server = Options::default().build();
+        let config = server.scratch().join("backup.json").display().to_string();
+        let sub = json!({"dir": server.scratch().join("target"), "name": "db.gz"});
+        let fields =
+            json!({"type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "1s"});
+        fs::write(&config, fields.to_string()).unwrap();
+        server.change_flags(&["-auto-backup", &config]);
+        server.start();
+        server.execute(&[
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, v)",
+            "CREATE INDEX i ON t(v)",
+            "INSERT INTO t VALUES (1, 'c'), (2, 'b'), (3, 'a')",
+            "CREATE TABLE quiet AS SELECT 'nee' || 'dle'",
+        ]);
+        succeed(&server, "quorlite backups now; quorlite backup good.db");
+        let moment = succeed(&server, "date -u +%FT%T.%NZ; sleep 0.01").trim().to_owned();
+        server.execute(&["DELETE FROM t WHERE id = 2"]);
+        server.execute(&["INSERT INTO t VALUES (9, 'later')"]);
+        succeed(&server, "quorlite backups now");
+        let [first] = blocks("rescue", "sh")[..] else { panic!("a block is not tested") };
+        let first = first.replace("/etc/quorlite/backup.json", &config);
+        assert!(succeed(&server, &first).contains("DELETE FROM t"), "the statement is found");
+        Self { server, export: first.lines().next().unwrap().to_owned(), moment }
+    }
+
+    fn entry_with(&self, text: &str) -> String {
+        let found = succeed(&self.server, &format!("quorlite -q history --json --grep '{text}'"));
+        serde_json::from_str::<Value>(found.lines().next().unwrap()).unwrap()["entry"].to_string()
+    }
+
+    /// Runs a command of the page, with values for its placeholders.
+    fn mend(&self, command: &str, entry: &str) -> String {
+        let typed = command.replace("10:42", &self.moment).replace("ENTRY", entry);
+        let typed = typed.replace("FILE", "good.db").replace("NAME", "t");
+        succeed(&self.server, &format!("{}\nquorlite {typed}", self.export))
+    }
+
+    fn rot_a_page(&mut self) {
+        self.server.change_flags(&["-scrub-rate", "0"]);
+        self.server.restart();
+        self.server.post_bytes("/snapshot", b"");
+        self.server.kill9();
+        assert_eq!(rot::flip_text(&rot::database_in(self.server.directory()), "needle"), 1);
+        self.server.start();
+        self.server.post_bytes("/scrub?wait", b"");
+        assert!(!self.server.is_ready(), "the node knows of the damage");
+    }
+
+    fn break_the_index_of_the_backup(&self) {
+        let file = rusqlite::Connection::open(self.server.scratch().join("good.db")).unwrap();
+        let change = "UPDATE sqlite_schema SET sql = 'CREATE INDEX i ON t(-id)' WHERE name = 'i'";
+        file.execute_batch(&format!("PRAGMA writable_schema=ON; {change}")).unwrap();
+        drop(file);
+        succeed(&self.server, "rm good.db.json; quorlite restore good.db && exit; [ $? = 7 ]");
+    }
+}
+
+/// Lets `what` happen, runs its command, and checks which rows there are afterwards.
+fn rescue(what: &str, command: &str) {
+    let mut mishap = Mishap::new();
+    let mut entry = mishap.entry_with("DELETE FROM t");
+    // The machine whose disk is lost holds the target of this test, so it must outlast the command.
+    let mut lost = None;
+    let expected = match what {
+        "a wrong statement" | "rows are gone; no archive" => "1,2,3,9",
+        "a table is wrong; no archive" => "1,2,3",
+        "all is wrong since some time" | "all is wrong; no archive" => "1,2,3",
+        "the wrong file was restored" => {
+            mishap.mend("restore FILE", &entry);
+            "1,3,9"
+        }
+        "a revert was wrong" => {
+            mishap.mend("revert ENTRY", &entry);
+            entry = mishap.entry_with("revert of entry");
+            "1,3,9"
+        }
+        "you do not know what changed" => "1,3,9",
+        "every disk is lost" | "the same, without a log" => {
+            mishap.server.kill9();
+            lost = Some(std::mem::replace(&mut mishap.server, Server::fresh()));
+            "1,3,9"
+        }
+        "a lone node has a bad page" => {
+            mishap.rot_a_page();
+            "1,3,9"
+        }
+        "a backup has a broken index" => {
+            mishap.break_the_index_of_the_backup();
+            "1,2,3"
+        }
+        _ => panic!("no test lets this happen: {what}"),
+    };
+    let printed = mishap.mend(command, &entry);
+    assert!(!command.starts_with("diff") || printed.contains("1 row removed: 2"), "{printed}");
+    assert_eq!(mishap.server.value(IDS), expected, "{what}: {printed}");
+    assert_eq!(mishap.server.value("SELECT * FROM quiet"), "needle", "{what}");
+    drop(lost);
+}
+
+fn lose_one_of_two(command: &str) {
+    let mut cluster = Cluster::start(Plan { nodes: 2, ..Plan::default() }).unwrap();
+    cluster.kill9(1);
+    let address = cluster.node(2).http.to_string();
+    eventually("the other box takes over", CONVERGE_MAX, || {
+        let ran = quorlite_alone(cluster.scratch(), &["-H", &address, command, "-y"]).run();
+        assert!(ran.status == Some(0) || ran.stderr.contains("a majority"), "{ran:?}");
+        (ran.status == Some(0)).then_some(())
+    });
+    let write = || cluster.try_write(2, "CREATE TABLE IF NOT EXISTS t(v)").then_some(());
+    eventually("it accepts a write", CONVERGE_MAX, write);
+}
+
+#[test]
+fn each_mishap_is_mended_by_its_command() {
+    let page = quorlite::manual::find("rescue").unwrap().text;
+    let tables = page.split("\n\n").filter(|part| part.starts_with("| what happened"));
+    let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
+    assert!(rows.len() > 10, "the tables are read: {rows:?}");
+    for row in rows {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        for command in cells[2].split('`').skip(1).step_by(2) {
+            match cells[1] {
+                "one of two boxes is lost" => lose_one_of_two(command),
+                what => rescue(what, command),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_row_moves_to_a_free_key_with_its_children() {
+    let server = Options::default().flags(&["-fk"]).start();
+    server.execute(&[
+        "CREATE TABLE customers(id INTEGER PRIMARY KEY)",
+        "CREATE TABLE orders(customer REFERENCES customers)",
+        "INSERT INTO customers VALUES (2)",
+        "INSERT INTO orders VALUES (2)",
+    ]);
+    let [sql] = blocks("rescue", "text")[..] else { panic!("a block is not tested") };
+    succeed(&server, &format!("quorlite script - << END\n{sql}\nEND"));
+    assert_eq!(server.value("SELECT id FROM customers JOIN orders ON customer = id"), 1000);
+}
