@@ -5,6 +5,7 @@
 
 mod cycles;
 mod lists;
+mod manual;
 mod planted;
 
 use std::fs;

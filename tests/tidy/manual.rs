@@ -1,0 +1,44 @@
+//! Keeps the manual short, and older releases on the page `upgrading`.
+
+use super::{Finding, all, assert_tidy, each};
+
+/// Words of all pages together, as `wc -w` counts them.
+const WORDS_MAX: usize = 28_000;
+
+/// The pages that may speak of older releases. `performance.md` compares speeds with one.
+const WITH_RELEASES: [&str; 2] = ["upgrading.md", "performance.md"];
+
+/// Words that speak of older releases without a number.
+const PHRASES: [&str; 5] =
+    ["old release", "older release", "earlier release", "previous release", "older server"];
+
+/// Finds the lines that name a release before the present one.
+fn old_releases(path: &str, text: &str) -> Vec<Finding> {
+    if WITH_RELEASES.contains(&path) {
+        return Vec::new();
+    }
+    let present: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().expect("it is a number");
+    let older: Vec<String> = (1..present).map(|minor| format!("0.{minor}.0")).collect();
+    let is_old = |line: &str| {
+        let mut numbers = line.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
+        numbers.any(|number| older.iter().any(|old| old == number.trim_end_matches('.')))
+            || PHRASES.iter().any(|phrase| line.to_lowercase().contains(phrase))
+    };
+    let lines = text.lines().enumerate().filter(|(_, line)| is_old(line));
+    lines.map(|(number, _)| (number + 1, "older releases go to upgrading.md".to_owned())).collect()
+}
+
+#[test]
+fn the_manual_is_short() {
+    let pages = each("src/manual", ".md");
+    let words: usize = pages.iter().map(|(_, text)| text.split_whitespace().count()).sum();
+    assert!((1..=WORDS_MAX).contains(&words), "the manual has {words} words of {WORDS_MAX}");
+}
+
+#[test]
+fn one_page_speaks_of_older_releases() {
+    let planted = "A node before 0.3.0.\nOlder releases fail.\n10.0.3.0 or 0.10.0 or 9.2.1\n";
+    let lines: Vec<_> = old_releases("api.md", planted).iter().map(|(line, _)| *line).collect();
+    assert_eq!(lines, [1, 2]);
+    assert_tidy(&all("src/manual", ".md", old_releases));
+}
