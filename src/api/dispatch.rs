@@ -107,8 +107,9 @@ impl Api {
         if let Some(stat) = route.stat {
             origin.count(stat, 1);
         }
+        let writes = route.is_load() || route.permission == Permission::ByStatement;
         match Params::parse(&request.query) {
-            Ok(params) => keys::refusal(route, request, &params)
+            Ok(params) => keys::refusal(request, &params, writes)
                 .unwrap_or_else(|| self.within_budget(route, request, &params.asked_by(origin))),
             Err(bad) => reply::text(400, &bad.to_string()),
         }

@@ -85,7 +85,6 @@ mod urgent;
 #[cfg(test)]
 pub(crate) use bulk::gather;
 pub use call::{CallError, MARK, Way, call, marked};
-pub(crate) use dial::Socket;
 pub use inbound::Inbound;
 pub use interfaces::{
     BodySource, Events, Inbox, Known, Outbound, PeerStatus, ReceivedSnapshot, SnapshotSource,

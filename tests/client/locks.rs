@@ -85,3 +85,19 @@ fn a_restore_lets_no_second_command_begin() {
     lock(&server, &["--lease", "6s"], &format!("test ! -e {child}")).run().expect();
     assert_eq!(holder.status(), Some(12));
 }
+
+#[test]
+fn a_restart_does_not_forget_a_restore() {
+    let mut server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)"]);
+    let replaced = |server: &Server| {
+        let reply = server.get("/db/query?watch=1s&q=SELECT+1");
+        reply.header("X-QUORLITE-REPLACED").parse::<u64>().is_ok()
+    };
+    assert!(!replaced(&server));
+    assert!(server.post_bytes("/db/load", &server.get("/db/backup").body).is_success());
+    server.kill9();
+    server.start();
+    // Some file systems do not keep the time at which a file was made.
+    assert_eq!(replaced(&server), server.directory().metadata().unwrap().created().is_ok());
+}

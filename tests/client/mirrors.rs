@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use rusqlite::Connection;
 use rusqlite::types::Value;
+use rusqlite::{Connection, OpenFlags};
 
 use crate::client::program::{Running, quorlite};
 use crate::support::disk::Disk;
@@ -136,6 +136,46 @@ fn it_overwrites_no_other_file_runs_once_and_tells_its_age() {
     drop(mirror);
     assert!(age().is_ok_and(|age| (1..600).contains(&age)));
     quorlite(&server, &["mirror", "--once", "mirror.db"]).run().fails(3, "cannot reach");
+}
+
+#[test]
+fn a_run_that_has_made_no_mirror_claims_no_later_file() {
+    let mut server = Server::fresh();
+    let path = server.scratch().join("own.db");
+    let once = ["mirror", "--once", path.to_str().unwrap()];
+    server.kill9();
+    assert_eq!(quorlite(&server, &once).run().status, Some(3));
+    server.start();
+    let own = Connection::open(&path).unwrap();
+    own.execute_batch("CREATE TABLE mine AS SELECT 1").unwrap();
+    quorlite(&server, &once).run().fails(1, "is no mirror");
+    await_value(&own, "SELECT * FROM mine", 1);
+}
+
+#[test]
+fn new_readers_follow_whatever_is_removed_and_another_encoding() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t AS SELECT 0 a"]);
+    let (mirror, path) = start(&server, server.scratch());
+    let change = |to: i64| {
+        server.execute(&[&format!("UPDATE t SET a = {to}")]);
+        eventually("a new reader sees it", START_MAX, || {
+            let reader =
+                Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY).ok()?;
+            (value(&reader, "SELECT a FROM t")? == to.into()).then_some(reader)
+        })
+    };
+    change(1);
+    fs::remove_file(path.with_extension("db-shm")).unwrap();
+    let _open = [2, 3].map(change);
+    for ending in ["db-mirror", "db", "db-wal", "db-shm"] {
+        fs::remove_file(path.with_extension(ending)).unwrap();
+    }
+    change(4);
+    restore(&server, "PRAGMA encoding='UTF-16le'; CREATE TABLE t AS SELECT 0 a");
+    drop([5, 6].map(change));
+    drop(mirror);
+    quorlite(&server, &["mirror", "--once", path.to_str().unwrap()]).run().expect();
 }
 
 #[test]

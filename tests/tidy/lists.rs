@@ -136,7 +136,7 @@ pub(super) const FENCES: [(&str, &[&str]); 16] = [
             "client/connection/",
             "otlp/",
             "discovery/web.rs",
-            "outbound.rs",
+            "outbound/",
             "places/",
             "proxy.rs",
             "tls/",
@@ -176,6 +176,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/run/raw.rs",
     "db/run/series.rs",
     "db/copies/snapshot.rs",
+    "os/family.rs",
     "os/mod.rs",
 ];
 

@@ -9,7 +9,6 @@ use sha2::{Digest as _, Sha256};
 
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
-use crate::api::routes::{Permission, Route};
 use crate::command::Batch;
 use crate::db::once::{
     AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, Key, PLACES_MAX, TABLE, Unrun, is_key,
@@ -46,11 +45,10 @@ pub(super) fn is_keyed(request: &Request<'_>) -> bool {
 
 /// Refuses a key that is malformed, or that the route could not honour.
 pub(in crate::api) fn refusal(
-    route: &Route,
     request: &Request<'_>,
     params: &Params,
+    writes: bool,
 ) -> Option<Reply> {
-    let writes = route.is_load() || route.permission == Permission::ByStatement;
     let text = match is_keyed(request) {
         true if params.has(Flag::Queue) => ELSEWHERE,
         true if name(request).is_none() => {

@@ -22,8 +22,8 @@ use ureq::{Error, Timeout};
 
 use super::client::is_socket;
 use crate::os;
+use crate::outbound::Socket;
 use crate::storage::durable;
-use crate::transport::Socket;
 
 /// The state of the request in flight.
 #[derive(Debug, Default)]

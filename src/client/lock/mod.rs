@@ -257,7 +257,9 @@ impl Lock {
         wait: &mut Wait,
     ) -> Result<Option<(i64, Duration)>, Failure> {
         let step = match &wait.seen {
-            None => Step::Wait(session.client.settings().timeout),
+            None => {
+                Step::Wait(session.client.settings().timeout.min(self.limit().max(RELEASE_MAX)))
+            }
             Some((Some(row), since)) if !claim.is_own(row) => {
                 let (now, _) = claim.clock(session)?;
                 let left = self.limit().saturating_sub(wait.began.elapsed());

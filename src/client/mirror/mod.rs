@@ -7,6 +7,7 @@ mod record;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read, Write as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -81,7 +82,7 @@ impl Mirror {
         let (mut following, mut failures, mut is_fit) = (None, 0, true);
         loop {
             let asked = Instant::now();
-            let pause = match self.step(session, &mut following, &mut is_fit) {
+            let pause = match self.step(session, &mut record, &mut following, &mut is_fit) {
                 Ok(current) => {
                     current.inspect(|at| record.note_current(at.elapsed()));
                     if self.once && current.is_some() {
@@ -115,12 +116,13 @@ impl Mirror {
     fn step(
         &self,
         session: &mut Session,
+        record: &mut Record,
         following: &mut Option<Following>,
         is_fit: &mut bool,
     ) -> Result<Option<Instant>, Failure> {
         let Some(Following { file, at, compared }) = following else {
             let asked = Instant::now();
-            *following = self.compare(session, is_fit)?;
+            *following = self.compare(session, record, is_fit)?;
             return Ok(following.as_ref().map(|_| asked));
         };
         let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
@@ -137,7 +139,11 @@ impl Mirror {
                     self.file.display(),
                     MirrorError::Changed
                 )),
-                Err(error) => return Err(self.failure(&error)),
+                Err(error) => {
+                    // On a full disk, the WAL may hold all the room.
+                    file.checkpoint("TRUNCATE").ok();
+                    return Err(self.failure(&error));
+                }
             }
         }
         *is_fit = following.take().is_some_and(|it| it.file.close());
@@ -148,10 +154,11 @@ impl Mirror {
     fn compare(
         &self,
         session: &mut Session,
+        record: &mut Record,
         is_fit: &mut bool,
     ) -> Result<Option<Following>, Failure> {
         if !*is_fit || !self.file.exists() {
-            let following = self.make(session)?;
+            let following = self.make(session, record)?;
             *is_fit = true;
             return Ok(Some(following));
         }
@@ -175,14 +182,18 @@ impl Mirror {
     }
 
     /// Makes a new file, which gets its name when it is whole.
-    fn make(&self, session: &mut Session) -> Result<Following, Failure> {
+    fn make(&self, session: &mut Session, record: &mut Record) -> Result<Following, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let mut sums = Vec::new();
         delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
-        let path = beside(&self.file, "-new");
+        let path = beside(&self.file, "-mirror-new");
         let (unfinished, mut new) =
             Unfinished::made(&path, || File::create(&path)).map_err(local)?;
         if let Ok(old) = self.file.metadata() {
+            // Only root can give a file away, and others may lack the group.
+            fchown(&new, Some(old.uid()), Some(old.gid()))
+                .or_else(|_| fchown(&new, None, Some(old.gid())))
+                .ok();
             new.set_permissions(old.permissions()).map_err(local)?;
         }
         let (at, mut answer) = ask_for_delta(session, sums)?;
@@ -193,8 +204,9 @@ impl Mirror {
             let count = content.read(&mut buffer).map_err(cut)?;
             new.write_all(&buffer[..count]).map_err(local)?;
         }
-        new.sync_all().map_err(local)?;
+        durable::sync_open(&new, &path).map_err(local)?;
         drop(new);
+        record.mark(&self.file)?;
         if self.file.exists() {
             let name = self.file.display();
             terminal::warn(format_args!(

@@ -14,6 +14,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 use crate::client::failure::Failure;
 use crate::db::mirror::beside;
 use crate::os::{self, family::uptime};
+use crate::storage::durable;
 
 const ENDING: &str = "-mirror";
 
@@ -32,7 +33,7 @@ impl Record {
     /// Fails for a file that is no mirror, and for one that another process keeps.
     pub(super) fn claim(mirror: &Path) -> Result<Self, Failure> {
         let (path, name) = (beside(mirror, ENDING), mirror.display());
-        if mirror.symlink_metadata().is_ok() && !path.exists() {
+        if mirror.symlink_metadata().is_ok() && !path.metadata().is_ok_and(|it| it.len() > 0) {
             let text = format!("{name} exists, and is no mirror: name another file, or remove it");
             return Err(Failure::refused(text));
         }
@@ -45,6 +46,22 @@ impl Record {
             _ => Failure::local(path.display(), &error),
         })?;
         Ok(Self { file, written_at: None })
+    }
+
+    /// Says that the file which is about to get the mirror's name may be overwritten. An empty
+    /// record is left by a run that has made no mirror.
+    pub(super) fn mark(&mut self, mirror: &Path) -> Result<(), Failure> {
+        let path = beside(mirror, ENDING);
+        if !path.metadata().is_ok_and(|it| it.len() > 0) {
+            // The record was removed, or another program has made a file of that name meanwhile.
+            if !path.exists() || mirror.symlink_metadata().is_ok() {
+                *self = Self::claim(mirror)?;
+            }
+            let failed = |error| Failure::local(path.display(), &error);
+            self.file.write_all_at(b"\n", 0).map_err(failed)?;
+            durable::sync_open(&self.file, &path).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Notes that the mirror was current `ago`. A failure only makes it look older.

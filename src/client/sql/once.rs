@@ -39,6 +39,9 @@ fn read_key(text: &str) -> Result<String, &'static str> {
     is_key(text).then(|| text.to_owned()).ok_or(KEY_RULE)
 }
 
+/// The last attempt gets this long, so that a healthy cluster can answer it.
+const ATTEMPT_MIN: Duration = Duration::from_secs(5);
+
 impl Once {
     pub(super) fn is_on(&self) -> bool {
         self.once.is_some()
@@ -66,7 +69,10 @@ impl Once {
         let target = target.replacen("db/", "db/once/", 1);
         let (began, mut is_in_doubt, mut failures) = (Instant::now(), false, 0);
         loop {
-            let (failure, is_settled) = match attempt(session, &target, &key, body) {
+            let left = self.once_for.saturating_sub(began.elapsed()).max(ATTEMPT_MIN);
+            let is_hurried = left < session.client.settings().timeout;
+            let patience = if is_hurried { Patience::Within(left) } else { Patience::Whole };
+            let (failure, is_settled) = match attempt(session, &target, &key, body, patience) {
                 Ok(parts) => return Ok(parts),
                 Err(failed) => failed,
             };
@@ -92,9 +98,10 @@ fn attempt(
     target: &str,
     key: &str,
     body: &[u8],
+    patience: Patience,
 ) -> Result<Parts, (Failure, bool)> {
     let (headers, body) = (&[("Idempotency-Key", format!("\"{key}\""))], Body::Json(body));
-    let (effect, patience) = (Effect::Some, Patience::Whole);
+    let effect = Effect::Some;
     let answer =
         session.client.send(Call { method: "POST", target, headers, body, effect, patience });
     let answer = answer.map_err(|failure| (failure, false))?;

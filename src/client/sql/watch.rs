@@ -30,6 +30,9 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Least time from a request that brought nothing new to the next one.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
+/// Least time between two results.
+const NEWS_EVERY: Duration = Duration::from_millis(100);
+
 /// Help text below the options.
 const DETAILS: &str = "\
 The result is printed at once, and again after each change. Changes in quick succession may show as
@@ -112,9 +115,9 @@ impl Watch {
                     session.client.move_on();
                 }
             }
-            if !is_news {
-                sleep(ASK_EVERY.saturating_sub(asked.elapsed()).min(left()));
-            }
+            // A result such as that of random() is new each time.
+            let pause = if is_news { NEWS_EVERY } else { ASK_EVERY };
+            sleep(pause.saturating_sub(asked.elapsed()).min(left()));
             if left().is_zero() {
                 return self.time_out();
             }

@@ -218,7 +218,7 @@ impl Applier {
 
     /// Runs all statements of a request in one transaction.
     fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
-        self.own("BEGIN IMMEDIATE")?;
+        self.control("BEGIN IMMEDIATE").map_err(|error| Fault::of(&error))?;
         self.writer.guard.group(true);
         let foreign_keys = self.foreign_keys;
         let mut outcomes = Vec::with_capacity(batch.statements.len());
@@ -464,12 +464,11 @@ impl Applier {
     }
 
     pub(super) fn begin(&self) -> Result<(), Fault> {
-        self.own("BEGIN IMMEDIATE")
+        self.control("BEGIN IMMEDIATE").map_err(|error| Fault::of(&error))
     }
 
     pub(super) fn commit(&self) -> rusqlite::Result<()> {
-        self.writer.meter.start(0);
-        self.writer.connection.prepare_cached("COMMIT")?.execute([]).map(drop)
+        self.control("COMMIT")
     }
 
     /// Ends the transaction, if SQLite has not done so by itself.
@@ -478,13 +477,12 @@ impl Applier {
             return Ok(());
         }
         self.trail.borrow_mut().roll_back();
-        self.own("ROLLBACK")
+        self.control("ROLLBACK").map_err(|error| Fault::of(&error))
     }
 
-    fn own(&self, sql: &str) -> Result<(), Fault> {
+    fn control(&self, sql: &str) -> rusqlite::Result<()> {
         self.writer.meter.start(0);
-        let run = || self.writer.connection.prepare_cached(sql)?.execute([]).map(drop);
-        run().map_err(|error| Fault::of(&error))
+        self.writer.connection.prepare_cached(sql)?.execute([]).map(drop)
     }
 }
 

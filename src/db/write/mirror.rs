@@ -35,8 +35,9 @@ const BUSY_MAX: Duration = Duration::from_secs(2);
 /// A larger WAL is copied into the file, and shrinks to this size. It is SQLite's usual one.
 const WAL_BYTES_KEPT: u64 = 4 << 20;
 
-/// The offset of the page size, and the length of the header (SQLite: fileformat2.html, 1.3).
+/// Offsets in the header, and its length (SQLite: fileformat2.html, 1.3).
 const PAGE_SIZE_AT: usize = 16;
+const ENCODING_AT: usize = 59;
 const HEADER_BYTES: usize = 100;
 
 /// Which state of which database a mirror has.
@@ -123,8 +124,17 @@ pub(crate) struct Mirror {
     traces: Traces,
 }
 
-/// SQLite's count of other connections' commits, and the inode, size and time of file and WAL.
-type Traces = (i64, [Option<(u64, u64, i64, i64)>; 2]);
+/// SQLite's count of other connections' commits, the inode, size and time of file and WAL, and the
+/// inode of the WAL index.
+type Traces = (i64, [Option<(u64, u64, i64, i64)>; 2], Option<u64>);
+
+/// An open connection cannot follow a change of the page size or the encoding. A database without
+/// a table may have no encoding yet, and its readers assume UTF-8.
+fn has_other_layout(first: &[u8], other: &[u8]) -> bool {
+    let layout =
+        |page: &[u8]| [page[PAGE_SIZE_AT], page[PAGE_SIZE_AT + 1], page[ENCODING_AT].max(1)];
+    layout(first) != layout(other)
+}
 
 /// The name of a file that belongs to `path`.
 pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
@@ -135,7 +145,8 @@ impl Mirror {
     /// Opens a file of any content. Only [`Self::mend`] makes it a mirror.
     pub(crate) fn open(path: &Path) -> Result<Self, MirrorError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let connection = Connection::open_with_flags(path, flags)?;
+        // SQLite would take a name that begins with "file:" for a URI.
+        let connection = Connection::open_with_flags(Path::new(".").join(path), flags)?;
         connection.busy_timeout(BUSY_MAX)?;
         raw::forbid_auto_vacuum(&connection);
         // The WAL and its index stay, because a reader without the right to write cannot make them.
@@ -177,7 +188,7 @@ impl Mirror {
             let found = fs::metadata(beside(&self.path, ending)).ok()?;
             Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
         };
-        Ok((commits, ["", "-wal"].map(of)))
+        Ok((commits, ["", "-wal"].map(of), of("-shm").map(|(inode, ..)| inode)))
     }
 
     /// The checksums for a delta.
@@ -210,7 +221,7 @@ impl Mirror {
                     error => error.into(),
                 })?;
                 base::read_page(&mirror.connection, number, &mut old)?;
-                if number == 1 && page[PAGE_SIZE_AT..][..2] != old[PAGE_SIZE_AT..][..2] {
+                if number == 1 && has_other_layout(&page, &old) {
                     return Err(MirrorError::Unusable);
                 } else if number == 1 {
                     // No version of the node's is like this one, so readers get a new one.
@@ -228,10 +239,10 @@ impl Mirror {
     }
 
     /// Only this changes the file itself. Readers or a full disk may put it off.
-    fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
+    pub(crate) fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
         if self.check_untouched().is_ok() {
             self.connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")).ok();
-            let (_, now) = self.find_traces()?;
+            let (_, now, _) = self.find_traces()?;
             if now[0].map(|(inode, ..)| inode) == self.inode() {
                 self.traces.1 = now;
             }

@@ -6,6 +6,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::files::Successor;
+use crate::flaw::{Flaw, planted};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::Caller;
 use crate::node::joining::info::{Info, Last};
@@ -82,7 +83,7 @@ impl Record {
         for member in members.values() {
             let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
             // A node that was removed has no claim on anybody.
-            if self.listed().is_some() {
+            if self.listed().is_some() && !planted(Flaw::DeafToReplicas) {
                 (asked["from"], asked["to"]) = (json!(self.own.id), json!(member.id));
             }
         }

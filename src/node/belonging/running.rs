@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use super::decide::{Action, decide};
 use super::files;
 use super::record::{Answers, Phase, Record, Stake};
-use crate::flaw::{Flaw, planted};
 use crate::node::cluster::membership::is_address;
 use crate::node::directory::unused::EMPTY_BYTES_MAX;
 use crate::node::handle::Handle;
@@ -164,7 +163,6 @@ impl Handle {
             && !membership.members.is_empty()
             // The caller knows of newer data than its own, and a backup may hold that.
             && (question["superseded"] != true || self.stake() == Stake::Nothing)
-            && !planted(Flaw::DeafToReplicas)
         {
             self.inner.own.complain_of_cluster(from, to);
         }

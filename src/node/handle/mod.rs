@@ -26,7 +26,6 @@ use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use self::backups::Backups;
 use self::report::Identity;
 use super::board::{Board, NotApplied};
-use super::cluster::changes::ChangeRequest;
 use super::consensus::EventSender;
 use super::copying::IncomingCopy;
 use super::loads::{HAND_OVER_STILL_MAX, Loads, Replaces, Staged};
@@ -34,7 +33,7 @@ use super::messages::{Event, Order};
 use super::proposals::{Proposal, Reply, Terms};
 use super::requests::{
     Accept, Allowance, Answer, AnswerReceiver, Backup, BackupError, BackupHead, Content, Format,
-    LoadError, MemberError, ProposeError,
+    LoadError, ProposeError,
 };
 use super::scrub::ScrubHandle;
 use super::sessions::table::Sessions;
@@ -457,43 +456,6 @@ impl Handle {
     /// Returns the disk space status.
     pub fn disk(&self) -> DiskStatus {
         self.inner.board.writer.room()
-    }
-
-    /// Removes a member and waits for the commit. Succeeds for an unknown id.
-    pub fn remove(&self, id: &str) -> Result<(), MemberError> {
-        self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false })
-    }
-
-    /// Removes a member even if most of the remaining voters are unreachable. The cluster is then
-    /// unavailable until they return.
-    pub fn force_out(&self, id: &str) -> Result<(), MemberError> {
-        self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: true })
-    }
-
-    /// Resets SQL time to the present after a leader with a wrong clock has advanced it.
-    pub fn set_clock_back(&self) -> Result<(), MemberError> {
-        self.ask_member(|reply| Event::SetClockBack { reply })
-    }
-
-    /// Changes the membership and waits for the commit.
-    pub(super) fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
-        self.ask_member(|reply| Event::Change { request, reply })
-    }
-
-    /// Transfers leadership to `target` or the most suitable voter, and waits for the result.
-    pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
-        let to = target.map(str::to_owned);
-        self.ask_member(|reply| Event::StepDown { to, reply })
-    }
-
-    fn ask_member(
-        &self,
-        event: impl FnOnce(Sender<Result<(), MemberError>>) -> Event,
-    ) -> Result<(), MemberError> {
-        let (reply, result) = bounded(1);
-        let stopping = || MemberError::Refused("the node is stopping".to_owned());
-        self.inner.events.send(event(reply)).map_err(|_| stopping())?;
-        result.recv().map_err(|_| stopping())?
     }
 }
 

@@ -1,6 +1,6 @@
 //! Waits until a read may give another result. A thread that waits holds no connection.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::Handle;
 use crate::node::requests::ReadError;
@@ -33,9 +33,16 @@ impl Handle {
         Ok(self.standing() != seen)
     }
 
-    /// How long ago a load or a copy has replaced the database, if that was since the start.
+    /// How long ago a load or a copy has replaced the database, if one has. Across a restart, only
+    /// the wall clock can tell.
     pub(crate) fn replaced_ago(&self) -> Option<Duration> {
-        self.inner.readers.replaced_at().map(crate::os::since)
+        let readers = &self.inner.readers;
+        readers.replaced_at().map(crate::os::since).or_else(|| {
+            let path = readers.path();
+            let first = crate::db::recovery::next_name("");
+            let made = path.metadata().ok().filter(|_| !path.ends_with(first))?.created().ok()?;
+            Some(crate::os::wall_clock().saturating_sub(made.duration_since(UNIX_EPOCH).ok()?))
+        })
     }
 
     /// Waits until this leader has applied the entries of those before it.

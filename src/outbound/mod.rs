@@ -1,5 +1,7 @@
 //! What all HTTP clients share: their settings, and how they connect.
 
+mod socket;
+
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -16,6 +18,8 @@ use ureq::{Agent, Error, Timeout};
 
 use crate::auth::Credentials;
 use crate::{os, proxy, tls};
+
+pub(crate) use socket::Socket;
 
 /// The stack of a thread that resolves a name.
 const STACK_BYTES: usize = 512 << 10;
