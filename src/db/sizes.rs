@@ -37,6 +37,11 @@ impl StateMachine {
         self.base.slots.disk_bytes()
     }
 
+    /// Frees the checked pages in memory, unless a read has come since the last call.
+    pub(crate) fn release_unused_pages(&self) {
+        self.marked.sums().resident().release_if_unused();
+    }
+
     /// Returns the total size of free pages, which SQLite reuses before growing the file.
     pub fn spare_bytes(&mut self) -> Result<u64, Fault> {
         let mut pages = [0; 4];

@@ -14,8 +14,8 @@ const FREE_BYTES_MIN: u64 = 12 * MIB;
 /// The node's buffers for Raft, entries and drafts at their usual sizes.
 const BUFFERS_BYTES: u64 = 96 * MIB;
 
-/// The most memory for the write-back cache. It holds the pages of two checkpoints.
-const CACHE_BYTES_MAX: u64 = 136 * MIB;
+/// The most memory for the write-back cache, and the same again for checked pages.
+const CACHE_BYTES_MAX: u64 = 1024 * MIB;
 
 /// The part of the node's buffers that the cache always has. Pages beyond it go to a file.
 const CACHE_BYTES_IN_BUFFERS: usize = 32 << 20;
@@ -86,7 +86,7 @@ pub(crate) struct Shares {
     pub(crate) bytes_min: u64,
     /// The node's buffers. Clients cannot take them.
     buffers: u64,
-    /// What the write-back cache has beyond its part of `buffers`.
+    /// What the write-back cache has beyond its part of `buffers`. Checked pages have as much.
     cache: u64,
     /// How many clients may be connected.
     pub(crate) connections: usize,
@@ -110,7 +110,7 @@ impl Shares {
         bytes: u64::MAX,
         bytes_min: 0,
         buffers: BUFFERS_BYTES,
-        cache: 0,
+        cache: 16 * MIB,
         connections: usize::MAX,
         stacks: usize::MAX,
         idle_readers: u64::MAX,
@@ -159,8 +159,8 @@ impl Shares {
         let stacks = addressable.max(connections).saturating_add(STACKS_SPARE);
         let is_small = buffers < BUFFERS_BYTES;
         let job_bytes = if is_small { 0 } else { (free / 16 / connections).min(JOB_BYTES_MAX) };
-        let cache = ((free - 4 * buffers) / 8).min(CACHE_BYTES_MAX - CACHE_BYTES_IN_BUFFERS as u64);
-        let rest = free - buffers - cache - connections * (each + job_bytes);
+        let cache = ((free - 4 * buffers) / 8).min(CACHE_BYTES_MAX);
+        let rest = free - buffers - 2 * cache - connections * (each + job_bytes);
         let half = (rest - rest / 16) / 2;
         Self {
             bytes,
@@ -197,6 +197,11 @@ impl Shares {
     /// The memory for the write-back cache.
     pub(crate) fn cache_bytes(&self) -> usize {
         self.scaled(CACHE_BYTES_IN_BUFFERS) + usize::try_from(self.cache).unwrap_or(0)
+    }
+
+    /// The memory for checked pages of the main file.
+    pub(crate) fn resident_bytes(&self) -> usize {
+        usize::try_from(self.cache).unwrap_or(0)
     }
 
     /// What a load takes from the pool for requests, to use it for its work.
@@ -237,7 +242,7 @@ mod tests {
                 let each = if is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
                 let each = each + shares.job_bytes;
                 let pools = shares.requests.bytes() + shares.work.bytes() + shares.idle_readers;
-                let own = 16 * MIB + IDLE_BYTES + shares.buffers + shares.cache;
+                let own = 16 * MIB + IDLE_BYTES + shares.buffers + 2 * shares.cache;
                 assert!(pools + own + shares.connections as u64 * each <= mib * MIB, "{shares:?}");
                 assert!(mib < 48 || is_encrypted || shares.connections > 300, "{shares:?}");
             }

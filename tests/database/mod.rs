@@ -2,6 +2,7 @@
 
 mod batches;
 mod determinism;
+mod literals;
 mod outcomes;
 mod reads;
 mod refusals;

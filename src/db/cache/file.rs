@@ -3,6 +3,8 @@
 //! Each connection has a WAL index of its own, in memory. A read transaction takes the latest
 //! version with its read lock. If that is a new one, the index gets another header, as if another
 //! connection had written. SQLite then locks once more and forgets the pages that it has cached.
+//!
+//! SQLite reads the pages that are in memory in place, as if the file were mapped.
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
@@ -15,6 +17,7 @@ use std::{io, ptr};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::{Cache, Version};
+use crate::db::files::resident::Padded;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
 use crate::db::run::{checked, raw, vfs};
 
@@ -36,6 +39,8 @@ struct Shown {
     is_retrying: bool,
     /// The first block of the index, of which only the start is ever touched.
     index: *mut u8,
+    /// The pages that SQLite has the address of. It gives back the latest first, as a rule.
+    fetched: Vec<Padded>,
 }
 
 /// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
@@ -47,7 +52,7 @@ struct File {
 }
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
-    iVersion: 2,
+    iVersion: 3,
     xClose: Some(close),
     xRead: Some(read),
     xWrite: Some(write),
@@ -57,6 +62,8 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xShmLock: Some(lock_index),
     xShmBarrier: Some(barrier),
     xShmUnmap: Some(vfs::do_nothing),
+    xFetch: Some(fetch),
+    xUnfetch: Some(unfetch),
     ..vfs::UNSHARED
 };
 
@@ -80,7 +87,8 @@ pub(in crate::db) fn open_connection(
     OPENING.set(Some(cache.clone()));
     let opened = Connection::open_with_flags_and_vfs(path, flags, NAME);
     OPENING.set(None);
-    opened
+    // Any size makes SQLite ask for the address of a page.
+    opened.and_then(|it| it.execute_batch("PRAGMA main.mmap_size=1").map(|()| it))
 }
 
 impl Shown {
@@ -142,6 +150,7 @@ unsafe extern "C" fn open(
             number: 0,
             is_retrying: false,
             index,
+            fetched: Vec::new(),
         }))
     } else {
         // SAFETY: these are SQLite's own arguments, and the default VFS gets its own pointer.
@@ -191,6 +200,39 @@ unsafe extern "C" fn read(
         Some(Err(error)) => checked::code_of(&error),
         None => ffi::SQLITE_IOERR_SHORT_READ,
     }
+}
+
+/// A null address makes SQLite read the page.
+unsafe extern "C" fn fetch(
+    file: *mut ffi::sqlite3_file,
+    at: ffi::sqlite3_int64,
+    length: c_int,
+    address: *mut *mut c_void,
+) -> c_int {
+    // SAFETY: SQLite passes an open file.
+    let found = unsafe { shown(file) }.and_then(|shown| {
+        let number = u32::try_from(at.checked_div(length.into())? + 1).ok()?;
+        let page = shown.version.as_ref()?.fetch(number)?;
+        let page = Some(page).filter(|it| it.page().len() == length.unsigned_abs() as usize)?;
+        Some(shown.fetched.push_mut(page).as_ptr())
+    });
+    // SAFETY: the output pointer is valid. SQLite never writes to a mapped page.
+    unsafe { *address = found.unwrap_or_default().cast_mut().cast() };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn unfetch(
+    file: *mut ffi::sqlite3_file,
+    _: ffi::sqlite3_int64,
+    address: *mut c_void,
+) -> c_int {
+    // SAFETY: SQLite passes an open file.
+    if let Some(Shown { fetched, .. }) = unsafe { shown(file) }
+        && let Some(place) = fetched.iter().rposition(|it| ptr::addr_eq(it.as_ptr(), address))
+    {
+        fetched.remove(place);
+    }
+    ffi::SQLITE_OK
 }
 
 unsafe extern "C" fn write(

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 
 use rpds::HashTrieMapSync;
 
+use super::files::resident::Padded;
 use super::files::seal;
 use super::files::seal::PageId;
 use crate::os;
@@ -64,11 +65,20 @@ impl Version {
             into.copy_from_slice(&page[from..from + into.len()]);
             return Ok(());
         }
-        let find = |pages| Some(pages).filter(|it: &&Pages| !it.is_empty())?.get(&number);
-        match find(&self.newer).or_else(|| find(&self.older)) {
+        match self.changed(number) {
             Some(page) => page.read(into),
             None => self.stored.read(number, into),
         }
+    }
+
+    /// Returns a page that is in memory, without a copy.
+    fn fetch(&self, number: u32) -> Option<Padded> {
+        self.changed(number).map_or_else(|| self.stored.fetch(number), |page| page.in_memory())
+    }
+
+    fn changed(&self, number: u32) -> Option<&Arc<Page>> {
+        let find = |pages| Some(pages).filter(|it: &&Pages| !it.is_empty())?.get(&number);
+        find(&self.newer).or_else(|| find(&self.older))
     }
 
     /// Returns a version of a page, if the cache or the files have it intact.

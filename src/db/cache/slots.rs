@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use crate::db::files::resident::{EXTRA_BYTES, Padded};
 use crate::db::files::seal;
 use crate::os;
 use crate::stats::{self, Stat};
@@ -55,7 +56,7 @@ pub(in crate::db) struct Page {
 }
 
 enum Content {
-    Memory(Box<[u8]>),
+    Memory(Padded),
     /// The slot, and the page's checksum.
     File(Arc<File>, u32, u32),
 }
@@ -67,7 +68,7 @@ impl Slots {
 
     /// How many pages fit for certain, if no old read holds any.
     pub(in crate::db) fn pages_max(&self) -> usize {
-        let in_memory = self.memory_bytes_max / (self.page_bytes + ENTRY_BYTES);
+        let in_memory = self.memory_bytes_max / (self.page_bytes + EXTRA_BYTES + ENTRY_BYTES);
         in_memory.max(self.entries_bytes() / ENTRY_BYTES)
     }
 
@@ -82,17 +83,17 @@ impl Slots {
     }
 
     /// Stores a page. Returns `None` if there is no room for it.
-    pub(in crate::db) fn keep(self: &Arc<Self>, bytes: Box<[u8]>) -> Option<Page> {
+    pub(in crate::db) fn keep(self: &Arc<Self>, bytes: &[u8]) -> Option<Page> {
         let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Relaxed));
-        if left >= self.entries_bytes() + bytes.len() + ENTRY_BYTES {
-            return Some(self.page(Content::Memory(bytes)));
+        if left >= self.entries_bytes() + bytes.len() + EXTRA_BYTES + ENTRY_BYTES {
+            return Some(self.page(Content::Memory(Padded::of(bytes))));
         }
         if left < ENTRY_BYTES {
             return None;
         }
         let (file, slot) = self.take_slot().ok()?;
-        let page = self.page(Content::File(Arc::clone(&file), slot, seal::sum(&bytes)));
-        file.write_all_at(&bytes, self.offset(slot)).ok().map(|()| page)
+        let page = self.page(Content::File(Arc::clone(&file), slot, seal::sum(bytes)));
+        file.write_all_at(bytes, self.offset(slot)).ok().map(|()| page)
     }
 
     fn page(self: &Arc<Self>, content: Content) -> Page {
@@ -139,17 +140,21 @@ impl Slots {
 impl Content {
     fn memory_bytes(&self) -> usize {
         match self {
-            Self::Memory(bytes) => ENTRY_BYTES + bytes.len(),
+            Self::Memory(bytes) => ENTRY_BYTES + EXTRA_BYTES + bytes.page().len(),
             Self::File(..) => ENTRY_BYTES,
         }
     }
 }
 
 impl Page {
+    pub(super) fn in_memory(&self) -> Option<Padded> {
+        if let Content::Memory(bytes) = &self.content { Some(bytes.clone()) } else { None }
+    }
+
     pub(in crate::db) fn read(&self, into: &mut [u8]) -> io::Result<()> {
         match &self.content {
             Content::Memory(bytes) => {
-                into.copy_from_slice(bytes);
+                into.copy_from_slice(bytes.page());
                 Ok(())
             }
             Content::File(file, slot, sum) => {

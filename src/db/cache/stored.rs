@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use crate::db::files::page_sums::{Place, Sums};
+use crate::db::files::resident::Padded;
 use crate::db::files::seal::PageId;
 use crate::db::files::wal_index::{self, Position};
 use crate::db::files::{seal, wal};
@@ -153,9 +154,7 @@ impl Stored {
             into.fill(0);
             return Ok(());
         }
-        if !self.is_copied.load(Ordering::Relaxed)
-            && let Ok(at) = self.frames.binary_search_by_key(&number, |(page, _)| *page)
-            && let frame = self.frames[at].1
+        if let Some(frame) = self.frame_of(number)
             && let Some(id) = sums.in_wal(self.at.salts, frame)
         {
             sums.read(wal, Place::Frame(frame), into)?;
@@ -165,8 +164,26 @@ impl Stored {
                 checked => return checked,
             }
         }
-        sums.read(main, Place::Main(number), into)?;
-        sums.check(Place::Main(number), into)
+        if let Some(page) = sums.resident().get(number) {
+            into.copy_from_slice(page.page());
+            return Ok(());
+        }
+        let place = Place::Main(number);
+        let id = sums.at(place)?.expect("each page of the main file has a checksum");
+        sums.read(main, place, into)?;
+        sums.check_as(place, id, into).map(|()| sums.resident().note_read(id, into))
+    }
+
+    /// Returns a page that is in memory.
+    pub(super) fn fetch(&self, number: u32) -> Option<Padded> {
+        let is_in_main = number <= self.pages && self.frame_of(number).is_none();
+        is_in_main.then(|| self.sums().resident().get(number))?
+    }
+
+    /// The last frame of a page that the main file may lack.
+    fn frame_of(&self, number: u32) -> Option<u32> {
+        let frames = Some(&self.frames).filter(|_| !self.is_copied.load(Ordering::Relaxed))?;
+        frames.binary_search_by_key(&number, |(page, _)| *page).ok().map(|at| frames[at].1)
     }
 
     /// Reads a version of a page from wherever the files have it intact. It heals nothing.

@@ -150,6 +150,9 @@ impl Sums {
                 return Some((own.to_vec(), "its spare copy".to_owned()));
             }
         }
+        if let Some(own) = self.resident().get(id.page).filter(|it| is_it(it.page())) {
+            return Some((own.page().to_vec(), "its copy in memory".to_owned()));
+        }
         let source = os::lock(&self.healer().0.source).clone()?;
         let mut found = None;
         source(id, &mut |bytes, origin| {

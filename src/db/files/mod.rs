@@ -10,6 +10,7 @@ pub(super) mod page_sums;
 mod proof;
 pub mod recovery;
 pub mod replace;
+pub(super) mod resident;
 pub(super) mod seal;
 mod spare;
 mod sums_table;

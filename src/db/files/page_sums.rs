@@ -9,10 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::healing::{Healer, Wounds};
+use super::resident::Resident;
 use super::seal::{self, PageId};
 use super::sums_table::{self, Table};
 use super::wal::{self, Frames};
 use crate::flaw::{Flaw, planted};
+use crate::memory;
 use crate::storage::durable;
 
 /// Where a page is stored.
@@ -35,6 +37,7 @@ pub(super) struct Shared {
     /// Whether the mark's seal has failed to prove them. The file then has damage in an unknown page.
     is_unproven: bool,
     known: RwLock<Known>,
+    resident: Resident,
     pub(super) wounds: Mutex<Wounds>,
     pub(super) healer: Healer,
 }
@@ -56,9 +59,11 @@ pub(super) struct Written {
 
 impl Sums {
     pub(super) fn new(database: &Path, known: Known, is_unproven: bool, healer: Healer) -> Self {
+        let page_bytes = known.main.page_bytes();
         Self(Arc::new(Shared {
             database: database.to_owned(),
-            page_bytes: known.main.page_bytes(),
+            page_bytes,
+            resident: Resident::new(memory::shares().resident_bytes(), page_bytes as usize),
             is_unproven,
             known: RwLock::new(known),
             wounds: Mutex::default(),
@@ -80,6 +85,10 @@ impl Sums {
 
     pub(in crate::db) fn healer(&self) -> &Healer {
         &self.0.healer
+    }
+
+    pub(in crate::db) fn resident(&self) -> &Resident {
+        &self.0.resident
     }
 
     /// The page that belongs at a place. A frame that this node has not written has none.
@@ -150,6 +159,7 @@ impl Sums {
     /// Records that SQLite is about to write a page of the main file.
     pub(in crate::db) fn note_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         let sum = seal::sum(bytes);
+        self.resident().note_written(PageId { page, sum }, Some(bytes));
         let main = &mut self.change().main;
         if page == 1 {
             main.set_first(bytes);
@@ -185,6 +195,10 @@ impl Sums {
 
     /// Records that the main file holds all of `copied`, whoever has written them.
     pub(super) fn learn(&self, copied: &Frames) -> io::Result<()> {
+        for &(page, sum) in &copied.pages {
+            self.resident().note_written(PageId { page, sum }, None);
+        }
+        self.resident().cut(copied.database_pages);
         let main = &mut self.change().main;
         copied.pages.iter().try_for_each(|(page, sum)| main.set(*page, *sum))?;
         main.cut(copied.database_pages)

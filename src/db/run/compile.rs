@@ -21,12 +21,16 @@ const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// an ALTER, which SQLite may not know.
 pub(in crate::db) fn is_kept(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
-    sql.len() <= memory::scaled(KEPT_BYTES_MAX)
+    is_short(sql)
         && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
         && !matches!(
             Class::of(sql),
             Class::Explain | Class::Pragma | Class::ForeignKeys(_) | Class::Alter
         )
+}
+
+pub(super) fn is_short(sql: &str) -> bool {
+    sql.len() <= memory::scaled(KEPT_BYTES_MAX)
 }
 
 /// Compiles one statement. Returns `None` for blank SQL, and an error for a second statement.

@@ -18,12 +18,12 @@ use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
 use super::trail::Trail;
 use super::{compile, raw, redefine};
-use crate::command::Statement;
+use crate::command::{Parameters, Statement};
 use crate::db::capture::Recorder;
 use crate::db::sql::class::Class;
 use crate::db::sql::redefinition::Redefinition;
-use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
+use crate::db::sql::{row, scan};
 
 /// Which statements return their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,10 +117,12 @@ impl Run<'_> {
         statement: &Statement,
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
-        let sql = statement.sql.as_str();
-        if sql.as_bytes().contains(&0) {
+        if statement.sql.as_bytes().contains(&0) {
             return Err(Stop::Failed("the SQL text holds a NUL character".to_owned()));
         }
+        let row = self.as_row(statement);
+        let statement = row.as_ref().unwrap_or(statement);
+        let sql = statement.sql.as_str();
         if !self.is_exact {
             check_names(&statement.parameters).map_err(|unbound| self.unbound(unbound))?;
         }
@@ -128,7 +130,7 @@ impl Run<'_> {
         if scan::is_blank(sql) {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
-        if self.keep_compiled && compile::is_kept(sql) {
+        if (self.keep_compiled || row.is_some()) && compile::is_kept(sql) {
             self.prepare_to_compile()?;
             let ran = self.connection.with_compiled(sql, |compiled| {
                 if self.guard.take_concern().is_some() {
@@ -150,6 +152,21 @@ impl Run<'_> {
             last = Some(self.piece(piece, &mut values, sink)?);
         }
         last.ok_or_else(|| Stop::Failed("incomplete input".to_owned()))
+    }
+
+    /// Rows that differ only in their literals are compiled once.
+    fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
+        let is_bare = matches!(parameters, Parameters::Positional(values) if values.is_empty());
+        let may_keep = self.keep_compiled || self.may_write_shadows;
+        let is_usual = self.access == Access::Write && !self.guard.is_legacy();
+        if !(is_bare && may_keep && is_usual && compile::is_short(sql)) {
+            return None;
+        }
+        row::with_parameters(sql, &|text| {
+            (self.before_each)();
+            let mut cast = self.connection.prepare_cached("SELECT CAST(?1 AS REAL)").ok()?;
+            cast.query_row([text], |row| row.get(0)).ok()
+        })
     }
 
     /// Runs one statement of a text.

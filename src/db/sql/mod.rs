@@ -6,5 +6,6 @@ pub mod lexer;
 pub mod part;
 pub(crate) mod pragmas;
 pub(super) mod redefinition;
+pub(super) mod row;
 pub mod scan;
 pub mod splitter;

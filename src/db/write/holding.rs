@@ -72,7 +72,8 @@ impl Base {
             return None;
         }
         let mut staged = Vec::new();
-        let mut keep = |number, page| {
+        let mut page = vec![0; page_bytes];
+        let mut keep = |number, page: &[u8]| {
             staged.push((number, Arc::new(self.slots.keep(page)?)));
             (staged.len() <= room).then_some(())
         };
@@ -82,11 +83,10 @@ impl Base {
             // The files must get every new page, also one that holds only zeros.
             let gap = last + 1..next.unwrap_or(changes.pages.saturating_add(1));
             for number in gap.filter(|number| *number as usize != unused) {
-                keep(number, vec![0; page_bytes].into())?;
+                keep(number, &vec![0; page_bytes])?;
             }
             let Some(number) = next else { break };
             last = last.max(number);
-            let mut page: Box<[u8]> = vec![0; page_bytes].into();
             version.read(number, 0, &mut page).ok()?;
             without_counters(number, &mut page);
             let cookie = (number == 1).then(|| page[SCHEMA_COOKIE].to_vec());
@@ -94,7 +94,7 @@ impl Base {
             if cookie.is_some_and(|cookie| page[SCHEMA_COOKIE] != cookie) {
                 return None;
             }
-            keep(number, page)?;
+            keep(number, &page)?;
         }
         (changes.chain() == step.to).then_some((staged, changes.pages))
     }

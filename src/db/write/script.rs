@@ -56,6 +56,8 @@ impl Applier {
         self.lend_foreign_keys(None)?;
         self.defend(false)?;
         let result = self.script(stamp, sql);
+        // The guard would refuse some of a script's statements in a request.
+        self.writer().connection.forget_compiled();
         let restored = self.rollback().and_then(|()| {
             self.defend(self.writer().guard.is_legacy())?;
             self.enforce_foreign_keys(foreign_keys)

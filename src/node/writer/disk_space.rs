@@ -290,6 +290,7 @@ impl Writer {
         if !self.idle.take_pause(self.machine.applied().index) {
             return;
         }
+        self.machine.release_unused_pages();
         let log_bytes = self.saver().bytes();
         let is_large = log_bytes.max(self.machine.wal_file_bytes()) > SMALL_BYTES;
         // A backup keeps the WAL in use, and each attempt would read all of it.

@@ -1,0 +1,92 @@
+//! Rows that share a compiled statement get the values that plain SQLite parses from their text.
+
+use quorlite::command::Stamp;
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use crate::database::support::{Database, Dice, show};
+
+const SCHEMA: &str = "
+    CREATE TABLE t(i INTEGER, r REAL, n NUMERIC, x TEXT, b);
+    CREATE TABLE seen(a, b);
+    CREATE TRIGGER see BEFORE INSERT ON t BEGIN INSERT INTO seen VALUES(new.r, new.b); END;
+    CREATE TABLE exact(id INTEGER PRIMARY KEY, r REAL, i INT, x TEXT, a ANY) STRICT;";
+
+/// Literals at the edges, and texts that only look like one.
+const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-999 -1e-999 1.2.3 \
+    4.9406564584124654e-324 2.2250738585072011e-308 1.7976931348623158e308 9007199254740993.0 \
+    9223372036854775807 9223372036854775808 -9223372036854775808 -9223372036854775809 +1 --1 1-1 \
+    1_000 0x10 -0x10 1e1-1 12ab NULL null NULLL TRUE '' '''' 'a''b' '1' '1.50' '1e3' ';' '?' \
+    '\u{feff}a' 'é\u{ffff}😀' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
+
+fn literal(dice: &mut Dice) -> String {
+    let mut digits = |most: usize| -> String {
+        (0..=dice.roll(most)).map(|_| dice.roll(10).to_string()).collect()
+    };
+    let (whole, long, fraction, exponent) = (digits(3), digits(24), digits(30), digits(3));
+    let (sign, edges) = (dice.pick(&["", "-"]), EDGES.split(' ').collect::<Vec<_>>());
+    match dice.roll(6) {
+        0 => format!("{sign}{long}"),
+        1 => format!("{sign}{whole}.{fraction}"),
+        2 => format!("{sign}{long}.{whole}e{}{exponent}", dice.pick(&["", "-", "+"])),
+        3 => format!("{sign}{whole}.{fraction}E-{exponent}"),
+        _ => dice.pick(&edges).to_owned(),
+    }
+}
+
+/// Every stored value with its type. Reals are compared by their bits.
+fn stored(connection: &Connection) -> Vec<String> {
+    let mut values = Vec::new();
+    for table in ["t", "seen", "exact"] {
+        let mut compiled = connection.prepare(&format!("SELECT * FROM {table}")).unwrap();
+        let (count, mut rows) = (compiled.column_count(), compiled.raw_query());
+        while let Some(row) = rows.next().unwrap() {
+            values.extend((0..count).map(|place| match row.get_ref_unwrap(place) {
+                ValueRef::Real(real) => format!("{real:e} {:x}", real.to_bits()),
+                other => format!("{other:?}"),
+            }));
+        }
+    }
+    values
+}
+
+#[test]
+fn every_value_and_every_error_is_that_of_plain_sqlite() {
+    for (seed, encoding) in [(1, "UTF-8"), (2, "UTF-16be")] {
+        let schema = format!("PRAGMA encoding='{encoding}'; {SCHEMA}");
+        let (plain, mut dice) = (Connection::open_in_memory().unwrap(), Dice(seed));
+        plain.execute_batch(&schema).unwrap();
+        let [mut asked, mut loaded] = [(); 2].map(|()| {
+            let mut db = Database::new();
+            drop(db.applier.take());
+            std::fs::remove_file(db.path()).unwrap();
+            std::fs::remove_file(db.path().with_extension("sqlite-wal")).ok();
+            Connection::open(db.path()).unwrap().execute_batch(&schema).unwrap();
+            db.reopen();
+            db
+        });
+        let mut dump = String::new();
+        for _ in 0..4000 {
+            let (value, table) = (literal(&mut dice), dice.pick(&["t", "t", "exact"]));
+            let sql = format!("INSERT INTO {table} VALUES({});\n", [&*value; 5].join(","));
+            let answer = asked.execute(&[&sql]).remove(0);
+            match plain.execute_batch(&sql) {
+                Ok(()) => dump += &sql,
+                Err(rusqlite::Error::SqlInputError { msg, .. }) => {
+                    assert_eq!(answer, format!("error: {msg}"), "{sql}");
+                }
+                Err(error) => assert_eq!(answer, format!("error: {error}"), "{sql}"),
+            }
+        }
+        let applier = loaded.applier.as_mut().unwrap();
+        let outcome = applier.apply_script(Stamp::default(), &mut dump.as_bytes()).unwrap();
+        assert!(show(&[outcome])[0].ends_with("rows=1"));
+        let expected = stored(&plain);
+        assert!(expected.len() > 15_000, "{}", expected.len());
+        for db in [asked, loaded] {
+            let found = stored(&Connection::open(db.path()).unwrap());
+            assert_eq!(found.iter().zip(&expected).find(|(one, other)| one != other), None);
+            assert_eq!(found.len(), expected.len());
+        }
+    }
+}
