@@ -395,9 +395,9 @@ mod tests {
     #[test]
     fn the_table_holds_the_68_and_those_of_our_own_once_each() {
         let mut names: Vec<_> = all().map(|flag| flag.0).collect();
-        assert_eq!(names.len(), 68 + 26, "flags");
+        assert_eq!(names.len(), 68 + 29, "flags");
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 68 + 26, "no name twice");
+        assert_eq!(names.len(), 68 + 29, "no name twice");
     }
 }

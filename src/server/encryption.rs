@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ServerError, sentence};
+use super::error::{ServerError, sentence};
 use crate::config::{Config, Tls};
 use crate::otlp::Collector;
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};

@@ -5,6 +5,7 @@
 mod adopt;
 mod budget;
 mod encryption;
+mod error;
 mod files;
 mod lan;
 mod nodes;
@@ -18,7 +19,6 @@ mod socket;
 mod supervisor;
 
 use std::ffi::OsString;
-use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -42,6 +42,7 @@ use crate::node::{Node, SessionLimits, StartError};
 use crate::os;
 use crate::tls::Doorkeeper;
 use crate::transport;
+use error::sentence;
 use files::Files;
 use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
@@ -51,16 +52,12 @@ use socket::Socket;
 use supervisor::Supervisor;
 
 pub use adopt::adopt;
+pub use error::ServerError;
 pub use restart::arguments;
 pub use setup::set_up;
 
 /// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
-
-/// A message that explains why the server failed.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ServerError(String);
 
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 pub fn run(config: &Config) -> Result<(), ServerError> {
@@ -383,8 +380,4 @@ fn announce(config: &Config) {
         address.host,
         address.port
     );
-}
-
-fn sentence(error: impl Display) -> ServerError {
-    ServerError(error.to_string())
 }

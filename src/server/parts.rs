@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::ServerError;
 use super::encryption::{self, Encryption};
+use super::error::ServerError;
 use super::files::Watched;
 use crate::auth::{Credentials, Users};
 use crate::backup;

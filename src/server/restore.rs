@@ -8,7 +8,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
-use super::{ServerError, sentence};
+use super::error::{ServerError, sentence};
 use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
 use crate::{os, past};

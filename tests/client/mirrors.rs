@@ -116,7 +116,7 @@ fn await_sound(path: &Path, count: i64) {
     let sql = "SELECT n FROM n, pragma_integrity_check WHERE integrity_check = 'ok' \
                    AND (SELECT count(*) FROM t) = 1000";
     eventually(&format!("write {count}"), START_MAX, || {
-        let flags = rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY;
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
         let found = value(&Connection::open_with_flags(path, flags).ok()?, sql);
         (found == Some(count.into())).then_some(())
     });

@@ -6,18 +6,20 @@ use rusqlite::types::ValueRef;
 
 use crate::database::support::{Database, Dice, show};
 
+/// After the largest row id, SQLite would choose new ones at random.
 const SCHEMA: &str = "
     CREATE TABLE t(i INTEGER, r REAL, n NUMERIC, x TEXT, b);
     CREATE TABLE seen(a, b);
     CREATE TRIGGER see BEFORE INSERT ON t BEGIN INSERT INTO seen VALUES(new.r, new.b); END;
-    CREATE TABLE exact(id INTEGER PRIMARY KEY, r REAL, i INT, x TEXT, a ANY) STRICT;";
+    CREATE TABLE exact(id INTEGER PRIMARY KEY CHECK(id < 1e18),
+        r REAL, i INT, x TEXT, a ANY) STRICT;";
 
 /// Literals at the edges, and texts that only look like one.
 const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-999 -1e-999 1.2.3 \
     4.9406564584124654e-324 2.2250738585072011e-308 1.7976931348623158e308 9007199254740993.0 \
     9223372036854775807 9223372036854775808 -9223372036854775808 -9223372036854775809 +1 --1 1-1 \
     1_000 0x10 -0x10 1e1-1 12ab NULL null NULLL TRUE '' '''' 'a''b' '1' '1.50' '1e3' ';' '?' \
-    '\u{feff}a' 'é\u{ffff}😀' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
+    '\u{feff}a' '\u{e9}\u{ffff}\u{1f600}' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
 
 fn literal(dice: &mut Dice) -> String {
     let mut digits = |most: usize| -> String {

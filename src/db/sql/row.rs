@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn all_else_is_left_to_sqlite() {
-        let rows = "1+1 1-1 1e 1.2.3 0x10 1_000 --1 -'1' nullif(1,2) x'0' x'gg' 'a''b ? 1),(2 é";
+        let rows =
+            "1+1 1-1 1e 1.2.3 0x10 1_000 --1 -'1' nullif(1,2) x'0' x'gg' 'a''b ? 1),(2 \u{e9}";
         for row in rows.split(' ').chain(["", "1,", "'a' 'b'", "1); DELETE FROM t; --"]) {
             assert_eq!(split(&format!("INSERT INTO t VALUES({row})")), None, "{row}");
         }

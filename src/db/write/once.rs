@@ -250,7 +250,7 @@ mod tests {
             Value::Real(2.0),
             Value::Real(f64::NEG_INFINITY),
             Value::Real(5e-324),
-            Value::Text("a\0\"ü".to_owned()),
+            Value::Text("a\0\"\u{fc}".to_owned()),
             Value::Blob(vec![0, 255]),
         ];
         let rows = Rows { columns: vec!["a".to_owned()], declared: vec![String::new()], values };
