@@ -318,6 +318,8 @@ pub(in crate::db) fn open_reader(
         None => Connection::open_with_flags(path, flags)?,
     };
     prepare(&connection, Dialect::Plain)?;
+    // Each page has passed its checksum. SQLite would go through its cells at each use of it.
+    connection.pragma_update(None, "cell_size_check", cache.is_none())?;
     connection.execute_batch(&format!(
         "PRAGMA query_only=ON; PRAGMA synchronous=OFF; PRAGMA cache_size=-{}",
         cache_kib(READER_CACHE_KIB)

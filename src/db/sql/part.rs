@@ -45,11 +45,9 @@ pub(in crate::db) enum Part {
 
 impl Part {
     pub(in crate::db) fn of(sql: &str) -> Self {
-        let word = |place: usize, text: &str| {
-            statement(sql)
-                .nth(place)
-                .and_then(|it| it.name())
-                .is_some_and(|it| it.eq_ignore_ascii_case(text))
+        let names = |place: usize, tables: &[&str]| {
+            let name = statement(sql).nth(place).and_then(|it| it.name()).unwrap_or_default();
+            tables.iter().any(|table| name.eq_ignore_ascii_case(table))
         };
         match Class::of(sql) {
             class if class.is_begin() => Self::Begin,
@@ -58,11 +56,9 @@ impl Part {
             Class::Pragma if Pragma::of(sql).is_some_and(Pragma::is_passed_over_by_load) => {
                 Self::PassedOver
             }
-            Class::Insert if SCHEMA_TABLES.iter().any(|table| word(2, table)) => {
-                virtual_table(sql).unwrap_or(Self::Work)
-            }
+            Class::Insert if names(2, SCHEMA_TABLES) => virtual_table(sql).unwrap_or(Self::Work),
             Class::Create if scan::words(sql, 9).join(" ") == COUNTERS => Self::Counters,
-            Class::Change if word(1, "sqlite_schema") => definition(sql).unwrap_or(Self::Work),
+            Class::Change if names(1, &["sqlite_schema"]) => definition(sql).unwrap_or(Self::Work),
             _ => Self::Work,
         }
     }

@@ -93,11 +93,9 @@ impl Splitter {
     pub fn pieces(sql: &str) -> Vec<&str> {
         let mut splitter = Self::new();
         let (mut pieces, mut start) = (Vec::new(), 0);
-        for (at, byte) in sql.bytes().enumerate() {
-            if splitter.ends_at(byte) {
-                pieces.extend(Some(&sql[start..=at]).filter(|piece| !scan::is_blank(piece)));
-                start = at + 1;
-            }
+        while let Some(at) = splitter.find_end(&sql.as_bytes()[start..]) {
+            pieces.extend(Some(&sql[start..=start + at]).filter(|piece| !scan::is_blank(piece)));
+            start += at + 1;
         }
         pieces.extend(Some(&sql[start..]).filter(|piece| !scan::is_blank(piece)));
         pieces
@@ -128,6 +126,28 @@ impl Splitter {
             Lexical::Plain => return self.plain(previous, byte),
         }
         false
+    }
+
+    /// Takes bytes up to the end of a statement, and returns the place of its last one.
+    fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
+        let matters = |byte: &u8| matches!(byte, b';' | b'\'' | b'"' | b'`' | b'[' | b'-' | b'*');
+        let mut at = 0;
+        loop {
+            // Most of a dump is in quotes, or behind the words that tell a trigger from the rest.
+            let rest = &bytes[at..];
+            let skipped = match (self.lexical, self.phase) {
+                (Lexical::Quoted(end), _) => memchr::memchr(end, rest),
+                (Lexical::Plain, Phase::Plain) => rest.iter().position(matters),
+                _ => Some(0),
+            };
+            let skipped = &rest[..skipped.unwrap_or(rest.len())];
+            self.previous = skipped.last().copied().unwrap_or(self.previous);
+            at += skipped.len();
+            if self.ends_at(*bytes.get(at)?) {
+                return Some(at);
+            }
+            at += 1;
+        }
     }
 
     fn plain(&mut self, previous: u8, byte: u8) -> bool {
@@ -272,7 +292,7 @@ impl<'r> Statements<'r> {
                 }
             }
             let rest = &self.chunk[self.at..];
-            let end = rest.iter().position(|&byte| self.splitter.ends_at(byte));
+            let end = self.splitter.find_end(rest);
             let length = end.map_or(rest.len(), |position| position + 1);
             memory::charge(length).map_err(|short| invalid(short.sentence()))?;
             self.charged += length;
@@ -348,7 +368,7 @@ fn is_shell_setting(command: &str) -> bool {
 }
 
 fn count_lines(text: &[u8]) -> u64 {
-    text.iter().map(|byte| u64::from(*byte == b'\n')).sum()
+    memchr::memchr_iter(b'\n', text).count() as u64
 }
 
 fn invalid(message: &str) -> io::Error {
@@ -358,6 +378,27 @@ fn invalid(message: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn skipping_finds_the_ends_that_single_bytes_find() {
+        let parts = ["a ", ";", "'", "[", "]", "-", "/", "*", "\n", ".", "CREATE TRIGGER ", "END"];
+        let mut seed = 1_usize;
+        let mut part = |_| {
+            seed = seed.wrapping_mul(1_103_515_245).wrapping_add(12_345);
+            parts[(seed >> 16) % parts.len()]
+        };
+        for chunk_bytes in (1..40).cycle().take(5000) {
+            let text: String = (0..24).map(&mut part).collect();
+            let (mut single, mut skipping) = (Splitter::new(), Splitter::new());
+            for mut chunk in text.as_bytes().chunks(chunk_bytes) {
+                while !chunk.is_empty() {
+                    let end = chunk.iter().position(|byte| single.ends_at(*byte));
+                    assert_eq!(skipping.find_end(chunk), end, "{text:?}");
+                    chunk = &chunk[end.map_or(chunk.len(), |at| at + 1)..];
+                }
+            }
+        }
+    }
 
     #[test]
     fn statements_end_where_sqlite_ends_them() {
