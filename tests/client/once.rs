@@ -71,7 +71,7 @@ fn a_failure_is_an_answer_too_and_a_restore_forgets_later_keys() {
 #[test]
 fn what_cannot_be_kept_is_refused_and_writes_nothing() {
     let server = server();
-    for key in ["", "\"\"", &"k".repeat(256), "größe"] {
+    for key in ["", "\"\"", &"k".repeat(256), "gr\u{f6}\u{df}e"] {
         assert_eq!(keyed(&server, "/db/execute", key, &[PAY]).status(), 400, "{key}");
     }
     for target in ["/db/execute?queue", "/db/load", "/v2/pipeline"] {
