@@ -40,9 +40,10 @@ fn literal(dice: &mut Dice) -> String {
 fn stored(connection: &Connection) -> Vec<String> {
     let mut values = Vec::new();
     for table in ["t", "seen", "exact"] {
-        let mut compiled = connection.prepare(&format!("SELECT * FROM {table}")).unwrap();
+        let mut compiled =
+            connection.prepare(&format!("SELECT * FROM {table}")).expect("it exists");
         let (count, mut rows) = (compiled.column_count(), compiled.raw_query());
-        while let Some(row) = rows.next().unwrap() {
+        while let Some(row) = rows.next().expect("it can be read") {
             values.extend((0..count).map(|place| match row.get_ref_unwrap(place) {
                 ValueRef::Real(real) => format!("{real:e} {:x}", real.to_bits()),
                 other => format!("{other:?}"),
