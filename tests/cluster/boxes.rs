@@ -67,6 +67,12 @@ impl Boxes {
     fn kill(&self, number: usize) {
         if let Ok(pid) = fs::read_to_string(self.of(number).join("pid")) {
             kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).ok();
+            // Its ports are free only when its last thread has ended.
+            eventually("the node has ended", PATIENCE, || {
+                let status = fs::read_to_string(format!("/proc/{}/status", pid.trim()));
+                let is_zombie = |it: &str| it.contains("(zombie)") && it.contains("Threads:\t1\n");
+                status.ok().is_none_or(|status| is_zombie(&status)).then_some(())
+            });
             fs::remove_file(self.of(number).join("pid")).unwrap();
         }
     }
