@@ -168,6 +168,7 @@ pub(super) const NEVER: [(&str, &[&str]); 1] = [(
 pub(super) const UNSAFE: &[&str] = &[
     "db/cache/file.rs",
     "db/capture/hooks.rs",
+    "db/files/resident.rs",
     "db/run/vfs.rs",
     "db/run/checked.rs",
     "db/write/draft/file.rs",

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use crate::db::files::page_sums::{Place, Sums};
-use crate::db::files::resident::Padded;
+use crate::db::files::resident::Shelf;
 use crate::db::files::seal::PageId;
 use crate::db::files::wal_index::{self, Position};
 use crate::db::files::{seal, wal};
@@ -101,7 +101,7 @@ impl Stored {
     /// state after the last commit.
     pub(in crate::db) fn note_copied(&self) {
         if self.position().is_ok_and(|at| at.copied == at.frames) {
-            self.is_copied.store(true, Ordering::Relaxed);
+            self.is_copied.store(true, Ordering::Release);
         }
     }
 
@@ -164,8 +164,7 @@ impl Stored {
                 checked => return checked,
             }
         }
-        if let Some(page) = sums.resident().get(number) {
-            into.copy_from_slice(page.page());
+        if sums.resident().read(number, into) {
             return Ok(());
         }
         let place = Place::Main(number);
@@ -174,15 +173,15 @@ impl Stored {
         sums.check_as(place, id, into).map(|()| sums.resident().note_read(id, into))
     }
 
-    /// Returns a page that is in memory.
-    pub(super) fn fetch(&self, number: u32) -> Option<Padded> {
+    /// Returns the address of a page that is on the shelf.
+    pub(super) fn fetch(&self, number: u32, shelf: &Shelf) -> Option<*const u8> {
         let is_in_main = number <= self.pages && self.frame_of(number).is_none();
-        is_in_main.then(|| self.sums().resident().get(number))?
+        is_in_main.then(|| shelf.find(number).map(<*mut u8>::cast_const))?
     }
 
     /// The last frame of a page that the main file may lack.
     fn frame_of(&self, number: u32) -> Option<u32> {
-        let frames = Some(&self.frames).filter(|_| !self.is_copied.load(Ordering::Relaxed))?;
+        let frames = Some(&self.frames).filter(|_| !self.is_copied.load(Ordering::Acquire))?;
         frames.binary_search_by_key(&number, |(page, _)| *page).ok().map(|at| frames[at].1)
     }
 
