@@ -23,6 +23,12 @@ use crate::db::run::{checked, raw, vfs};
 
 const NAME: &CStr = c"quorlite-cache";
 
+/// The flag of a leaf in a page's first byte (SQLite: fileformat2.html, section 1.6).
+const LEAF: u8 = 8;
+
+/// A search reads too little of a larger page.
+const PREFETCHED_BYTES_MAX: usize = 4096;
+
 thread_local! {
     /// The cache for the connection that this thread is opening.
     static OPENING: Cell<Option<Cache>> = const { Cell::new(None) };
@@ -228,11 +234,30 @@ unsafe extern "C" fn fetch(
         let number = u32::try_from(at.checked_div(length.into())? + 1).ok()?;
         let fits = |version: &&Version| version.page_bytes() == length.unsigned_abs() as usize;
         let version = shown.version.as_ref().filter(fits)?;
-        version.fetch(number, shown.shelf.as_deref()).inspect(|_| shown.fetched += 1)
+        version.fetch(number, shown.shelf.as_deref()).inspect(|page| {
+            shown.fetched += 1;
+            // SAFETY: the version or the shelf keeps the page.
+            prefetch(unsafe { std::slice::from_raw_parts(*page, version.page_bytes()) });
+        })
     });
     // SAFETY: the output pointer is valid. SQLite never writes to a mapped page.
     unsafe { *address = found.unwrap_or_default().cast_mut().cast() };
     ffi::SQLITE_OK
+}
+
+/// Loads all of a leaf into the processor's cache at once. A search would wait for cell after cell.
+fn prefetch(page: &[u8]) {
+    if page.len() > PREFETCHED_BYTES_MAX || page[0] & LEAF == 0 {
+        return;
+    }
+    for _line in page.as_chunks::<64>().0 {
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: it is only a hint, and every such processor has it.
+        unsafe {
+            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+            _mm_prefetch::<_MM_HINT_T0>(_line.as_ptr().cast());
+        }
+    }
 }
 
 unsafe extern "C" fn unfetch(

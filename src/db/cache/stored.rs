@@ -5,6 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,7 +16,9 @@ use crate::db::files::seal::PageId;
 use crate::db::files::wal_index::{self, Position};
 use crate::db::files::{seal, wal};
 use crate::db::run::fault::Damage;
+use crate::db::run::slices::Slices;
 use crate::os;
+use crate::stats::{self, Stat};
 use crate::storage::durable;
 
 /// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
@@ -63,7 +66,7 @@ impl Stored {
             file.map_err(|error| durable::at(path, &error))
         };
         let files = Files {
-            main: open(path, false)?,
+            main: open(path, true)?,
             wal: open(&wal::path_of(path), true)?,
             index: open(&wal::shared_memory_of(path), false)?,
             sums,
@@ -103,6 +106,32 @@ impl Stored {
         if self.position().is_ok_and(|at| at.copied == at.frames) {
             self.is_copied.store(true, Ordering::Release);
         }
+    }
+
+    /// Whether the checkpoint that SQLite has just begun was free to copy all frames. Each later
+    /// read then takes their pages from the WAL, until a checkpoint ends or a transaction commits.
+    pub(in crate::db) fn may_copy_all(&self) -> bool {
+        wal_index::attempted(&self.files.index).is_ok_and(|frames| frames == self.at.frames)
+    }
+
+    /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
+    /// trouble, so that a bad frame is healed and a full disk is reported as usual.
+    pub(in crate::db) fn copy_rest(&self, slices: &mut Slices) -> Option<()> {
+        let (Files { main, wal, sums, .. }, mut bytes) = (&*self.files, vec![0; self.page_bytes()]);
+        let copied = self.position().ok()?.copied;
+        for &(page, frame) in self.frames.iter().take_while(|(page, _)| *page <= self.pages) {
+            if frame < copied || slices.is_done(frame) {
+                continue;
+            }
+            sums.read(wal, Place::Frame(frame), &mut bytes).ok()?;
+            let id = PageId { page, sum: seal::sum(&bytes) };
+            sums.in_wal(self.at.salts, frame).filter(|expected| *expected == id)?;
+            sums.note_page(page, &bytes).ok()?;
+            main.write_all_at(&bytes, sums.offset(Place::Main(page))).ok()?;
+            stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
+            slices.note_done(frame);
+        }
+        Some(())
     }
 
     /// Keeps other programs from checkpointing, which would change pages without their checksums.

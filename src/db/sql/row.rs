@@ -89,6 +89,7 @@ fn literal<'t>(sql: &'t [u8], read_real: ReadReal<'_>) -> Option<(Value, &'t [u8
             let (digits, rest) = quoted(rest)?;
             Some((Value::Blob(hex::decode(digits)?), rest))
         }
+        _ if let Some((number, rest)) = short_integer(sql) => Some((Value::Integer(number), rest)),
         [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => {
             let is_part =
                 |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
@@ -104,6 +105,19 @@ fn literal<'t>(sql: &'t [u8], read_real: ReadReal<'_>) -> Option<(Value, &'t [u8
             word.eq_ignore_ascii_case(b"NULL").then_some((Value::Null, rest))
         }
     }
+}
+
+/// Reads the usual value in one pass: up to 18 digits, which cannot overflow, before `,` or `)`.
+fn short_integer(sql: &[u8]) -> Option<(i64, &[u8])> {
+    let mut number = 0;
+    for (at, byte) in sql.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' if at < 18 => number = number * 10 + i64::from(byte - b'0'),
+            b',' | b')' if at > 0 => return Some((number, &sql[at..])),
+            _ => break,
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -134,25 +134,25 @@ impl<W: Write> Encoder<W> {
 /// Finds the byte ranges in which two pages differ.
 fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
     runs.clear();
-    let ((old, _), (new, _)) = (before.as_chunks::<8>(), after.as_chunks::<8>());
-    // Most of a page is unchanged, and the processor compares eight words at once.
-    let lines = old.as_chunks::<8>().0.iter().zip(new.as_chunks::<8>().0).enumerate();
-    let differs = |old: &[[u8; 8]; 8], new: &[[u8; 8]; 8]| {
-        let words = old.iter().zip(new);
-        words.fold(0, |all, (old, new)| all | (u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new)))
-    };
-    let changed = lines.filter(|(_, (old, new))| differs(old, new) != 0);
-    for place in changed.flat_map(|(line, _)| line * 8..line * 8 + 8) {
-        let (old, new) = (&old[place], &new[place]);
-        if old == new {
+    let (old, new) = (before.as_chunks::<64>().0, after.as_chunks::<64>().0);
+    // Most of a page is unchanged, and the processor compares a whole line at once.
+    let differs =
+        |old: &[u8; 64], new: &[u8; 64]| old.iter().zip(new).fold(0, |all, (a, b)| all | (a ^ b));
+    for (line, (old, new)) in old.iter().zip(new).enumerate() {
+        if differs(old, new) == 0 {
             continue;
         }
-        let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
-        let from = place * 8 + changed.trailing_zeros() as usize / 8;
-        let to = place * 8 + 8 - changed.leading_zeros() as usize / 8;
-        match runs.last_mut() {
-            Some((_, end)) if from - *end <= GAP_MAX => *end = to,
-            _ => runs.push((from, to)),
+        for (word, (old, new)) in old.as_chunks().0.iter().zip(new.as_chunks().0).enumerate() {
+            let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
+            if changed == 0 {
+                continue;
+            }
+            let from = line * 64 + word * 8 + changed.trailing_zeros() as usize / 8;
+            let to = line * 64 + word * 8 + 8 - changed.leading_zeros() as usize / 8;
+            match runs.last_mut() {
+                Some((_, end)) if from - *end <= GAP_MAX => *end = to,
+                _ => runs.push((from, to)),
+            }
         }
     }
 }
