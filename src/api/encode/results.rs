@@ -37,6 +37,8 @@ pub(in crate::api) struct Form {
     pub(in crate::api) exact: bool,
     /// Like `exact`, but also keeps infinity apart from text, and text that is not UTF-8.
     pub(in crate::api) lossless: bool,
+    /// In a format other than JSON, puts `'` before text that a spreadsheet would run.
+    pub(in crate::api) no_formulas: bool,
     pub(in crate::api) timings: bool,
     pub(in crate::api) pretty: bool,
     /// Whether every error shows in the status, or else aborts the connection.
@@ -210,6 +212,7 @@ mod tests {
         stored: false,
         exact: false,
         lossless: false,
+        no_formulas: false,
         timings: false,
         pretty: false,
         fails: false,

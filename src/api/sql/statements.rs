@@ -356,6 +356,7 @@ pub(in crate::api) fn form(endpoint: Endpoint, params: &Params) -> Form {
         stored: params.has(Flag::Stored),
         exact: params.has(Flag::Exact),
         lossless: params.has(Flag::Lossless),
+        no_formulas: params.has(Flag::NoFormulas),
         timings: params.has(Flag::Timings),
         pretty: params.has(Flag::Pretty),
         fails: params.has(Flag::Fail),
