@@ -230,9 +230,8 @@ pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<Keep>, C
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
     let label = fields.text("label")?.unwrap_or_default();
-    let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    let wrong = || ConfigError::wrong("label", "in the file", "a word of letters, digits, - and _");
-    is_plain.then_some(label).ok_or_else(wrong)
+    let wrong = || ConfigError::wrong("label", "in the file", "text without control characters");
+    (!label.contains(char::is_control)).then_some(label).ok_or_else(wrong)
 }
 
 fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {

@@ -87,8 +87,10 @@ impl Staged {
 }
 
 /// Names a temporary file, and removes any that a crash left under this name.
-fn temporary(folder: &Path, name: &str) -> io::Result<Temporary> {
-    let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
+fn temporary(folder: &Path, name: &str, plan: &Plan) -> io::Result<Temporary> {
+    // A label may be no valid name of a file.
+    let target = crc32c::crc32c(plan.label.as_bytes());
+    let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
     durable::unlink(&path)?;
     Ok(Temporary::with_warning(path, "cannot remove a temporary backup file"))
 }
@@ -135,7 +137,7 @@ pub(super) fn stage(
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
 fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
-    let scratch = temporary(folder, &format!("auto-backup-{}", plan.label))?;
+    let scratch = temporary(folder, "auto-backup", plan)?;
     copy::copy(&snapshot, &scratch, goes_on(stop))?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
@@ -143,7 +145,7 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Resu
     if !plan.vacuum {
         return Ok(scratch);
     }
-    let vacuumed = temporary(folder, &format!("auto-vacuum-{}", plan.label))?;
+    let vacuumed = temporary(folder, "auto-vacuum", plan)?;
     copy::vacuum_into(&scratch, &vacuumed, goes_on(stop))?;
     count(&vacuumed)?;
     Ok(vacuumed)

@@ -127,11 +127,10 @@ pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Rep
     }
     for (name, help, values) in api.settings.backups.iter().flat_map(Board::labelled) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
-        text.extend(
-            values
-                .iter()
-                .map(|(label, it)| format!("quorlite_{name}{{target=\"{label}\"}} {it}\n")),
-        );
+        for (label, value) in values {
+            let label = label.replace('\\', "\\\\").replace('"', "\\\"");
+            text += &format!("quorlite_{name}{{target=\"{label}\"}} {value}\n");
+        }
     }
     reply::bytes(text.into_bytes())
 }
