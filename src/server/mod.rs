@@ -252,7 +252,10 @@ fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup:
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
 fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut End) {
     if let Some(backups) = backups {
+        let mut asked = None;
+        // The archive ends its own wait when nothing moves.
         backups.drain(&mut || {
+            supervisor::ask_for_time(&mut asked);
             let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
             if is_signalled {
                 *end = End::Stop;
