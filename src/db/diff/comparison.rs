@@ -259,10 +259,16 @@ impl Comparison {
     }
 }
 
+const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables cannot be compared: \
+                        restore a whole file, or correct what quorlite schema shows with U+FFFD";
+
 /// Opens a file that must not change meanwhile.
 pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
     let opened = load::open_untrusted(path);
-    Ok(Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?)?)
+    match Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
+        Err(rusqlite::Error::Utf8Error(..)) => Err(DiffError::Unreadable(NOT_UTF8.to_owned())),
+        read => Ok(read?),
+    }
 }
 
 impl Difference {

@@ -1,8 +1,8 @@
 //! The columns of a table, and which values an INSERT stores in them unchanged (SQLite:
 //! datatype3.html, stricttables.html).
 
-use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row};
 
 use crate::db::sql::lexer::Tokens;
 
@@ -38,6 +38,11 @@ enum Affinity {
     Numeric,
 }
 
+/// Reads text of the schema. An old file may have it in Latin-1, but a script must be UTF-8.
+pub(super) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<String> {
+    Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
+}
+
 impl Column {
     pub(super) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
         let sql = "SELECT name, upper(type), pk, hidden, \"notnull\"
@@ -47,7 +52,7 @@ impl Column {
             .query_map([table], |row| {
                 Ok(Self {
                     name: row.get(0)?,
-                    declared: row.get(1)?,
+                    declared: lossy(row, 1)?,
                     key: row.get(2)?,
                     hidden: row.get(3)?,
                     is_required: row.get(4)?,

@@ -58,7 +58,7 @@ pub enum Selection {
 /// Dumps a snapshot. The stream fails if the snapshot is aborted or SQLite fails.
 ///
 /// # Errors
-/// `Unsupported` if the selection names a virtual table of an extension.
+/// `Unsupported` if the selection names a virtual table of an extension, or if a name is not UTF-8.
 pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     Pipe::start("dump", move |sink| {
         let may_go_on = || snapshot.check();

@@ -5,6 +5,7 @@ use std::io;
 
 use rusqlite::Connection;
 
+use super::column::{Column, lossy};
 use super::module::{Module, Rows, Shadows};
 use super::refill::Refill;
 use super::{Selection, at};
@@ -18,6 +19,8 @@ pub(super) struct Element {
     pub(super) name: String,
     table: String,
     pub(super) sql: String,
+    /// Whether its name is not UTF-8, so that `name` has U+FFFD.
+    is_misnamed: bool,
 }
 
 /// A virtual table.
@@ -52,6 +55,9 @@ impl Plan {
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
         let mut plan = Self::empty(connection, selection).map_err(io::Error::other)?;
         let elements = elements(connection).map_err(io::Error::other)?;
+        for element in elements.iter().filter(|element| selection.has(&element.table)) {
+            element.check_names(connection)?;
+        }
         let (virtuals, elements): (Vec<_>, Vec<_>) =
             elements.into_iter().partition(|element| scan::is_virtual_table(&element.sql));
         let shadows = Shadows::of(virtuals.iter().chain(&elements).map(Element::pair));
@@ -104,6 +110,23 @@ impl Element {
         Tokens::of(&self.sql).any(|token| token.is_word(keyword))
     }
 
+    /// With U+FFFD in a name, the rows could not be read, and two names might become one.
+    fn check_names(&self, connection: &Connection) -> io::Result<()> {
+        let has_columns = self.kind == "table" && self.sql.contains(char::REPLACEMENT_CHARACTER);
+        let columns = has_columns.then(|| Column::all(connection, &self.name));
+        let what = match columns {
+            _ if self.is_misnamed => "",
+            Some(Err(rusqlite::Error::Utf8Error(..))) => "a column of ",
+            Some(_) | None => return Ok(()),
+        };
+        let Self { kind, name, .. } = self;
+        let sentence = format!(
+            "the name of {what}the {kind} {name} is not UTF-8, which a dump must be: take a backup \
+             as a SQLite file instead, or rename it in such a file with sqlite3 and restore that"
+        );
+        Err(io::Error::new(io::ErrorKind::Unsupported, sentence))
+    }
+
     fn pair(&self) -> (&String, &String) {
         (&self.name, &self.sql)
     }
@@ -137,9 +160,9 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<Element>> {
         "SELECT type, name, tbl_name, coalesce(sql, '') FROM main.sqlite_schema ORDER BY rowid";
     let mut statement = connection.prepare(sql)?;
     let elements = statement.query_map([], |row| {
-        // An old file may have a comment in Latin-1, but a script must be UTF-8.
-        let sql = String::from_utf8_lossy(row.get_ref(3)?.as_bytes()?).into_owned();
-        Ok(Element { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql })
+        let (name, table, sql) = (lossy(row, 1)?, lossy(row, 2)?, lossy(row, 3)?);
+        let is_misnamed = row.get_ref(1)?.as_str().is_err();
+        Ok(Element { kind: row.get(0)?, name, table, sql, is_misnamed })
     })?;
     let mut elements: Vec<Element> = elements.collect::<Result<_, _>>()?;
     // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
