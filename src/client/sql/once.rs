@@ -22,6 +22,9 @@ const KEY_TAKEN: u16 = 422;
 const NO_KEYS: &str = "--once needs Quorlite 0.4.0 or later, on the node and on its leader; \
                        nothing was done";
 
+const KEY_APART: &str = "the word after --once is not taken as its key: write --once=KEY, or put \
+                         --once just before the SQL";
+
 #[derive(Debug, clap::Args)]
 pub(super) struct Once {
     /// Write exactly once: repeat until the outcome is known. A later run with the same KEY changes
@@ -45,6 +48,20 @@ const ATTEMPT_MIN: Duration = Duration::from_secs(5);
 impl Once {
     pub(super) fn is_on(&self) -> bool {
         self.once.is_some()
+    }
+
+    /// Refuses `--once KEY`, which would make KEY the SQL or a parameter.
+    pub(super) fn check(&self, sql: Option<&str>, has_parameters: bool) -> Result<(), Failure> {
+        let next = std::env::args_os().skip_while(|word| word != "--once").nth(1);
+        let next = next.as_ref().and_then(|word| word.to_str());
+        let is_sql = |word: &str| Some(word) == sql && word.contains(char::is_whitespace);
+        if self.once == Some(None)
+            && has_parameters
+            && next.is_some_and(|word| !word.starts_with('-') && !is_sql(word))
+        {
+            return Err(Failure::usage(KEY_APART));
+        }
+        Ok(())
     }
 
     /// Names the look that settles an unknown outcome, unless the write has a key.
