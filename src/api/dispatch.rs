@@ -1,11 +1,11 @@
 //! Checks the origin and the user of a request, calls its route, and adds the common headers.
 
 use super::encode::reply;
-use super::guards::{foreign, hosts};
+use super::guards::browsers;
 use super::params::{Origin, Params};
-use super::routes::{Match, Permission, Route};
+use super::routes::{self, Match, Permission, Route};
 use super::sql::keys;
-use super::{Api, RQLITE_VERSION, VERSION, hrana, remote, routes};
+use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::auth::{Credentials, Needed, Verdict};
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
@@ -67,10 +67,10 @@ impl Api {
         }
         // A forwarding node has already checked the Host header.
         if origin == Origin::Client && !self.settings.hosts.admit(request) {
-            return reply::text(403, hosts::REFUSAL);
+            return reply::text(403, browsers::REFUSAL);
         }
-        if foreign::is_foreign(request, self.settings.allow_origin.as_deref()) {
-            return reply::text(403, foreign::REFUSAL);
+        if browsers::is_foreign(request, self.settings.allow_origin.as_deref()) {
+            return reply::text(403, browsers::REFUSAL_OF_SITE);
         }
         keys::move_to_own_path(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {

@@ -5,14 +5,14 @@
 use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
-use super::archive::{changes, past, revert};
-use super::cluster::{members, roles, scrub, takeover};
-use super::copies::{backup, delta, digest, inspect, load, mirror, scheduled, undo};
+use super::archive::{past, revert};
+use super::cluster::{members, scrub};
+use super::copies::{backup, delta, inspect, load};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
-use super::monitoring::{leading, metrics, overview, status};
+use super::monitoring::{health, metrics, overview, status};
 use super::params::Params;
-use super::sql::{analyze, history, query, statements};
+use super::sql::{analyze, statements, watch};
 use super::{Api, console};
 use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
@@ -146,8 +146,8 @@ const fn route(
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
-    route(Get, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
+    route(Get, Prefix("/db/query"), Permission::Query, watch::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/query"), Permission::Query, watch::query, Some(Stat::Queries), Some(JSON)),
     route(Post, Prefix("/db/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
     route(Post, Exact("/db/once/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
     route(Post, Exact("/db/once/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
@@ -162,22 +162,22 @@ pub(super) static ROUTES: &[Route] = &[
     route(Head, Prefix("/db/backup"), Permission::Backup, backup::backup, None, None),
     route(Post, Exact("/db/delta"), Permission::Backup, delta::delta, Some(Stat::Backups), None),
     route(Get, Exact("/db/checksums"), Permission::Backup, delta::checksums, None, None),
-    route(Get, Exact("/db/mirror"), Permission::Backup, mirror::follow, None, None),
-    route(Post, Exact("/db/mirror"), Permission::Backup, mirror::compare, None, None),
+    route(Get, Exact("/db/mirror"), Permission::Backup, delta::follow, None, None),
+    route(Post, Exact("/db/mirror"), Permission::Backup, delta::compare, None, None),
     route(Post, Exact("/db/patch"), Permission::Load, delta::patch, Some(Stat::Loads), Some(JSON)),
-    route(Get, Prefix("/db/digest"), Permission::Backup, digest::digest, Some(Stat::Digests), Some(JSON)),
+    route(Get, Prefix("/db/digest"), Permission::Backup, scrub::digest, Some(Stat::Digests), Some(JSON)),
     route(Post, Prefix("/db/load"), Permission::Load, load::load, Some(Stat::Loads), Some(PLAIN)),
-    route(Get, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
-    route(Post, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
+    route(Get, Exact("/db/undo"), Permission::Load, load::undo, None, Some(JSON)),
+    route(Post, Exact("/db/undo"), Permission::Load, load::undo, None, Some(JSON)),
     route(Post, Exact("/boot"), Permission::Load, load::boot, Some(Stat::Boots), None),
     route(Post, Exact("/snapshot"), Permission::Snapshot, members::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
     route(Post, Exact("/repair/page"), Permission::Snapshot, scrub::offer_page, None, Some(JSON)),
-    route(Get, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
-    route(Post, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
-    route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
-    route(Get, Exact("/db/archive"), Permission::Backup, changes::changes, None, Some(JSON)),
+    route(Get, Exact("/backups"), Permission::Backup, past::backups, None, Some(JSON)),
+    route(Post, Exact("/backups"), Permission::Backup, past::backups, None, Some(JSON)),
+    route(Get, Exact("/db/history"), Permission::Backup, past::history, None, Some(JSON)),
+    route(Get, Exact("/db/archive"), Permission::Backup, past::changes, None, Some(JSON)),
     route(Post, Exact("/db/archive/state"), Permission::Backup, past::state, None, Some(JSON)),
     route(Post, Exact("/db/archive/query"), Permission::BackupAndQuery, past::query, None, Some(JSON)),
     route(Post, Exact("/db/archive/restore"), Permission::BackupAndLoad, past::restore, Some(Stat::Loads), Some(JSON)),
@@ -186,14 +186,14 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
-    route(Post, Exact("/promote"), Permission::Join, roles::promote, None, None),
-    route(Post, Exact("/demote"), Permission::Remove, roles::demote, None, None),
-    route(Get, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
-    route(Post, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
-    route(Get, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
-    route(Post, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
-    route(Get, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Head, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Post, Exact("/promote"), Permission::Join, members::promote, None, None),
+    route(Post, Exact("/demote"), Permission::Remove, members::demote, None, None),
+    route(Get, Exact("/takeover"), Permission::Remove, members::takeover, None, Some(JSON)),
+    route(Post, Exact("/takeover"), Permission::Remove, members::takeover, None, Some(JSON)),
+    route(Get, Exact("/rejoin"), Permission::Remove, members::rejoin, None, Some(JSON)),
+    route(Post, Exact("/rejoin"), Permission::Remove, members::rejoin, None, Some(JSON)),
+    route(Get, Prefix("/readyz"), Permission::Ready, health::readyz_leading, Some(Stat::Readyz), Some(PLAIN)),
+    route(Head, Prefix("/readyz"), Permission::Ready, health::readyz_leading, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),
     route(Get, Prefix("/nodes"), Permission::Status, members::nodes, None, Some(JSON)),
     route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),

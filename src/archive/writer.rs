@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::clock::SETBACK_MIN_MS;
-use super::cluster::{NotLeading, confirm_lead};
+use super::cluster::{NotLeading, SETBACK_MIN_MS, confirm_lead};
 use super::expiry;
 use super::presence::Presence;
 use crate::db::lineage::Lineage;

@@ -15,16 +15,15 @@ use serde_json::Value;
 
 use super::heartbeat::Heartbeat;
 use super::keep::Keep;
-use super::schedule::Schedule;
 use super::target::{Context, Target};
-use crate::archive;
+use super::timetable::Schedule;
 use crate::encrypt::{Identities, Keys, Recipients};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields};
 use crate::past::{self, Location, Store};
 use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
-use crate::{duration, os, text};
+use crate::{archive, duration, os, text};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;

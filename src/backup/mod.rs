@@ -7,12 +7,10 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `timetable`, `schedule` | when the next backup is due |
-//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
+//! | `timetable` | when the next backup is due |
+//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
 //! | `order` | backups that a user asks for |
-//! | `current` | whether the newest copy still serves |
-//! | `stage` | copying, verifying and compressing |
-//! | `origin` | the database that is copied |
+//! | `stage` | copying, verifying and compressing; the database that is copied |
 //! | `keep` | which copies stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
@@ -26,7 +24,6 @@
 mod board;
 mod boards;
 mod config;
-mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -36,13 +33,11 @@ mod keep;
 mod keeper;
 mod listing;
 mod order;
-mod origin;
 mod prune;
 mod released;
 mod restore;
 mod retention;
 mod run;
-mod schedule;
 mod stage;
 mod target;
 mod thread;

@@ -2,7 +2,10 @@
 //!
 //! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
 //! where a database came from.
+//!
+//! Makes a database with broken indexes usable: they are built anew in a temporary copy.
 
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -14,9 +17,10 @@ use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::past::{Origin, State};
-use super::reindex::{self, Broken};
 use super::session::Session;
 use super::sidecar::Sidecar;
+use super::terminal::{Terminal, warn};
+use crate::db::load;
 use crate::past::Moment;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
@@ -70,7 +74,7 @@ impl Local {
     ) -> Result<Local, Failure> {
         Local::file(path, session, |name, clear| {
             Sidecar::proven(clear, session.terminal)?;
-            reindex::check(name, clear, broken, session.terminal)
+            check_reindexed(name, clear, broken, session.terminal)
         })
     }
 
@@ -145,4 +149,39 @@ pub(super) fn unwritable(file: &Unfinished, error: &io::Error) -> Failure {
     let path = file.path().display();
     let text = format!("cannot write {path}: {error}; set TMPDIR to a folder with room");
     Failure::new(Status::LocalFile, text)
+}
+
+/// What becomes of a database whose indexes disagree with its tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Broken {
+    Refuse,
+    Reindex,
+}
+
+/// Verifies a file. If [`Found::index_damage`] is set, [`Found::contents`] is the mended copy.
+pub(super) fn check_reindexed(
+    name: &str,
+    path: &Path,
+    broken: Broken,
+    terminal: Terminal,
+) -> Result<Found, Failure> {
+    let folder = inspect::scratch_folder();
+    let mut found = inspect::examine(name, path, &folder, terminal)?;
+    let Some(how) = found.index_damage.as_ref().filter(|_| broken == Broken::Reindex) else {
+        return found.loadable();
+    };
+    let waiting = terminal.waiting("building the indexes");
+    // An unpacked file is a temporary copy already.
+    if found.scratch.is_empty() {
+        let (mut file, copy) = inspect::make_scratch(&folder)?;
+        let unreadable = |error| Failure::local(format!("cannot read {name}"), &error);
+        let mut original = File::open(path).map_err(unreadable)?;
+        io::copy(&mut original, &mut file).map_err(|error| unwritable(&copy, &error))?;
+        found.contents = copy.path().to_owned();
+        found.scratch.push(copy);
+    }
+    load::reindex(&found.contents, || true).map_err(|error| inspect::refusal(name, error))?;
+    drop(waiting);
+    warn(format_args!("{name}: an index is broken ({how}); a copy with new indexes is used"));
+    Ok(found)
 }

@@ -21,7 +21,7 @@
 //! | `screen`     | standard output, escaped for terminals                          |
 //! | `inspect`    | identifies and verifies local files                             |
 //! | `ancestry`   | tells a cluster what a restored file descends from              |
-//! | `backups`    | lists and takes the scheduled backups                           |
+//! | `backups`    | lists and takes the scheduled backups; verify, prune |
 //! | `decrypt`    | decrypts a backup into a temporary file                         |
 //! | `private`    | the folder for such clear copies                                |
 //! | `terminal`   | colours, progress, messages                                     |
@@ -37,12 +37,9 @@
 //! | `parts`      | cuts a long response into parts as it arrives                   |
 //! | `past`       | the database of a moment of an archive                          |
 //! | `witness`    | what the live cluster knows about an archive                    |
-//! | `reindex`    | builds broken indexes anew in a temporary copy                  |
-//! | `local`      | a backup or the live database as a plain SQLite file            |
+//! | `local`      | a backup or the live database as a plain SQLite file; builds broken indexes anew in a temporary copy |
 //! | `node`       | status, nodes, ready, leader, remove, promote, stepdown, snapshot, scrub |
-//! | `hashing`    | hash-password                                                   |
-//! | `offsite`    | verify, prune                                                   |
-//! | `keygen`     | keygen                                                          |
+//! | `secrets`     | keygen; hash-password |
 //! | `bench`      | benchmarks                                                      |
 //! | `sidecar`    | the metadata file beside a backup                               |
 //! | `shell`      | the interactive shell                                           |
@@ -56,27 +53,24 @@ mod connection;
 mod decrypt;
 mod diff;
 mod failure;
-mod hashing;
 mod history;
 mod inspect;
 mod interrupt;
-mod keygen;
 mod local;
 mod lock;
 mod manual;
 mod mirror;
 mod node;
-mod offsite;
 mod output;
 mod parts;
 mod past;
 mod private;
-mod reindex;
 mod restore;
 mod results;
 mod revert;
 mod screen;
-mod session;
+mod secrets;
+pub(super) mod session;
 mod shell;
 mod sidecar;
 mod sql;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::failure::{Failure, Status};
 use super::history::name_shared;
 use super::interrupt::Unfinished;
-use super::reindex::Broken;
+use super::local::Broken;
 use super::session::Session;
 use super::terminal::{Terminal, show_logged_warnings, warn};
 use super::{inspect, private, witness};

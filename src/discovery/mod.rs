@@ -13,7 +13,6 @@ mod consul;
 mod dns;
 mod etcd;
 mod lan;
-mod resolver;
 mod web;
 
 use std::io;

@@ -41,7 +41,7 @@
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
 //! | `belonging/` | which cluster this node is in; takeovers and rejoins |
 //! | `scrub/` | finding and repairing corruption |
-//! | `directory/`, `assembly`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
+//! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue/` | exporting a stopped node's data as one SQLite file |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
@@ -73,7 +73,6 @@
 //! * A local failure to apply an entry is never returned as that entry's outcome.
 //! * A write that may have taken effect is never reported as not done.
 
-mod assembly;
 mod belonging;
 mod board;
 mod bodies;
@@ -115,14 +114,14 @@ pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub use copying::IncomingCopy;
 pub use directory::StartError;
 pub use directory::forget::forget;
+pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
-pub(crate) use directory::unused::{EMPTY_BYTES_MAX, may_write};
 pub use handle::Handle;
 pub(crate) use handle::backups::names_bytes;
-pub use handle::digest::Digest;
-pub use handle::liveness::{Dead, Pulse};
 pub use handle::reads::Reading;
+pub use handle::report::Digest;
+pub use handle::report::{Dead, Pulse};
 pub use handle::restoring::Restored;
 pub use joining::calls::Reach;
 pub use joining::finding::{Discovery, List, Register};

@@ -3,10 +3,7 @@
 //! This file holds no policy, only the order of startup and shutdown.
 
 mod adopt;
-mod budget;
-mod encryption;
 mod error;
-mod files;
 mod lan;
 mod nodes;
 mod parts;
@@ -31,19 +28,13 @@ use rustix::process::umask;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::api;
-use crate::backup;
+use self::services::Files;
 use crate::config::Config;
 use crate::config::extras::Extras;
-use crate::db;
-use crate::extensions;
-use crate::http;
 use crate::node::{Node, SessionLimits, StartError};
-use crate::os;
 use crate::tls::Doorkeeper;
-use crate::transport;
+use crate::{api, backup, db, extensions, http, os, transport};
 use error::sentence;
-use files::Files;
 use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
 use services::Services;
@@ -108,7 +99,7 @@ fn serve(
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     // SQLite takes its allocator only before its first use.
-    budget::install(config, extras, &parts)?;
+    settings::install_budget(config, extras, &parts)?;
     check_sqlite();
     let limits = settings::clients(config, extras, os::raise_files_max());
     let (listener, nodes_listener) = bind_both(config, limits.clone(), &parts)?;

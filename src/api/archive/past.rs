@@ -2,14 +2,22 @@
 //!
 //! The leader answers, because it knows which timeline is the cluster's. All three are POST, so
 //! that a page of another site cannot make a node rebuild a database.
+//!
+//! `/db/archive`: the statements that changed the database, newest first.
+//!
+//! The newest ones come from the leader's log, because the archive may not have them yet.
+//!
+//! `/db/history`: the statements in this node's log, newest first. It is never forwarded.
+//!
+//! `/backups`: lists the scheduled backups at their targets, or takes them at once.
 
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Instant;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::api::cluster::members;
+use crate::api::cluster::members::{self, json_reply};
 use crate::api::copies::{conditions, inspect, load};
 use crate::api::encode::errors::Failure;
 use crate::api::encode::reply;
@@ -23,11 +31,11 @@ use crate::api::scratch::{self, State, Turn};
 use crate::api::sql::statements;
 use crate::api::{Api, body};
 use crate::backup::Board;
-use crate::command::history;
+use crate::command::history::{self, is_partial};
 use crate::db::readers::{Gone, QueryOptions, Readers};
 use crate::db::scan::disallowed_pragma;
 use crate::db::upload::Room;
-use crate::http::{Reply, Request};
+use crate::http::{Method, Reply, Request};
 use crate::memory::Job;
 use crate::node::{Accept, Reading};
 use crate::past::{ArchiveError, Moment, Step};
@@ -49,6 +57,12 @@ const REPLACED: &str = "the live database is not the one that was shown, because
 
 const ABANDONED: &str = "the client hung up before the restore began; nothing was done";
 
+/// A page ends with the entry that gives it this many statements.
+const LISTED_MAX: usize = 100;
+
+/// A search also ends its page after this many statements, so that each request is short.
+const SEARCHED_MAX: usize = 20_000;
+
 /// Describes the state.
 pub(in crate::api) fn state(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     on_leader(api, request, params, Carried::AsSent(&[]), |request| {
@@ -57,7 +71,7 @@ pub(in crate::api) fn state(api: &Api, request: &mut Request<'_>, params: &Param
         described["entry"] = json!(state.point.entry);
         described["unix_ms"] = json!(state.point.time);
         described["tag"] = json!(format!("{}/{}", tag(&state), live_tag(api)?));
-        Ok(members::json_reply(&described, params))
+        Ok(json_reply(&described, params))
     })
 }
 
@@ -234,4 +248,117 @@ impl From<ArchiveError> for Failure {
             ArchiveError::Local(_) => Self::NoRoom(format!("cannot rebuild that state: {text}")),
         }
     }
+}
+
+/// Returns one page, from the entry `index` or the newest one backwards.
+pub(in crate::api) fn changes(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    on_leader(api, request, params, Carried::AsSent(&[]), |_| {
+        Ok(json_reply(&list(api, params)?, params))
+    })
+}
+
+fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
+    let board = board(api)?;
+    let archive = board.open_archive(&board.timeline()?, &Stop::default())?;
+    let mut page = Page { wanted: params.grep.to_lowercase(), ..Page::default() };
+    let mut last = if params.index == 0 { u64::MAX } else { params.index };
+    let (mut is_in_log, mut gaps) = (true, Vec::new());
+    while is_in_log && last > 0 && page.next.is_none() {
+        let changes;
+        (changes, last, is_in_log) = api.node.history(last).map_err(Failure::InResults)?;
+        is_in_log &= changes.into_iter().all(|change| page.take(change));
+    }
+    let mut locked = None;
+    if last > 0 && page.next.is_none() {
+        let read = archive.history_from(Some(last), &mut |change| match change {
+            Ok(change) => page.take(change),
+            Err(why) => {
+                gaps.push(why);
+                true
+            }
+        });
+        match read {
+            // A client that has the key still learns whose timeline this is.
+            Err(why) if why.is_locked() => {
+                locked = Some(json!({ "entry": last, "why": LOCKED }));
+            }
+            read => read?,
+        }
+    }
+    let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
+    Ok(json!({
+        "changes": page.changes,
+        "next": page.next,
+        "gaps": gaps,
+        "oldest": oldest,
+        "timeline": archive.timeline(),
+        "timelines": board.timelines(),
+        "locked": locked,
+    }))
+}
+
+#[derive(Default)]
+struct Page {
+    /// Words in lower case. A statement must hold each of them.
+    wanted: String,
+    changes: Vec<Value>,
+    searched: usize,
+    /// The entry of the last statement.
+    entry: Option<u64>,
+    /// The entry at which the next page begins, once this one is full.
+    next: Option<u64>,
+}
+
+impl Page {
+    /// Lists a statement if it is wanted. Returns false if it belongs to the next page.
+    fn take(&mut self, mut change: Value) -> bool {
+        let entry = change["entry"].as_u64();
+        let is_full = self.changes.len() >= LISTED_MAX || self.searched >= SEARCHED_MAX;
+        if is_full && entry != self.entry {
+            self.next = entry;
+            return false;
+        }
+        (self.entry, self.searched) = (entry, self.searched + 1);
+        // As text, a 64-bit integer survives the JSON parser of a browser.
+        change["parameters"] = json!(change["parameters"].to_string());
+        let texts = ["sql", "parameters", "user"].map(|key| change[key].as_str().unwrap_or(""));
+        let text = texts.join(" ").to_lowercase();
+        if self.wanted.split_whitespace().all(|word| text.contains(word)) || is_partial(texts[0]) {
+            self.changes.push(change);
+        }
+        true
+    }
+}
+
+/// Returns one page, from the entry `index` or the newest one backwards.
+pub(in crate::api) fn history(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    // A follower's log may lack the newest entries.
+    if params.has(Flag::Leader)
+        && let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Small)
+    {
+        return answer;
+    }
+    match api.node.history(if params.index == 0 { u64::MAX } else { params.index }) {
+        Ok((changes, next, has_more)) => {
+            let page = json!({ "changes": changes, "next": next, "more": has_more && next > 0 });
+            api.served(json_reply(&page, params))
+        }
+        Err(why) => reply::text(500, &why),
+    }
+}
+
+pub(in crate::api) fn backups(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Backup) {
+        return answer;
+    }
+    let Some(board) = &api.settings.backups else {
+        return reply::text(
+            409,
+            "the leader takes no scheduled backups: start it with -auto-backup",
+        );
+    };
+    let waits = || api.node.is_leader() && !request.client.is_gone();
+    let found =
+        if request.method == Method::Post { board.take_now(&waits) } else { board.inventory() };
+    api.served(json_reply(&found, params))
 }

@@ -21,8 +21,7 @@ use crate::db::outcome::StatementResult;
 use crate::db::upload::Room;
 use crate::http::{Reply, Request};
 use crate::node::{Accept, Format};
-use crate::past::requests::Page;
-use crate::past::revert::{self, Planned, Refusal, Revert};
+use crate::past::revert::{self, Page, Planned, Refusal, Revert};
 use crate::past::{Archive, Moment};
 use crate::stop::Stop;
 

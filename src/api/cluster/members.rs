@@ -2,6 +2,12 @@
 //!
 //! The node makes the decisions; this file only translates to and from HTTP. Requests that need the
 //! leader are forwarded to it.
+//!
+//! `/promote` and `/demote`: make a member a voter or a read replica.
+//!
+//! `/takeover` and `/rejoin`: `GET` says what would happen, and `POST` orders it.
+//!
+//! Both concern the node that gets the request, so they are never forwarded.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -9,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::peers::{Health, Unreached};
+use super::peers::{ASK_MAX, Health, Unreached};
 use crate::api::encode::json::indent;
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::api::{Api, body};
 use crate::duration;
-use crate::http::{Reply, Request};
-use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT};
+use crate::http::{Method, Reply, Request};
+use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT, Progress, Step};
 use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
@@ -292,6 +298,90 @@ pub(in crate::api) fn json_reply(value: &Value, params: &Params) -> Reply {
     reply::bytes(if params.has(Flag::Pretty) { indent(&compact) } else { compact })
 }
 
+pub(in crate::api) fn promote(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    assign(api, request, params, true)
+}
+
+pub(in crate::api) fn demote(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    assign(api, request, params, false)
+}
+
+fn assign(api: &Api, request: &mut Request<'_>, params: &Params, is_voter: bool) -> Reply {
+    let body = match body::read_small(request) {
+        Ok(body) => body,
+        Err(refusal) => return refusal,
+    };
+    let Some(id) = only_id(&body) else {
+        return reply::text(400, r#"the body must name one node, such as {"id":"2"}"#);
+    };
+    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&body), Task::Small) {
+        return answer;
+    }
+    let replica = api.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
+    // The node itself refuses a replica that does not answer.
+    let info =
+        replica.and_then(|it| api.ask_within(&it.raft_address, "info", &json!({}), ASK_MAX).ok());
+    if let Some(why) = info.and_then(|info| obstacle(&info, api.node.outbox().is_some())) {
+        return reply::text(500, &format!("node {id} stays a read replica: {why}"));
+    }
+    match api.node.assign(&id, is_voter) {
+        Ok(()) => api.served(reply::empty(200)),
+        Err(error) => api.fail(error.into(), request, params),
+    }
+}
+
+/// What speaks against a vote for the node that gave this `info`. Older releases say nothing.
+fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
+    if let Some(trouble) = info["trouble"].as_str() {
+        return Some(format!("it cannot write now: {trouble}"));
+    }
+    (has_cdc && info["cdc"] == false).then(|| {
+        "as a leader it would lose change events; first restart it with -cdc-config and without \
+         -raft-non-voter"
+            .to_owned()
+    })
+}
+
+pub(in crate::api) fn takeover(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    answer(Step::Takeover, api, request, params)
+}
+
+pub(in crate::api) fn rejoin(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    answer(Step::Rejoin, api, request, params)
+}
+
+fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Reply {
+    let orders = request.method == Method::Post;
+    let mut plan = api.node.plan(step);
+    if let (Ok(plan), queued @ 1..) = (&mut plan, api.queue.unwritten()) {
+        plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
+    }
+    if orders {
+        plan = plan.and_then(|plan| api.node.order(&plan).map(|()| plan));
+    }
+    let mut fields = json!({ "id": api.node.cluster().id });
+    match plan {
+        Ok(plan) => {
+            fields["warning"] = json!(plan.warning);
+            if let Some(file) = plan.file {
+                fields["file"] = json!(file.display().to_string());
+            }
+        }
+        Err(why) if orders => return reply::text(409, &why.to_string()),
+        Err(why) => fields["refusal"] = json!(why.to_string()),
+    }
+    match api.node.order_progress() {
+        Some(Progress::Running) => fields["progress"] = json!("running"),
+        Some(Progress::Done) => fields["progress"] = json!("done"),
+        Some(Progress::Failed(why)) => {
+            fields["progress"] = json!("failed");
+            fields["failure"] = json!(why);
+        }
+        None => {}
+    }
+    Reply { status: if orders { 202 } else { 200 }, ..json_reply(&fields, params) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -321,5 +411,15 @@ mod tests {
         assert_eq!(target_of(b"junk").unwrap_err().to_string(), go);
         assert!(target_of(b"{\"id\"").unwrap_err().to_string().starts_with("invalid JSON: "));
         assert!(target_of(br#"{"id":1}"#).is_err());
+    }
+
+    #[test]
+    fn a_replica_needs_a_sound_disk_and_the_change_capture_of_its_leader() {
+        let info = |trouble, cdc| json!({ "trouble": trouble, "cdc": cdc });
+        assert_eq!(obstacle(&info(None, false), false), None);
+        assert_eq!(obstacle(&info(None, true), true), None);
+        assert_eq!(obstacle(&json!({}), true), None);
+        assert!(obstacle(&info(None, false), true).unwrap().contains("-cdc-config"));
+        assert!(obstacle(&info(Some("no room"), true), true).unwrap().ends_with("no room"));
     }
 }

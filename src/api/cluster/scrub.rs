@@ -1,19 +1,24 @@
 //! `/scrub` verifies this node's database, and `/repair` replaces it with the leader's.
 //!
 //! Nothing here is forwarded. Both return 202 at once, or with `wait` return 200 when done.
+//!
+//! `/db/digest`: a hash of the database content, identical on every node.
+//!
+//! The request is never forwarded. To compare nodes, stop writing and ask each for the same index.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::members::json_reply;
+use crate::api::cluster::members::json_reply;
 use crate::api::encode::dates::moment;
+use crate::api::encode::errors::Failure;
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::{Api, body};
 use crate::duration;
 use crate::http::{Reply, Request};
-use crate::node::{Comparison, ScrubReport};
+use crate::node::{Comparison, DigestError, ScrubReport};
 
 /// The largest page, in base64 and JSON.
 const OFFER_BYTES_MAX: u64 = 96 << 10;
@@ -111,5 +116,33 @@ fn describe_comparison(comparison: &Comparison) -> Value {
             json!({ "result": "split", "nodes": nodes, "index": index })
         }
         Comparison::Unknown(why) => json!({ "result": "unknown", "why": why }),
+    }
+}
+
+/// Returns the digest at the requested index or a later one.
+pub(in crate::api) fn digest(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    let digest = match api.node.digest(params.index, params.timeout) {
+        Ok(digest) => digest,
+        Err(error) => return api.fail(digest_failure(error, params.index), request, params),
+    };
+    let answer = json!({
+        "index": digest.id.index,
+        "term": digest.id.term,
+        "digest": digest.sha256,
+        "bytes": digest.bytes,
+    });
+    api.served(json_reply(&answer, params))
+}
+
+fn digest_failure(error: DigestError, index: u64) -> Failure {
+    match error {
+        DigestError::TooEarly { applied } => {
+            let text = format!(
+                "entry {index} was not applied in time: this node has applied {applied}; ask again, or with a longer timeout"
+            );
+            Failure::Text(503, text)
+        }
+        DigestError::Stopped => Failure::Text(503, "node is stopping".to_owned()),
+        DigestError::Backup(error) => error.into(),
     }
 }

@@ -2,11 +2,20 @@
 //!
 //! The body is streamed. This file peeks at its first bytes to reject obvious errors early. The
 //! node then validates the upload before loading it, so an invalid file changes nothing.
+//!
+//! `/db/undo`: describes or loads the database that the last load replaced.
+//!
+//! The leader loads its own copy like an upload. The other nodes therefore need no such copy, and
+//! a second undo takes back the first.
 
 use std::io::{self, Read, sink};
 use std::time::Instant;
 
+use serde_json::json;
+
+use super::conditions;
 use crate::api::Api;
+use crate::api::cluster::members;
 use crate::api::encode::errors::Failure;
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, Endpoint, Envelope};
@@ -19,7 +28,7 @@ use crate::db::scan::disallowed_pragma;
 use crate::db::splitter::Splitter;
 use crate::db::upload::{judge_length, may_be_file};
 use crate::encrypt::is_encrypted;
-use crate::http::{Reply, Request};
+use crate::http::{Method, Reply, Request};
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
 use crate::text::Utf8;
@@ -31,6 +40,13 @@ const PEEK_BYTES: usize = 512;
 const REST_BYTES_MAX: u64 = 16 << 20;
 /// A body shorter than this cannot be booted from.
 const BOOT_BYTES_MIN: usize = 32;
+
+const NOTHING_KEPT: &str = "there is nothing to undo: the leader keeps no previous database. \
+    A node keeps one only if a SQLite file replaced its data while it was a member; restore a \
+    backup instead";
+
+const OUTDATED: &str = "the previous database is not the one that was shown, because of another \
+    load or a new leader; nothing was changed, so look at it again";
 
 /// Replaces the database by a file, or runs SQL text.
 pub(in crate::api) fn load(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
@@ -168,4 +184,47 @@ fn peek(request: &mut Request<'_>) -> io::Result<Vec<u8>> {
 
 fn cut_short(error: &io::Error) -> Reply {
     reply::text(400, &format!("cannot read the request body: {error}"))
+}
+
+/// GET describes the previous database. POST also loads it.
+pub(in crate::api) fn undo(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Transfer) {
+        return answer;
+    }
+    match answer(api, request, params) {
+        Ok(reply) => api.served(reply),
+        Err(failure) => api.fail(failure, request, params),
+    }
+}
+
+fn answer(api: &Api, request: &Request<'_>, params: &Params) -> Result<Reply, Failure> {
+    let wait_max = api.settings.apply_timeout;
+    let previous = api.node.previous(wait_max)?;
+    let mut previous = previous.ok_or_else(|| Failure::Text(409, NOTHING_KEPT.to_owned()))?;
+    let stamp = previous.stamp;
+    let tag = format!("\"{}-{:x}-{:x}\"", previous.name, stamp.modified, stamp.bytes);
+    if !conditions::is_wanted(request, &tag) {
+        return Err(Failure::Text(412, OUTDATED.to_owned()));
+    }
+    if request.method == Method::Post {
+        let loaded = match api.node.load(&mut previous.file, Accept::File, wait_max) {
+            Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Err(unusable(&why)),
+            loaded => loaded?,
+        };
+        match loaded.outcomes.first().map(|outcome| &outcome.result) {
+            Some(StatementResult::Failed(why)) => return Err(unusable(why)),
+            None if stamp.bytes == 0 => return Err(unusable("its file is empty")),
+            Some(_) | None => {}
+        }
+    }
+    let written = jiff::Timestamp::from_nanosecond(stamp.modified).unwrap_or_default();
+    let described = json!({ "bytes": stamp.bytes, "last_written": format!("{written:.0}") });
+    let mut reply = members::json_reply(&described, params);
+    reply.headers.push(("ETag", tag.into()));
+    Ok(reply)
+}
+
+fn unusable(why: &str) -> Failure {
+    let way_out = "nothing was changed; make another node the leader, or restore a backup";
+    Failure::Text(500, format!("the leader's previous database is unusable: {why}; {way_out}"))
 }

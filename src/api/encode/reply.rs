@@ -2,6 +2,11 @@
 //!
 //! Text errors match those of Go's HTTP library, because scripts compare them. They end in a
 //! newline and have a `nosniff` header.
+//!
+//! Marks responses that may lack acknowledged writes.
+//!
+//! A node without a leader may not know whether its last log entries are committed. It still serves
+//! reads at level none, and adds a header as a warning.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -19,6 +24,9 @@ pub(in crate::api) const NOT_DONE: u16 = 503;
 
 /// Initial capacity of the header list, enough for most responses.
 const HEADERS: usize = 8;
+
+/// Header with the number of local log entries that the response does not reflect.
+const HEADER: &str = "X-QUORLITE-UNAPPLIED";
 
 pub(in crate::api) fn empty(status: u16) -> Reply {
     Reply { status, headers: Vec::with_capacity(HEADERS), content: Content::Empty }
@@ -89,4 +97,10 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
         })),
     };
     Reply { content, ..reply }
+}
+
+pub(in crate::api) fn note(reply: &mut Reply, unapplied: u64) {
+    if unapplied > 0 {
+        reply.headers.push((HEADER, unapplied.to_string().into()));
+    }
 }

@@ -8,6 +8,10 @@
 //! {"results":[{"columns":["id"],"types":["integer"],"values":[[1]]}]}
 //! {"results":[{"types":{"id":"integer"},"rows":[{"id":1}]}]}
 //! ```
+//!
+//! Where an encoder sends a response.
+
+use std::io;
 
 use super::json::{indent, push_array, push_double, push_integer, push_string, push_unsigned};
 use super::reply::SQL_FAILED;
@@ -15,7 +19,7 @@ use super::table::Table;
 use super::text::Text;
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
-use crate::http::Reply;
+use crate::http::{Outlet, Reply};
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,6 +199,27 @@ pub(in crate::api) struct Held<'r>(pub(in crate::api) &'r [Value]);
 impl Row for Held<'_> {
     fn cell(&self, column: usize) -> Cell<'_> {
         Cell::from(&self.0[column])
+    }
+}
+
+/// A connection, or memory. The methods are those of [`Outlet`].
+pub(in crate::api) trait Sink {
+    fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
+    fn has_begun(&self) -> bool;
+    fn set_status(&mut self, status: u16);
+}
+
+impl Sink for Outlet<'_> {
+    fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
+        Outlet::send(self, part, is_wanted)
+    }
+
+    fn has_begun(&self) -> bool {
+        Outlet::has_begun(self)
+    }
+
+    fn set_status(&mut self, status: u16) {
+        Outlet::set_status(self, status);
     }
 }
 

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use super::keys;
 use crate::api::Api;
 use crate::api::body::{Form as BodyForm, Submission};
+use crate::api::encode::reply;
 use crate::api::encode::results::{self, Endpoint, Envelope, Form};
 use crate::api::encode::rows::{self, Answering, Counted};
-use crate::api::encode::{behind, reply};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{FORWARD_BYTES, READ_BYTES, refusal};
 use crate::api::params::{self, Flag, Origin, Params};
@@ -255,7 +255,7 @@ impl Api {
             let _held = held;
             job.run(|| answering.run(outlet, count))
         }));
-        behind::note(&mut reply, unapplied);
+        reply::note(&mut reply, unapplied);
         self.served(form.labelled(reply))
     }
 
@@ -291,7 +291,7 @@ impl Api {
             Err(ReadError::NotLeader) => return Err(Unread::NotLeader),
             Err(error) => {
                 let mut refusal = self.fail_results(error.into(), request, params, form);
-                behind::note(&mut refusal, unapplied);
+                reply::note(&mut refusal, unapplied);
                 return Err(Unread::Refused(refusal));
             }
         };

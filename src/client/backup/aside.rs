@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::source::is_dump;
-use super::tag::cluster_in;
+use super::source::{cluster_in, is_dump};
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;

@@ -9,23 +9,19 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ureq::http::Uri;
+use ureq::http::{self, Uri};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
-use ureq::{Agent, SendBody, Timeout, http};
+use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
-use super::answer::{Answer, TOO_MANY};
+use super::answer::{self, Answer, TOO_MANY};
 use super::lost::{self, Lost};
-use super::redirect;
 use super::settings::{Scheme, Settings};
 use super::wire::{Local, Watch, Wire};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::Doubt;
-use crate::duration;
-use crate::outbound;
-use crate::proxy;
-use crate::tls;
+use crate::{duration, outbound, proxy, tls};
 
 /// The connect timeout.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -291,7 +287,7 @@ impl Client {
             .map_err(|error| Lost::Here(Failure::usage(format!("{text} is no URL: {error}"))))?;
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.exchange(&url, user, call)?;
-            match redirect::next(&url, &answer) {
+            match answer::redirected(&url, &answer) {
                 None => return Ok(Answer { user: user.map(|(name, _)| name.clone()), ..answer }),
                 Some(Ok(next)) => url = next,
                 Some(Err(why)) => return Err(Lost::Unsent(format!("{}: {why}", place(&url)))),

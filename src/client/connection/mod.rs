@@ -17,7 +17,6 @@ mod answer;
 mod client;
 mod lost;
 mod password;
-mod redirect;
 mod settings;
 mod sources;
 #[cfg(test)]

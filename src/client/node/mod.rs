@@ -11,18 +11,15 @@
 //! | takeover | takeover, rejoin         |
 
 mod damage;
-mod nodes;
 mod orders;
-mod ready;
-mod status;
-mod takeover;
+mod reports;
 
 pub(super) use damage::{Repair, Scrub};
-pub(super) use nodes::{Leader, Nodes};
 pub(super) use orders::{Assign, Remove, Snapshot, Stepdown};
-pub(super) use ready::Ready;
-pub(super) use status::Status;
-pub(super) use takeover::{Rejoin, Takeover};
+pub(super) use orders::{Rejoin, Takeover};
+pub(super) use reports::Ready;
+pub(super) use reports::Status;
+pub(super) use reports::{Leader, Nodes};
 
 use serde_json::Value;
 

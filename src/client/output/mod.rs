@@ -13,16 +13,15 @@
 mod cell;
 mod insert;
 mod json;
-mod line;
-mod losses;
 mod separated;
 mod table;
 
 use std::io::{self, Write};
 
 use super::results::Rows;
+
 pub(super) use cell::Cell;
-pub(super) use losses::Loss;
+pub(super) use cell::Loss;
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -129,7 +128,7 @@ impl Printer {
             Format::Json if style.is_rqlite => json::write_as_go(output, rows),
             Format::Json => json::write_array(output, rows),
             Format::Jsonl => json::write_lines(output, rows),
-            Format::Line => line::write(output, style, rows),
+            Format::Line => table::write_lines(output, style, rows),
             Format::List => separated::write_list(output, style, rows),
             Format::Insert => insert::write(output, style, rows),
         }

@@ -14,11 +14,7 @@
 //! | table    | `restore --table`                         |
 //! | undo     | the `undo` command                        |
 
-mod compare;
-mod delta;
 mod describe;
-mod live;
-pub(super) mod question;
 pub(super) mod source;
 mod table;
 mod undo;
@@ -37,9 +33,8 @@ use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
-use super::local::Local;
+use super::local::{self, Broken, Local};
 use super::past::Past;
-use super::reindex::{self, Broken};
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -241,7 +236,7 @@ impl Restore {
         let way = Way { target: "db/load", verb: "restored" };
         let (client, terminal) = (&mut session.client, session.terminal);
         let sent = if self.delta {
-            delta::send(client, origin, &source, terminal)?
+            upload::send_delta(client, origin, &source, terminal)?
         } else {
             upload::send(client, &ancestry::target(way.target, origin), &source, terminal)?
         };
@@ -269,9 +264,10 @@ impl Restore {
             Some(clear) => clear.sidecar.clone(),
             None => Sidecar::proven(&path, session.terminal)?,
         };
-        let found = reindex::check(&name, &path, self.broken(), session.terminal).map_err(hint)?;
+        let found =
+            local::check_reindexed(&name, &path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
-        let live = if self.offline { None } else { Some(live::ask(&mut session.client)) };
+        let live = if self.offline { None } else { Some(describe::ask(&mut session.client)) };
         let (live, failure) = match live {
             Some(Ok(live)) => (Some(live), None),
             Some(Err(failure)) => (None, Some(failure)),
@@ -338,7 +334,9 @@ impl Common {
             return Ok(None);
         }
         Sidecar::proven(path, session.terminal)?;
-        reindex::check(&source.name(), path, broken, session.terminal).map(Some).map_err(hint)
+        local::check_reindexed(&source.name(), path, broken, session.terminal)
+            .map(Some)
+            .map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
@@ -349,7 +347,7 @@ impl Common {
         found: Option<Found>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if !is_stdin && !self.yes && question::has_listener()? {
+        if !is_stdin && !self.yes && super::session::has_listener()? {
             ask(source, found.as_ref(), session)?;
         }
         Ok(found.map(|found| found.kind))
@@ -381,10 +379,11 @@ impl Common {
 
 /// Describes what will be replaced and waits for a yes.
 fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
-    let sizes = |totals| format!(" ({})", live::sizes(totals));
-    let live = live::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
+    let sizes = |totals| format!(" ({})", describe::sizes(totals));
+    let live =
+        describe::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
     let held = match found {
-        Some(found) => sizes(live::totals(&found.elements()?)),
+        Some(found) => sizes(describe::totals(&found.elements()?)),
         None => String::new(),
     };
     let (name, node) = (source.name(), session.client.node());
@@ -398,7 +397,7 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
         // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
     };
-    question::ask(&what)
+    super::session::confirm(&what)
 }
 
 /// Parses the response and returns the changes made by SQL text.

@@ -4,11 +4,10 @@ use std::io::Write as _;
 
 use serde_json::Value;
 
-use super::question;
 use super::upload::WORK_MAX;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
-use crate::client::session::Session;
+use crate::client::session::{self, Session};
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -49,8 +48,8 @@ impl Undo {
              file ({bytes} bytes, last written {time}). It takes back every write since."
         );
         if !self.dry_run {
-            if !self.yes && question::has_listener()? {
-                question::ask(&what)?;
+            if !self.yes && session::has_listener()? {
+                session::confirm(&what)?;
             }
             load(tag, session)?;
         }

@@ -17,32 +17,22 @@
 //! | `modes`      | the loop of each mode                         |
 //! | `commands`   | the table of dot-commands, and `.help`        |
 //! | `options`    | settings                                      |
-//! | `statement`  | runs SQL and prints results                   |
-//! | `transaction`| the session and its transaction               |
-//! | `node`       | commands about nodes and the cluster          |
-//! | `tree`       | JSON as indented text                         |
+//! | `statement`  | runs SQL and prints results; the session and its transaction |
+//! | `node`       | commands about nodes and the cluster; JSON as indented text |
 //! | `files`      | backup, restore and `.read`                   |
-//! | `script`     | splits input at semicolons                    |
-//! | `lines`      | splits input that may lack semicolons         |
-//! | `editor`     | the terminal session                          |
-//! | `completion` | tab completion                                |
-//! | `names`      | the cache of table and column names           |
-//! | `history`    | the history file                              |
+//! | `script`     | splits input at semicolons; splits input that may lack semicolons |
+//! | `editor`     | the terminal session; the history file |
+//! | `completion` | tab completion; the cache of table and column names |
 
 mod commands;
 mod completion;
 mod editor;
 mod files;
-mod history;
-mod lines;
 mod modes;
-mod names;
 mod node;
 mod options;
 mod script;
 mod statement;
-mod transaction;
-mod tree;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -260,7 +250,7 @@ impl From<Trouble> for Failure {
     fn from(trouble: Trouble) -> Failure {
         match trouble {
             Trouble::Sql(failure) | Trouble::Other(failure) => failure,
-            Trouble::Unchecked => Failure::refused(format!("this {}", transaction::NO_SESSIONS)),
+            Trouble::Unchecked => Failure::refused(format!("this {}", statement::NO_SESSIONS)),
         }
     }
 }

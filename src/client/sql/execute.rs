@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::once::Once;
+use super::batch::Once;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::query;

@@ -19,8 +19,6 @@ mod batch;
 mod catalog;
 mod execute;
 mod import;
-mod levels;
-mod once;
 mod parameters;
 mod printing;
 mod query;

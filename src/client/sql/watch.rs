@@ -8,8 +8,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::{query, source};

@@ -7,16 +7,13 @@
 
 mod changing;
 mod handing;
-mod harmless;
-mod memberships;
-mod moves;
+mod handover;
 mod peers;
 mod proposing;
 mod resting;
 mod succession;
-mod transferring;
+mod tracking;
 mod turns;
-mod yielding;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,11 +22,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::changing::Changes;
-use self::harmless::Harmless;
-use self::memberships::Memberships;
 use self::peers::Peers;
 use self::proposing::Placed;
 use self::succession::{Transfer, Yielding};
+use self::tracking::{Harmless, Memberships};
 use super::board::Board;
 use super::cluster::changes::ReapAfter;
 use super::cluster::membership::{Member, id_of};

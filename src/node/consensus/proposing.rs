@@ -242,8 +242,8 @@ mod tests {
     use crate::node::cluster::membership::Membership;
     use crate::node::consensus::State;
     use crate::node::consensus::changing::Changes;
-    use crate::node::consensus::memberships::Memberships;
     use crate::node::consensus::peers::Peers;
+    use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
     use crate::node::messages::{Arrival, Event, Order};
     use crate::node::peer_requests::{Copies, Gate};

@@ -5,16 +5,11 @@
 
 mod admission;
 pub(super) mod backups;
-pub(super) mod digest;
 mod entries;
-pub(super) mod liveness;
-mod mirrors;
 pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
-mod roles;
 mod sessions;
-mod watching;
 
 use std::io::Read;
 use std::sync::Arc;

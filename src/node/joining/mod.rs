@@ -24,11 +24,8 @@ pub(super) mod calls;
 pub(super) mod error;
 pub(super) mod finding;
 mod founding;
-mod greeting;
 pub(super) mod info;
-mod inquiry;
 pub(super) mod neighbours;
-mod register;
 pub(super) mod survivors;
 #[cfg(test)]
 mod tests;

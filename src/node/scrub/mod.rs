@@ -12,8 +12,7 @@
 //! | `state` | the thread's status, and the calls that give it tasks |
 //! | `compare` | comparing digests across nodes |
 //! | `verdict` | declaring the database damaged, and sound again |
-//! | `damage` | persisting known damage across restarts |
-//! | `doubts` | what a later scrub must show to lift the verdict |
+//! | `damage` | persisting known damage across restarts; what a later scrub must show to lift the verdict |
 //! | `error` | why a scrub, a repair or a request of a peer fails |
 //! | `pages` | single pages for the peers |
 //! | `mending` | what the node does by itself about damage that stays |
@@ -21,7 +20,6 @@
 
 mod compare;
 mod damage;
-mod doubts;
 pub(super) mod error;
 mod mending;
 pub(super) mod pages;
@@ -37,7 +35,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use self::doubts::Doubts;
+use self::damage::Doubts;
 use self::error::ScrubError;
 use self::state::State;
 use super::handle::Handle;
