@@ -117,7 +117,9 @@ impl Api {
 
     /// Calls a route. Those of SQL and backups draw their memory themselves.
     fn within_budget(&self, route: &Route, request: &mut Request<'_>, params: &Params) -> Reply {
-        let answer = |request: &mut Request<'_>| (route.answer)(self, request, params);
+        let answer = |request: &mut Request<'_>| {
+            self.reply((route.answer)(self, request, params), request, params)
+        };
         // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
         let is_counted = params.origin == Origin::Client || memory::shares().is_small();
         if !route.uses_database() {
@@ -127,8 +129,7 @@ impl Api {
             Ok(place) => place,
             Err(refusal) => return refusal,
         };
-        let is_on_files = route.works_on_files();
-        let reply = if is_on_files {
+        let reply = if route.works_on_files() {
             self.on_files(request, params, route.is_load(), answer)
         } else {
             answer(request)

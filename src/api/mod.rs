@@ -53,6 +53,7 @@ use std::time::{Duration, Instant};
 
 use self::cluster::peers::Schemes;
 use self::encode::errors::Failure;
+use self::encode::errors::{Early, Routed};
 use self::encode::reply::{self, NOT_DONE};
 use self::encode::results::{self, Envelope};
 use self::forward::{Forwarder, Remote, SecretHeader};
@@ -207,6 +208,14 @@ impl Api {
     /// Keeps some of the listener's `connections_max` free of queries that wait for a change.
     pub(crate) fn limit_waiters_by(&self, connections_max: usize) {
         self.waiters.share_connections(connections_max);
+    }
+
+    /// The response of a route, however it has ended.
+    fn reply(&self, routed: Routed, request: &Request<'_>, params: &Params) -> Reply {
+        match routed {
+            Ok(reply) | Err(Early::Reply(reply)) => reply,
+            Err(Early::Failure(failure)) => self.fail(failure, request, params),
+        }
     }
 
     /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.

@@ -8,6 +8,7 @@ use Path::{Exact, Prefix};
 use super::archive::{past, revert};
 use super::cluster::{members, scrub};
 use super::copies::{backup, delta, inspect, load};
+use super::encode::errors::Routed;
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, overview, status};
@@ -15,7 +16,7 @@ use super::params::Params;
 use super::sql::{analyze, statements, watch};
 use super::{Api, console};
 use crate::auth;
-use crate::http::{Content, Method, Reply, Request};
+use crate::http::{Content, Method, Request};
 use crate::stats::Stat;
 
 /// The permission that a route requires. Shown in `/status`, and enforced only with `-auth`.
@@ -96,7 +97,7 @@ impl Path {
     }
 }
 
-type Answer = fn(&Api, &mut Request<'_>, &Params) -> Reply;
+type Answer = fn(&Api, &mut Request<'_>, &Params) -> Routed;
 
 /// One endpoint and method.
 pub(super) struct Route {
@@ -192,8 +193,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/takeover"), Permission::Remove, members::takeover, None, Some(JSON)),
     route(Get, Exact("/rejoin"), Permission::Remove, members::rejoin, None, Some(JSON)),
     route(Post, Exact("/rejoin"), Permission::Remove, members::rejoin, None, Some(JSON)),
-    route(Get, Prefix("/readyz"), Permission::Ready, health::readyz_leading, Some(Stat::Readyz), Some(PLAIN)),
-    route(Head, Prefix("/readyz"), Permission::Ready, health::readyz_leading, Some(Stat::Readyz), Some(PLAIN)),
+    route(Get, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Head, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),
     route(Get, Prefix("/nodes"), Permission::Status, members::nodes, None, Some(JSON)),
     route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),
@@ -204,8 +205,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/debug/vars"), Permission::Status, metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), Permission::Status, metrics::metrics, None, Some(metrics::PROMETHEUS)),
     route(Get, Prefix("/debug/pprof"), Permission::Status, no_profiles, None, None),
-    route(Get, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
-    route(Head, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
+    route(Get, Prefix("/console"), Permission::Ui, console, Some(Stat::Ui), Some(JSON)),
+    route(Head, Prefix("/console"), Permission::Ui, console, Some(Stat::Ui), Some(JSON)),
     route(Get, Exact("/dump"), Permission::Backup, hrana::dump, Some(Stat::Backups), None),
     route(Get, Exact("/health"), Permission::Ready, hrana::health, None, None),
     route(Get, Exact("/version"), Permission::Status, hrana::version, None, None),
@@ -261,7 +262,7 @@ pub(super) fn find(method: &Method, path: &str) -> Match {
     on_path.find(|route| route.method == *method).map_or(Match::WrongMethod(first), Match::Route)
 }
 
-fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
+fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Routed {
     // libSQL's clients send their handshake here.
     if request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
         let (scheme, host) = (api.scheme(), request.header("Host").unwrap_or("HOST:PORT"));
@@ -269,16 +270,20 @@ fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
         // These clients show only the status.
         log::info!("a handshake was refused: {sentence}");
-        return reply::text(400, &sentence);
+        return Ok(reply::text(400, &sentence));
     }
     let mut reply = reply::redirect(302, "console/".to_owned());
     reply.content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
-    reply
+    Ok(reply)
+}
+
+fn console(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    Ok(console::console(api, request, params))
 }
 
 /// Rejects pprof requests, which are specific to the Go runtime.
-fn no_profiles(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb")
+fn no_profiles(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+    Ok(reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb"))
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ pub(super) struct Shown {
 
 impl Shown {
     pub(super) fn now(node: &Handle) -> Self {
-        let time = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+        let time = os::unix_milliseconds();
         Self::new(time, os::now(), node.progress().1)
     }
 

@@ -2,9 +2,9 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `cluster` | the configuration; who may write; noticing that the leader's clock goes back |
+//! | `cluster` | who may write; the leader's clock; what the node must keep |
 //! | `writer`, `expiry` | sending entries; removing them |
-//! | `thread` | when to do so, and the proof; what the node must keep |
+//! | `thread` | when to do so, and the proof |
 //! | `presence` | telling a target that is away from a new one; opening the archive on the node that writes it |
 //! | `drain` | completing the archive before the node stops |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
@@ -18,9 +18,7 @@ mod thread;
 mod writer;
 
 pub use cluster::Peers;
-pub(crate) use cluster::Progress;
-pub(crate) use cluster::{NotLeading, confirm_lead, is_on_duty};
+pub(crate) use cluster::{NotLeading, Progress, confirm_lead, is_on_duty};
 pub(crate) use expiry::prune;
-pub(crate) use status::Settings;
-pub(crate) use status::{SharedStatus, Status};
+pub(crate) use status::{Settings, SharedStatus, Status};
 pub(crate) use thread::{Archiving, start};

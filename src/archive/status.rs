@@ -1,6 +1,6 @@
-//! The state that the archive's thread shares with the backup thread, `/status` and `/metrics`.
+//! The archive's settings, and the state that its thread shares with the other threads.
 //!
-//! The settings of the archive, from the file of `-auto-backup`.
+//! The state that the archive's thread shares with the backup thread, `/status` and `/metrics`.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};

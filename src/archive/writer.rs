@@ -340,7 +340,7 @@ impl Writer {
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);
-        self.index.breaks.sort_by_key(|known| known.last);
+        crate::sorting::by_key(&mut self.index.breaks, |known| known.last);
         self.save()
     }
 
@@ -388,7 +388,7 @@ impl Writer {
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&copy.name, retired);
                 self.index.bases.push(copy.clone());
-                self.index.bases.sort_by_key(Base::entry);
+                crate::sorting::by_key(&mut self.index.bases, Base::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {

@@ -1,3 +1,5 @@
+//! Slows down those who guess passwords.
+//!
 //! Limits concurrent password checks: one per address, and a few hashes overall.
 //!
 //! Hashing is CPU-intensive. An address holds or waits for at most one hashing slot, which leaves

@@ -3,8 +3,6 @@
 //! A verified password is cached as a keyed digest while it stays in use. That saves a hash per
 //! request, and guesses from the same address cannot lock its user out. A reload evicts changed
 //! passwords. An invalid file leaves the previous users in force and is reported in [`State`].
-//!
-//! One loaded version of the users file, with its cache of verified passwords.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -286,11 +284,6 @@ impl Users {
         }
     }
 
-    #[doc(hidden)]
-    pub fn look(&self) {
-        self.reload_if_changed();
-    }
-
     /// Reloads the file even if it appears unchanged.
     pub fn read_again(&self) {
         let mut seen = os::lock(&self.seen);
@@ -378,7 +371,7 @@ impl Generation {
     }
 
     /// Builds the next generation, keeping the cache entries of unchanged passwords.
-    pub(super) fn followed_by(&self, roster: Roster) -> Self {
+    fn followed_by(&self, roster: Roster) -> Self {
         let mut remembered = os::lock(&self.remembered).clone();
         remembered.retain(|name, _| {
             let password = |roster: &Roster| Some(roster.find(name.as_bytes())?.1.password.clone());

@@ -173,7 +173,7 @@ impl Age {
             Self::Unknown => None,
             Self::Since(then, age) => Some(age + os::since(then)),
             Self::At(taken_at) => {
-                let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+                let now = os::unix_milliseconds();
                 u64::try_from(now.saturating_sub(taken_at)).ok().map(Duration::from_millis)
             }
         }

@@ -117,11 +117,8 @@ pub(super) fn read_file<T>(
     path: &Path,
     parse: impl FnOnce(&str, Lookup<'_>) -> Result<T, ConfigError>,
 ) -> Result<T, FileError> {
-    let text = text::read(path).map_err(|error| FileError::Unreadable {
-        flag,
-        path: path.to_owned(),
-        error,
-    })?;
+    let unreadable = |error| FileError::Unreadable { flag, path: path.to_owned(), error };
+    let text = text::read(path).map_err(unreadable)?;
     parse(&text, &|name| std::env::var(name).ok())
         .map_err(|error| FileError::Invalid { flag, error })
 }

@@ -19,7 +19,6 @@
 //! | `prune` | thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
-//! | `released` | the interfaces of earlier releases |
 
 mod board;
 mod boards;
@@ -34,12 +33,11 @@ mod keeper;
 mod listing;
 mod order;
 mod prune;
-mod released;
 mod restore;
 mod retention;
 mod run;
 mod stage;
-mod target;
+pub(crate) mod target;
 mod thread;
 mod timetable;
 mod watch;
@@ -59,8 +57,6 @@ pub use boards::Board;
 pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
-#[doc(hidden)]
-pub use released::{Source, Target, open_source, open_target};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -68,9 +64,13 @@ pub use thread::Thread;
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::past::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
+pub use crate::past::{Archive, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
+#[doc(hidden)]
+pub use crate::released::archive::ArchiveError;
+#[doc(hidden)]
+pub use crate::released::targets::{Source, Target, open_source, open_target};
 pub use crate::stop::Stop;
 
 use crate::archive::{self, Progress};

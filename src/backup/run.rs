@@ -458,7 +458,7 @@ pub(super) fn may_replace(origin: &dyn Origin, term: u64) -> Result<(), PlaceErr
 }
 
 pub(super) fn now() -> i64 {
-    i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
+    os::unix_milliseconds()
 }
 
 /// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.

@@ -2,8 +2,6 @@
 //!
 //! Verifying or vacuuming needs a temporary file in the data directory, which is unlinked before
 //! the upload. Otherwise the pages are streamed straight from the snapshot.
-//!
-//! The database that backups are taken of.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -110,7 +108,7 @@ pub(super) fn stage(
 ) -> Result<Staged, BackupError> {
     let Content { snapshot, tag } = content;
     let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
-    let taken_at = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    let taken_at = os::unix_milliseconds();
     let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
     let staged = Staged {
         database: Database::Pinned(None),

@@ -1,3 +1,5 @@
+//! The commands for scheduled backups.
+//!
 //! `backups` lists what the scheduled backups can restore. `backups now` takes them at once.
 //!
 //! `verify` and `prune` look after the targets of `-auto-backup` from another machine. They need no
@@ -9,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::connection::{Body, Call, Effect, Patience};
+use super::connection::{Call, Patience};
 use super::failure::{Failure, Status};
 use super::past::{self, Origin};
 use super::private;
@@ -80,15 +82,10 @@ impl Backups {
 }
 
 fn ask(is_order: bool, session: &mut Session) -> Result<Value, Failure> {
-    let answer = session.client.send(Call {
-        method: if is_order { "POST" } else { "GET" },
-        target: "backups",
-        headers: &[],
-        body: Body::Empty,
-        // A second backup does no harm.
-        effect: Effect::None,
-        patience: Patience::Moving(WORK_MAX),
-    });
+    // A second backup does no harm, so it counts as a read.
+    let call = Call::get("backups").waiting(Patience::Moving(WORK_MAX));
+    let answer =
+        session.client.send(Call { method: if is_order { "POST" } else { "GET" }, ..call });
     let advice =
         if is_order { "" } else { ". Without a node, name the file of -auto-backup with --from" };
     let answer = answer.map_err(|it| Failure::new(it.status, format!("{}{advice}", it.text)))?;
@@ -102,12 +99,8 @@ fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
     for target in list(&found["targets"]) {
         writeln!(output, "target {}: {}", text(&target["label"]), text(&target["place"]))?;
         for history in list(&target["histories"]) {
-            writeln!(
-                output,
-                "\n  history {} ({})",
-                text(&history["name"]),
-                text(&history["rank"])
-            )?;
+            let (name, rank) = (text(&history["name"]), text(&history["rank"]));
+            writeln!(output, "\n  history {name} ({rank})")?;
             for span in list(&history["log"]) {
                 let (from, to) = (time(&span["from"]), time(&span["to"]));
                 let (first, last) = (&span["first_entry"], &span["last_entry"]);
@@ -179,10 +172,9 @@ impl Verify {
             let _waiting = terminal.waiting("verifying");
             let (scratch, _removed) = past::scratch_in(&folder)?;
             let verified = verify(location, fields, &command, &scratch).map_err(with_advice)?;
-            verified
-                .question
-                .iter()
-                .for_each(|text| warn(format_args!("a restore would ask: {text}")));
+            if let Some(text) = &verified.question {
+                warn(format_args!("a restore would ask: {text}"));
+            }
             self.check_age(&verified)?;
             let Verified { copy, end, proven_from, .. } = verified;
             let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();

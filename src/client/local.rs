@@ -6,12 +6,12 @@
 //! Makes a database with broken indexes usable: they are built anew in a temporary copy.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::connection::{Body, Call, Effect, Patience};
+use super::connection::{Call, Patience};
 use super::decrypt;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
@@ -22,6 +22,7 @@ use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
 use crate::past::Moment;
+use crate::streams;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";
@@ -98,29 +99,16 @@ impl Local {
 
     /// Copies the leader's database into a temporary file.
     pub(super) fn live(session: &mut Session) -> Result<Local, Failure> {
-        let call = Call {
-            method: "GET",
-            target: "db/backup",
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Moving(ANSWER_MAX),
-        };
+        let call = Call::get("db/backup").waiting(Patience::Moving(ANSWER_MAX));
         let mut answer = session.client.send(call)?.successful()?;
         let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
         let progress = session.terminal.progress("copying", answer.length());
         let (mut reader, mut buffer) = (answer.reader(), vec![0; COPY_BYTES]);
-        loop {
-            let count = match reader.read(&mut buffer) {
-                Ok(0) => break,
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => {
-                    let text =
-                        format!("the copy of the database was cut short: {error}; try again");
-                    return Err(Failure::new(Status::Unreachable, text));
-                }
-            };
+        let cut = |error| {
+            let text = format!("the copy of the database was cut short: {error}; try again");
+            Failure::new(Status::Unreachable, text)
+        };
+        while let count @ 1.. = streams::read(&mut reader, &mut buffer).map_err(cut)? {
             file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
             progress.add(count as u64);
         }

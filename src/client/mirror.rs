@@ -115,11 +115,8 @@ impl Mirror {
                     }
                     session.client.move_on();
                     failures += 1;
-                    os::backoff(
-                        PAUSE,
-                        if is_local { LOCAL_PAUSE_MAX } else { PAUSE_MAX },
-                        failures - 1,
-                    )
+                    let pause_max = if is_local { LOCAL_PAUSE_MAX } else { PAUSE_MAX };
+                    os::backoff(PAUSE, pause_max, failures - 1)
                 }
             };
             std::thread::sleep(pause);
@@ -141,9 +138,8 @@ impl Mirror {
         };
         let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
         let headers = &[("If-Match", format!("\"{}\"", at.text()))];
-        let (body, effect, patience) = (Body::Empty, Effect::None, Patience::Moving(2 * WAIT));
-        let answer =
-            session.client.send(Call { method: "GET", target, headers, body, effect, patience })?;
+        let call = Call::get(target).waiting(Patience::Moving(2 * WAIT));
+        let answer = session.client.send(Call { headers, ..call })?;
         if answer.status != NO_WAY && compared.elapsed() < COMPARE_EVERY {
             let (answered, mut answer) = (Instant::now(), accepted(answer)?);
             match file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader())) {
@@ -260,16 +256,8 @@ fn accepted(answer: Answer) -> Result<Answer, Failure> {
 fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(Position, Answer), Failure> {
     let (length, sums) = (sums.len() as u64, std::rc::Rc::<[u8]>::from(sums));
     let mut open = || Ok::<Opened, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
-    let (body, patience) =
-        (Body::Stream(&mut open), Patience::Moving(session.client.settings().timeout));
-    let call = Call {
-        method: "POST",
-        target: "db/mirror",
-        headers: &[],
-        body,
-        effect: Effect::None,
-        patience,
-    };
+    let patience = Patience::Moving(session.client.settings().timeout);
+    let call = Call::post("db/mirror", Body::Stream(&mut open), Effect::None).waiting(patience);
     let mut answer = accepted(session.client.send(call)?)?;
     let at = Position::read(&mut answer.reader());
     Ok((at.map_err(|error| super::connection::cut_short(Effect::None, &error))?, answer))

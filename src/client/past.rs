@@ -194,7 +194,7 @@ pub(super) fn targets(
 /// The statements of one entry, as far as the archive has them.
 fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError> {
     let mut changes = Vec::new();
-    let read = archive.history_from(Some(entry), &mut |change| {
+    let read = archive.statements_from(Some(entry), &mut |change| {
         let own = change.ok().filter(|change| change["entry"] == entry);
         own.map(|change| changes.push(change)).is_some()
     });
@@ -396,7 +396,7 @@ fn cache() -> Option<PathBuf> {
 fn make_room(folder: &Path) -> io::Result<()> {
     let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
     let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
-    files.sort_by_cached_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+    crate::sorting::by_key(&mut files, |file| fs::metadata(file).and_then(|it| it.modified()).ok());
     files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
 }
 
@@ -409,7 +409,7 @@ impl From<FetchError> for Failure {
 impl From<ArchiveError> for Failure {
     fn from(error: ArchiveError) -> Self {
         match error {
-            ArchiveError::Usage(text) => Self::usage(text),
+            ArchiveError::Usage(text) | ArchiveError::Locked(text) => Self::usage(text),
             ArchiveError::Target(text) => Self::new(Status::Unreachable, text),
             ArchiveError::Damaged(text) => Self::new(Status::BadFile, text),
             ArchiveError::Local(text) => Self::new(Status::LocalFile, text),

@@ -169,10 +169,7 @@ impl Revert {
             }
             Why::Refused(why @ Refusal::Behind { .. }) => {
                 let way = "See quorlite status auto_backups.log on the leader, and try again";
-                return Failure::new(
-                    Status::NotReady,
-                    format!("{why}; nothing was changed. {way}"),
-                );
+                return Failure::not_ready(format!("{why}; nothing was changed. {way}"));
             }
             Why::Refused(why @ Refusal::Overtaken(_)) => {
                 return Failure::new(Status::Unknown, why.to_string());

@@ -1,3 +1,5 @@
+//! The commands that make secrets on this machine.
+//!
 //! `keygen` makes a key for encrypted backups, in the format of `age-keygen`.
 //!
 //! `hash-password` hashes a password locally for the server's user file.

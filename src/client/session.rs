@@ -1,6 +1,4 @@
-//! The context that every command of the client receives.
-//!
-//! Asks before a command overwrites data. A script is never asked.
+//! The context that every command of the client receives, and its questions to the user.
 
 use std::cell::OnceCell;
 use std::io::{self, BufRead as _, IsTerminal as _, StdoutLock, Write as _};

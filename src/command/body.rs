@@ -34,7 +34,7 @@ use super::{Parameters, Statement, Value};
 use crate::hex;
 
 /// Go's type name for a JSON object, which clients expect in error texts.
-pub(super) const OBJECT: &str = "map[string]interface {}";
+const OBJECT: &str = "map[string]interface {}";
 /// Go's type name for a JSON array.
 const ARRAY: &str = "[]interface {}";
 

@@ -1,8 +1,4 @@
-//! Flags that limit the resources clients can use.
-//!
-//! Flags for free disk space in the data directory.
-//!
-//! Flags for scrubbing, the periodic check of the database for corruption.
+//! Flags that limit resources: those of clients, free disk space, and the pace of the scrub.
 
 use std::time::Duration;
 

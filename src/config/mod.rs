@@ -31,12 +31,9 @@ use arguments::{Arguments, Values};
 
 pub use address::{Address, InvalidAddress};
 pub use discovery::{DiscoveryConfig, DiscoveryMode};
-pub use limits::ClientLimits;
-pub use limits::DiskLimits;
-pub use limits::Scrub;
+pub use limits::{ClientLimits, DiskLimits, Scrub};
 pub use otlp::Otlp;
-pub use security::{Also, Secret};
-pub use security::{Identity, Tls, Users};
+pub use security::{Also, Identity, Secret, Tls, Users};
 
 /// Raft log level used when `-raft-log-level` is not recognized.
 const LOG_LEVEL: LevelFilter = LevelFilter::Warn;

@@ -4,10 +4,6 @@
 //! A session owns no connection. It borrows a reader (`query/view`) or the draft (`write/calls`),
 //! and puts its [`Context`] on it.
 //!
-//! One statement of a session, and the condition under which it runs.
-//!
-//! The result of a step.
-//!
 //! What SQLite keeps on a connection between transactions, as a value that moves between them.
 
 use std::collections::BTreeMap;

@@ -122,7 +122,7 @@ pub(super) enum NotFound {
 
 impl Resolver {
     /// Reads the file anew, because DHCP may write it after the node has started.
-    pub(super) fn of_system() -> Self {
+    fn of_system() -> Self {
         Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
 

@@ -1,7 +1,7 @@
 //! Lists the nodes on one network segment by multicast DNS (RFC 6762), over IPv4.
 //!
 //! A node asks only while it looks for its cluster, and the thread `lan` only answers. A healthy
-//! cluster therefore sends nothing. `message` keeps strangers out.
+//! cluster therefore sends nothing. The secret keeps strangers out.
 //!
 //! The questions and answers of the mode `lan`, which only holders of the secret can make or read.
 //!

@@ -187,7 +187,7 @@ pub(super) enum BadLibrary {
 }
 
 /// Checks a library of `length` bytes for the processor `own`.
-pub(super) fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result<(), BadLibrary> {
+fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result<(), BadLibrary> {
     if !header.starts_with(MAGIC) {
         return Err(BadLibrary::NotElf);
     }

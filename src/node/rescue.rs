@@ -4,7 +4,7 @@
 //! because only a leader knows which of the last entries are committed. So rescue applies every
 //! entry, including those that were never acknowledged.
 //!
-//! The data directory is only read. `scratch` copies its files, because opening SQLite or the log
+//! The data directory is only read. Its files are copied, because opening SQLite or the log
 //! writes to them. `replay` applies the log to the copied database.
 //!
 //! A temporary copy of a stopped node's files, next to the output file.

@@ -86,7 +86,7 @@ impl Unarchived {
                 None => remove(&folder),
             }
         }
-        lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
+        crate::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
     pub(super) fn set_archived(&self, index: Index) {

@@ -251,7 +251,7 @@ impl Archive {
             page(last).inspect(|page| page.0.iter().filter(|it| is_later(it)).for_each(&mut visit))
         })?;
         if log.forgotten > 0 {
-            self.history_from(Some(log.forgotten), &mut |change| {
+            self.statements_from(Some(log.forgotten), &mut |change| {
                 let Ok(change) = change else {
                     visit(&json!({ "sql": history::CUT }));
                     return true;

@@ -119,7 +119,7 @@ impl Shelf {
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();
-        unknown.sort_by_key(|(stored_at, time, _)| (*stored_at, *time));
+        crate::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
         let mut mute = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
             match (count < LABELS_MAX).then(|| self.label(&file.name)).flatten() {
@@ -136,7 +136,7 @@ impl Shelf {
         let has_plain = !is_new(&copies, &plain);
         let mut all: Vec<Stored> =
             copies.into_iter().map(|copy| Stored::of(target, copy)).collect();
-        let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+        let now = os::unix_milliseconds();
         let guessed = by_name(target, &all, (&files, mute), (&plain, now));
         all.extend(guessed);
         if !has_plain {
@@ -223,7 +223,7 @@ fn by_name(
             // With copies of one name, a file with a time is one that was set aside.
             && last.is_none_or(|last| last.copy.name != plain)
     });
-    mute.sort_by_key(|(time, _)| *time);
+    crate::sorting::by_key(&mut mute, |(time, _)| *time);
     let place = |((taken_at, number), file): Dated<'_>, last: Option<&Stored>| {
         let mut state =
             Stored::of(target, Entry { name: file.name.clone(), taken_at, ..Entry::default() });

@@ -30,7 +30,10 @@ const INDEX_ATTEMPTS: u32 = 20;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ArchiveError {
+pub(crate) enum ArchiveError {
+    /// A file is encrypted, and no identity opens it.
+    #[error("{0}")]
+    Locked(String),
     /// The configuration or the moment is wrong.
     #[error("{0}")]
     Usage(String),
@@ -265,7 +268,7 @@ impl Store {
         })?;
         match locked {
             Some(why @ (OpenError::NoIdentity | OpenError::WrongIdentity)) => {
-                Err(ArchiveError::Usage(format!("{} {why}", self.path(name))))
+                Err(ArchiveError::Locked(format!("{} {why}", self.path(name))))
             }
             _ => Ok(entries),
         }
@@ -355,10 +358,8 @@ fn local(error: io::Error) -> ArchiveError {
 }
 
 impl ArchiveError {
-    /// Whether a file is encrypted and no identity opens it. The released enum has no such variant.
     pub(crate) fn is_locked(&self) -> bool {
-        let ends = [OpenError::NoIdentity, OpenError::WrongIdentity].map(|why| why.to_string());
-        matches!(self, Self::Usage(text) if ends.iter().any(|end| text.ends_with(end)))
+        matches!(self, Self::Locked(_))
     }
 }
 

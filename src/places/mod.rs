@@ -11,8 +11,6 @@
 //! | `s3`, `gcs`, `bucket` | the two object stores; what they share |
 //! | `memory` | facts about a place that survive restarts |
 //! | `throttle` | counting, hashing and pacing a stream |
-//!
-//! Where a place is, and how it may be used.
 
 mod bucket;
 pub(crate) mod command;

@@ -1,3 +1,5 @@
+//! The threads beside the node.
+//!
 //! Starts the threads beside the node, and adds their sections to `/status`.
 //!
 //! Reloads files while the server runs: when they change, and on SIGHUP.

@@ -1,3 +1,5 @@
+//! Issues certificates and signs messages.
+//!
 //! Makes a cluster's certificate authority, and issues the certificates of its nodes.
 //!
 //! All certificates are valid from 1970 to 9999, because a board without a battery boots in 1970

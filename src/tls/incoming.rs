@@ -90,11 +90,6 @@ impl Doorkeeper {
         self.config.renew(|| config(&self.demands));
     }
 
-    #[doc(hidden)]
-    pub fn look_again(&self) {
-        self.reload();
-    }
-
     /// Logs a failed handshake. Warnings are rate-limited.
     pub fn note_refusal(&self, caller: SocketAddr, why: &str) {
         let text = format!("{caller} was not let in by TLS: {why}");

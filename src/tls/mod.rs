@@ -16,11 +16,9 @@ mod incoming;
 mod outgoing;
 mod session;
 
-pub(crate) use authority::{CannotIssue, issue, new_authority};
-pub(crate) use authority::{CannotSign, RsaKey};
+pub(crate) use authority::{CannotIssue, CannotSign, RsaKey, issue, new_authority};
 pub use files::Unusable;
 pub use incoming::{Demands, Doorkeeper};
 pub(crate) use outgoing::is_bad_certificate;
-pub use outgoing::{Caller, Trust};
-pub use outgoing::{Encrypted, Layer};
+pub use outgoing::{Caller, Encrypted, Layer, Trust};
 pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_handshake, not_begun};

@@ -84,11 +84,6 @@ impl Caller {
         }
     }
 
-    #[doc(hidden)]
-    pub fn look_again(&self) {
-        self.reload();
-    }
-
     pub(super) fn connection(&self, host: &str) -> io::Result<ClientConnection> {
         self.offering(host, Vec::new())
     }

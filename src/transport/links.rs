@@ -239,7 +239,7 @@ impl Drop for Links {
 }
 
 /// Runs the send loop until the peer is removed or the transport stops.
-pub(super) fn run_urgent(mut connection: Connection) {
+fn run_urgent(mut connection: Connection) {
     let mut eager = Eager::default();
     loop {
         match connection.peer.next_urgent(&mut eager) {

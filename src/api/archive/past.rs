@@ -1,3 +1,5 @@
+//! The routes that list, query or load the past of the database.
+//!
 //! `/db/archive/state`, `/query` and `/restore`: describe, query or load a past state.
 //!
 //! The leader answers, because it knows which timeline is the cluster's. All three are POST, so
@@ -17,9 +19,10 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::api::cluster::members::{self, json_reply};
+use crate::api::cluster::members::json_reply;
 use crate::api::copies::{conditions, inspect, load};
 use crate::api::encode::errors::Failure;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
 use crate::api::encode::results::Endpoint;
 use crate::api::encode::rows::Answering;
@@ -35,7 +38,7 @@ use crate::command::history::{self, is_partial};
 use crate::db::readers::{Gone, QueryOptions, Readers};
 use crate::db::scan::disallowed_pragma;
 use crate::db::upload::Room;
-use crate::http::{Method, Reply, Request};
+use crate::http::{Method, Request};
 use crate::memory::Job;
 use crate::node::{Accept, Reading};
 use crate::past::{ArchiveError, Moment, Step};
@@ -44,7 +47,7 @@ use crate::stop::Stop;
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
     -auto-backup on every node";
 
-pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
+const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
     client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
 
 const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
@@ -64,88 +67,63 @@ const LISTED_MAX: usize = 100;
 const SEARCHED_MAX: usize = 20_000;
 
 /// Describes the state.
-pub(in crate::api) fn state(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    on_leader(api, request, params, Carried::AsSent(&[]), |request| {
-        let (_turn, state) = reach(api, request, params)?;
-        let mut described = inspect::describe(&state.file)?;
-        described["entry"] = json!(state.point.entry);
-        described["unix_ms"] = json!(state.point.time);
-        described["tag"] = json!(format!("{}/{}", tag(&state), live_tag(api)?));
-        Ok(json_reply(&described, params))
-    })
+pub(in crate::api) fn state(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
+    let (_turn, state) = reach(api, request, params)?;
+    let mut described = inspect::describe(&state.file)?;
+    described["entry"] = json!(state.point.entry);
+    described["unix_ms"] = json!(state.point.time);
+    described["tag"] = json!(format!("{}/{}", tag(&state), live_tag(api)?));
+    Ok(api.served(json_reply(&described, params)))
 }
 
 /// Answers as `/db/query` would have.
-pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let (limits, form) = (&api.settings.limits, statements::form(Endpoint::Query, params));
-    let read = api.body(request, params);
-    let parsed = read.and_then(|it| api.parse(request, params, it, body::Form::JsonOrText));
-    let body::Submission { statements, payload, held } = match parsed {
-        Ok(submission) => submission,
-        Err(refusal) => return refusal,
-    };
+    let body = api.body(request, params)?;
+    let body::Submission { statements, payload, held } =
+        api.parse(request, params, body, body::Form::JsonOrText)?;
     if statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
-        return api.disallowed(form);
+        return Ok(api.disallowed(form));
     }
-    on_leader(api, request, params, Carried::AsJson(&payload), |request| {
-        let begun = Job::begin(FILE_BYTES, api.patience(request, params));
-        let mut job = begun.map_err(|short| Failure::Busy(short.to_string()))?;
-        let (turn, state) = job.run(|| reach(api, request, params))?;
-        let options = QueryOptions {
-            transaction: params.has(Flag::Transaction),
-            qualify_columns: params.has(Flag::QualifyColumns),
-            timeout: shorter(params.db_timeout, limits.query_time_max),
-            result_bytes_max: limits.result_bytes_max,
-        };
-        let (client, readers) = (request.client.clone(), Readers::of_closed(&state.file));
-        let gone: Gone = Arc::new(move || client.is_gone());
-        let (reading, started) = (Reading::of_copy(&readers, options, &gone)?, Instant::now());
-        let answering = Answering { reading, statements, form, started, shows_index: false };
-        Ok(reply::pushed(Box::new(move |outlet| {
-            let _until_the_last_row = (readers, turn, held);
-            job.run(|| answering.run(outlet, drop))
-        })))
-    })
+    api.lead(request, params, Carried::AsJson(&payload), Task::Backup)?;
+    let begun = Job::begin(FILE_BYTES, api.patience(request, params));
+    let mut job = begun.map_err(|short| Failure::Busy(short.to_string()))?;
+    let (turn, state) = job.run(|| reach(api, request, params))?;
+    let options = QueryOptions {
+        transaction: params.has(Flag::Transaction),
+        qualify_columns: params.has(Flag::QualifyColumns),
+        timeout: shorter(params.db_timeout, limits.query_time_max),
+        result_bytes_max: limits.result_bytes_max,
+    };
+    let (client, readers) = (request.client.clone(), Readers::of_closed(&state.file));
+    let gone: Gone = Arc::new(move || client.is_gone());
+    let (reading, started) = (Reading::of_copy(&readers, options, &gone)?, Instant::now());
+    let answering = Answering { reading, statements, form, started, shows_index: false };
+    Ok(api.served(reply::pushed(Box::new(move |outlet| {
+        let _until_the_last_row = (readers, turn, held);
+        job.run(|| answering.run(outlet, drop))
+    }))))
 }
 
 /// Loads the state like an uploaded file, so `/db/undo` takes it back.
-pub(in crate::api) fn restore(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn restore(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let started = Instant::now();
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Transfer) {
-        return answer;
+    api.lead(request, params, Carried::AsSent(&[]), Task::Transfer)?;
+    let (_turn, state) = reach(api, request, params)?;
+    let mut file = File::open(&state.file).map_err(scratch::failed)?;
+    // A second restore would replace the database that undoes the first.
+    let current = (tag(&state), live_tag(api)?);
+    if !conditions::wants(request, |wanted| halves(wanted) == (&current.0, &current.1)) {
+        return Err(Failure::Text(412, REPLACED.to_owned()).into());
     }
-    let loaded = reach(api, request, params).and_then(|(_turn, state)| {
-        let mut file = File::open(&state.file).map_err(scratch::failed)?;
-        // A second restore would replace the database that undoes the first.
-        let current = (tag(&state), live_tag(api)?);
-        if !conditions::wants(request, |wanted| halves(wanted) == (&current.0, &current.1)) {
-            return Err(Failure::Text(412, REPLACED.to_owned()));
-        }
-        // The turn may have come late. Whoever gave up expects later writes to stay.
-        if request.client.is_gone() {
-            return Err(Failure::NotDone(ABANDONED.to_owned()));
-        }
-        log::info!("loading the archived state after {}", state.point);
-        Ok(api.node.load(&mut file, Accept::File, api.settings.apply_timeout)?)
-    });
-    match loaded {
-        Ok(answer) => load::loaded(api, &answer, started, params),
-        Err(failure) => api.fail(failure, request, params),
+    // The turn may have come late. Whoever gave up expects later writes to stay.
+    if request.client.is_gone() {
+        return Err(Failure::NotDone(ABANDONED.to_owned()).into());
     }
-}
-
-/// Runs `here` if this node leads. Otherwise forwards the request, which must change nothing.
-pub(in crate::api) fn on_leader(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
-    body: Carried<'_>,
-    here: impl FnOnce(&Request<'_>) -> Result<Reply, Failure>,
-) -> Reply {
-    api.elsewhere(request, params, body, Task::Backup).unwrap_or_else(|| match here(request) {
-        Ok(reply) => api.served(reply),
-        Err(failure) => api.fail(failure, request, params),
-    })
+    log::info!("loading the archived state after {}", state.point);
+    let answer = api.node.load(&mut file, Accept::File, api.settings.apply_timeout)?;
+    Ok(load::loaded(api, &answer, started, params))
 }
 
 pub(in crate::api) fn board(api: &Api) -> Result<&Board, Failure> {
@@ -175,7 +153,7 @@ fn find_or_build(
     turn: &mut Turn,
 ) -> Result<State, Failure> {
     let board = board(api)?;
-    let timeline = board.timeline()?;
+    let timeline = board.own_timeline()?;
     // An entry names its state without a request to the target.
     if let Moment::Before(next @ 1..) = moment
         && let Some(state) = turn.find(&timeline, next - 1)
@@ -183,13 +161,13 @@ fn find_or_build(
         return Ok(state);
     }
     let (client, stop) = (request.client.clone(), Stop::default());
-    let archive = board.open_archive(&timeline, &stop)?;
+    let archive = board.archive_of(&timeline, &stop)?;
     let (point, _) = archive.locate_asking(moment, |entry, time| was_idle(api, entry, time))?;
     if let Some(state) = turn.find(&timeline, point.entry) {
         return Ok(state);
     }
     let build = |room: &Room| {
-        let built = archive.leaving(room.reserve).rebuild(point.entry, &room.folder, &mut |step| {
+        let built = archive.leaving(room.reserve).build(point.entry, &room.folder, &mut |step| {
             if let Step::Skipped(why) = step {
                 log::warn!("{why}; an older one is tried");
             }
@@ -241,7 +219,7 @@ impl From<ArchiveError> for Failure {
             text.split(' ').filter(|it| !it.starts_with("--timeline=")).collect();
         let text = words.join(" ").replace("with --before ", "with before=");
         match error {
-            _ if error.is_locked() => Self::Text(409, LOCKED.to_owned()),
+            ArchiveError::Locked(_) => Self::Text(409, LOCKED.to_owned()),
             ArchiveError::Usage(_) => Self::Text(400, text),
             ArchiveError::Target(_) => Self::NotDone(text),
             ArchiveError::Damaged(_) => Self::Text(500, text),
@@ -251,15 +229,10 @@ impl From<ArchiveError> for Failure {
 }
 
 /// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn changes(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    on_leader(api, request, params, Carried::AsSent(&[]), |_| {
-        Ok(json_reply(&list(api, params)?, params))
-    })
-}
-
-fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
+pub(in crate::api) fn changes(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
     let board = board(api)?;
-    let archive = board.open_archive(&board.timeline()?, &Stop::default())?;
+    let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
     let mut page = Page { wanted: params.grep.to_lowercase(), ..Page::default() };
     let mut last = if params.index == 0 { u64::MAX } else { params.index };
     let (mut is_in_log, mut gaps) = (true, Vec::new());
@@ -270,7 +243,7 @@ fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
     }
     let mut locked = None;
     if last > 0 && page.next.is_none() {
-        let read = archive.history_from(Some(last), &mut |change| match change {
+        let read = archive.statements_from(Some(last), &mut |change| match change {
             Ok(change) => page.take(change),
             Err(why) => {
                 gaps.push(why);
@@ -279,14 +252,14 @@ fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
         });
         match read {
             // A client that has the key still learns whose timeline this is.
-            Err(why) if why.is_locked() => {
+            Err(ArchiveError::Locked(_)) => {
                 locked = Some(json!({ "entry": last, "why": LOCKED }));
             }
             read => read?,
         }
     }
     let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
-    Ok(json!({
+    let listed = json!({
         "changes": page.changes,
         "next": page.next,
         "gaps": gaps,
@@ -294,7 +267,8 @@ fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
         "timeline": archive.timeline(),
         "timelines": board.timelines(),
         "locked": locked,
-    }))
+    });
+    Ok(api.served(json_reply(&listed, params)))
 }
 
 #[derive(Default)]
@@ -331,34 +305,23 @@ impl Page {
 }
 
 /// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn history(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn history(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     // A follower's log may lack the newest entries.
-    if params.has(Flag::Leader)
-        && let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Small)
-    {
-        return answer;
+    if params.has(Flag::Leader) {
+        api.lead(request, params, Carried::AsSent(&[]), Task::Small)?;
     }
-    match api.node.history(if params.index == 0 { u64::MAX } else { params.index }) {
-        Ok((changes, next, has_more)) => {
-            let page = json!({ "changes": changes, "next": next, "more": has_more && next > 0 });
-            api.served(json_reply(&page, params))
-        }
-        Err(why) => reply::text(500, &why),
-    }
+    let last = if params.index == 0 { u64::MAX } else { params.index };
+    let (changes, next, has_more) = api.node.history(last).map_err(Failure::InResults)?;
+    let page = json!({ "changes": changes, "next": next, "more": has_more && next > 0 });
+    Ok(api.served(json_reply(&page, params)))
 }
 
-pub(in crate::api) fn backups(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Backup) {
-        return answer;
-    }
-    let Some(board) = &api.settings.backups else {
-        return reply::text(
-            409,
-            "the leader takes no scheduled backups: start it with -auto-backup",
-        );
-    };
+pub(in crate::api) fn backups(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
+    let text = "the leader takes no scheduled backups: start it with -auto-backup";
+    let board = api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;
     let waits = || api.node.is_leader() && !request.client.is_gone();
     let found =
         if request.method == Method::Post { board.take_now(&waits) } else { board.inventory() };
-    api.served(json_reply(&found, params))
+    Ok(api.served(json_reply(&found, params)))
 }

@@ -10,7 +10,7 @@
 //! unless the request has `incomplete`.
 //!
 //! The response has no `Accept-Ranges`. That header makes download tools ask for parts without
-//! `If-Range`, which `range` refuses.
+//! `If-Range`, which this route refuses.
 //!
 //! `Range` on `/db/backup`: the rest of a download, from the same state or not at all.
 //!
@@ -22,6 +22,8 @@ use std::io::Read as _;
 
 use super::conditions;
 use crate::api::Api;
+use crate::api::encode::errors::Early;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
 use crate::api::params::{self, Flag, Params};
 use crate::api::remote::{Carried, Task};
@@ -53,8 +55,8 @@ const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resu
                         partial file and start again";
 
 /// Returns a backup for GET, and only its headers for HEAD.
-pub(in crate::api) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let Some(format) = format(params) else { return reply::text(400, "invalid backup format") };
+pub(in crate::api) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    let format = format(params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
     serve(api, request, params, Carried::AsSent(&[]), |request| copy(api, request, params, &format))
 }
 
@@ -64,61 +66,52 @@ pub(in crate::api) fn serve(
     request: &mut Request<'_>,
     params: &Params,
     body: Carried<'_>,
-    here: impl FnOnce(&mut Request<'_>) -> Reply,
-) -> Reply {
+    here: impl FnOnce(&mut Request<'_>) -> Routed,
+) -> Routed {
     if params.has(Flag::NoLeader) {
         if params.freshness.is_some_and(|freshness| api.node.is_fresh(freshness).is_err()) {
-            return reply::text(503, STALE);
+            return Ok(reply::text(503, STALE));
         }
-    } else if let Some(answer) = api.elsewhere(request, params, body, Task::Backup) {
-        return answer;
+    } else {
+        api.lead(request, params, body, Task::Backup)?;
     }
     let behind = api.node.unapplied_since_start();
     if behind > 0 && !params.has(Flag::Incomplete) {
-        return reply::text(503, &refusal(behind, api.node.has_leader()));
+        return Ok(reply::text(503, &refusal(behind, api.node.has_leader())));
     }
     let unapplied = api.node.unapplied();
-    let mut reply = here(request);
+    let mut reply = api.reply(here(request), request, params);
     reply::note(&mut reply, unapplied);
-    reply
+    Ok(reply)
 }
 
 /// Serves the backup from this node's database.
-fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Reply {
+fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Routed {
     let compress = params.has(Flag::Compress);
-    if let Some(answer) = unneeded(api, request, params, format) {
-        return answer;
-    }
+    check_needed(api, request, params, format)?;
     let backup = if request.method == Method::Head {
-        api.node.backup_head(format, compress).map(|BackupHead { id, tag, length }| Backup {
-            id,
-            tag,
-            length,
-            source: Box::new(std::io::empty()),
-        })
+        let BackupHead { id, tag, length } = api.node.backup_head(format, compress)?;
+        Backup { id, tag, length, source: Box::new(std::io::empty()) }
     } else if let Some(answer) = part_of(api, request, params, format) {
-        return answer;
+        return Ok(answer);
     } else {
-        api.node.backup(format, compress).inspect(|_| count(api))
+        api.node.backup(format, compress).inspect(|_| count(api))?
     };
-    match backup {
-        Ok(backup) => sent(api, request, backup, format),
-        Err(error) => api.fail(error.into(), request, params),
-    }
+    Ok(sent(api, request, backup, format))
 }
 
 /// Answers a request whose conditions rule a backup out, without the cost of making one.
-pub(in crate::api) fn unneeded(
+pub(super) fn check_needed(
     api: &Api,
     request: &Request<'_>,
     params: &Params,
     format: &Format,
-) -> Option<Reply> {
-    request.header("If-Match").or(request.header("If-None-Match"))?;
-    match api.node.backup_head(format, params.has(Flag::Compress)) {
-        Ok(head) => unmet(api, request, &head),
-        Err(error) => Some(api.fail(error.into(), request, params)),
+) -> Result<(), Early> {
+    if request.header("If-Match").or(request.header("If-None-Match")).is_none() {
+        return Ok(());
     }
+    let head = api.node.backup_head(format, params.has(Flag::Compress))?;
+    Ok(unmet(api, request, &head).map_or(Ok(()), Err)?)
 }
 
 /// Answers a false condition, in the order of RFC 9110, section 13.2.2.
@@ -137,12 +130,7 @@ pub(in crate::api) fn count(api: &Api) {
 }
 
 /// Builds the response that streams a backup, if the conditions hold for this very state.
-pub(in crate::api) fn sent(
-    api: &Api,
-    request: &Request<'_>,
-    backup: Backup,
-    format: &Format,
-) -> Reply {
+pub(super) fn sent(api: &Api, request: &Request<'_>, backup: Backup, format: &Format) -> Reply {
     let Backup { id, tag, length, source } = backup;
     let head = BackupHead { id, tag, length };
     if let Some(answer) = unmet(api, request, &head) {
@@ -224,12 +212,7 @@ struct Range {
 }
 
 /// Answers a request for a part of a backup. Returns `None` if the whole backup is the answer.
-pub(in crate::api) fn part_of(
-    api: &Api,
-    request: &Request<'_>,
-    params: &Params,
-    format: &Format,
-) -> Option<Reply> {
+fn part_of(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Option<Reply> {
     let range = parse(request.header("Range")?)?;
     // A client that asks from the first byte on has nothing to mix.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::{backup, conditions, load};
 use crate::api::Api;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
@@ -31,44 +32,31 @@ const TOO_MANY: &str =
     "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
 
 /// Answers the checksums of an old copy with the delta to the current database.
-pub(in crate::api) fn delta(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let Some(format) = format(params) else { return reply::text(400, NO_PAGES) };
+pub(in crate::api) fn delta(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    let format = format(params).ok_or_else(|| reply::text(400, NO_PAGES))?;
     backup::serve(api, request, params, Carried::Unread, |request| {
-        if let Some(answer) = backup::unneeded(api, request, params, &format) {
-            return answer;
-        }
+        backup::check_needed(api, request, params, &format)?;
         // The backup starts first, so the limit on backups also bounds the checksums in memory.
-        let new = match api.node.backup(&format, false) {
-            Ok(new) => new,
-            Err(error) => return api.fail(error.into(), request, params),
-        };
-        let old = match Checksums::read(&mut request.body) {
-            Ok(old) => old,
-            Err(error) => {
-                let text = format!(
-                    "the body is no list of checksums: {error}; use \"quorlite backup --delta\""
-                );
-                return reply::text(400, &text);
-            }
-        };
+        let new = api.node.backup(&format, false)?;
+        let old = Checksums::read(&mut request.body).map_err(|error| {
+            let way_out = "use \"quorlite backup --delta\"";
+            reply::text(400, &format!("the body is no list of checksums: {error}; {way_out}"))
+        })?;
         backup::count(api);
         let length = backup::length_of(&new);
         let source = Box::new(delta::difference(old, new.source, length));
-        weakened(backup::sent(api, request, Backup { length: None, source, ..new }, &format))
+        Ok(weakened(backup::sent(api, request, Backup { length: None, source, ..new }, &format)))
     })
 }
 
 /// Returns the checksums of the current database.
-pub(in crate::api) fn checksums(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn checksums(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     backup::serve(api, request, params, Carried::AsSent(&[]), |request| {
-        let old = match api.node.backup(&Format::Binary, false) {
-            Ok(old) => old,
-            Err(error) => return api.fail(error.into(), request, params),
-        };
+        let old = api.node.backup(&Format::Binary, false)?;
         let length = backup::length_of(&old);
         let source = Box::new(delta::checksums(old.source, length));
         let length = Some(delta::checksums_bytes(length));
-        weakened(backup::sent(api, request, Backup { length, source, ..old }, &Format::Binary))
+        Ok(weakened(backup::sent(api, request, Backup { length, source, ..old }, &Format::Binary)))
     })
 }
 
@@ -83,40 +71,28 @@ fn weakened(mut reply: Reply) -> Reply {
 }
 
 /// Builds a file from the current database and a delta, and loads it like any upload.
-pub(in crate::api) fn patch(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn patch(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let started = Instant::now();
-    if let Some(answer) = api.elsewhere(request, params, Carried::Unread, Task::Transfer) {
-        return answer;
-    }
-    let old = match api.node.backup(&Format::Binary, false) {
-        Ok(old) => old.source,
-        Err(error) => return api.fail(error.into(), request, params),
-    };
-    let mut new = match Patched::new(old, &mut request.body) {
-        Ok(new) => new,
-        Err(error) => {
-            let text = format!("the body is no delta: {error}; use \"quorlite restore --delta\"");
-            return reply::text(400, &text);
-        }
-    };
-    match api.node.load_from(
-        &mut new,
-        Accept::File,
-        api.settings.apply_timeout,
-        load::origin(api, params),
-    ) {
-        Ok(answer) => load::loaded(api, &answer, started, params),
+    api.lead(request, params, Carried::Unread, Task::Transfer)?;
+    let old = api.node.backup(&Format::Binary, false)?.source;
+    let mut new = Patched::new(old, &mut request.body).map_err(|error| {
+        let text = format!("the body is no delta: {error}; use \"quorlite restore --delta\"");
+        reply::text(400, &text)
+    })?;
+    let origin = load::origin(api, params);
+    match api.node.load_from(&mut new, Accept::File, api.settings.apply_timeout, origin) {
+        Ok(answer) => Ok(load::loaded(api, &answer, started, params)),
         Err(LoadError::Upload(why)) if new.is_misfit() => {
             let text = format!(
                 "the delta does not fit the current database: {why}; nothing was changed; make a \
                  new delta, or send the whole file to /db/load"
             );
-            reply::text(409, &text)
+            Ok(reply::text(409, &text))
         }
         Err(LoadError::Upload(why)) => {
-            reply::text(400, &format!("cannot read the delta: {why}; nothing was changed"))
+            Ok(reply::text(400, &format!("cannot read the delta: {why}; nothing was changed")))
         }
-        Err(error) => api.fail(error.into(), request, params),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -127,51 +103,41 @@ fn format(params: &Params) -> Option<Format> {
 }
 
 /// Answers the checksums of a file with a position, and the delta that leads to it.
-pub(in crate::api) fn compare(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn compare(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     backup::serve(api, request, params, Carried::Unread, |request| {
-        let (new, position) = match api.node.backup_for_mirror() {
-            Ok(started) => started,
-            Err(error) => return api.fail(error.into(), request, params),
-        };
-        let Ok(old) = Checksums::read(&mut request.body) else {
-            return reply::text(400, NO_POSITION);
-        };
+        let (new, position) = api.node.backup_for_mirror()?;
+        let old = Checksums::read(&mut request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::length_of(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        Reply {
-            content: Content::Stream { length: None, source: Box::new(source) },
-            ..reply::empty(200)
-        }
+        let content = Content::Stream { length: None, source: Box::new(source) };
+        Ok(Reply { content, ..reply::empty(200) })
     })
 }
 
 /// Answers the position in `If-Match` with the steps after it, and waits for one up to `watch`.
-pub(in crate::api) fn follow(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn follow(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let tag = request.header("If-Match").map(|tag| tag.trim_matches('"'));
-    let Some(from) = tag.and_then(Position::parse) else { return reply::text(400, NO_POSITION) };
+    let from = tag.and_then(Position::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
     backup::serve(api, request, params, Carried::AsSent(&[]), |request| {
-        let Some(_waiter) = api.waiters.enter() else { return reply::busy(TOO_MANY) };
+        let _waiter = api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
         let deadline = os::now() + params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not have applied yet what the mirror has from the last one.
-        if let Err(error) = api.node.await_own_entries(params.timeout / 2) {
-            return api.fail(error.into(), request, params);
-        }
+        api.node.await_own_entries(params.timeout / 2)?;
         loop {
             let (seen, left) = (api.node.standing(), deadline.saturating_duration_since(os::now()));
             let Some(steps) = api.node.steps_after(from) else {
-                return reply::text(412, "the log does not lead from there to the database");
+                return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
             if steps.has_changes || left.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
                 let content = Content::Stream { length: Some(steps.length), source: steps.source };
-                return reply::holding(Reply { content, ..reply::empty(200) }, held);
+                return Ok(reply::holding(Reply { content, ..reply::empty(200) }, held));
             }
             drop(steps);
-            if let Err(error) = api.node.await_change(seen, left) {
-                return api.fail(error.into(), request, params);
-            } else if !api.node.is_leader() {
-                return api.not_leader(request, params);
+            api.node.await_change(seen, left)?;
+            if !api.node.is_leader() {
+                return Ok(api.not_leader(request, params));
             }
         }
     })

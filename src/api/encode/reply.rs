@@ -8,10 +8,10 @@
 //! A node without a leader may not know whether its last log entries are committed. It still serves
 //! reads at level none, and adds a header as a warning.
 
-use std::io::{self, Read};
 use std::time::Duration;
 
 use crate::http::{Content, Push, Reply};
+use crate::streams::Holding;
 
 /// The JSON content type, spelled as in rqlite.
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
@@ -80,12 +80,6 @@ pub(in crate::api) fn served_by(mut reply: Reply, address: &str) -> Reply {
 
 /// Keeps `permit` until a streamed response is sent.
 pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Reply {
-    struct Holding<P>(Box<dyn Read + Send>, P);
-    impl<P> Read for Holding<P> {
-        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            self.0.read(buffer)
-        }
-    }
     let content = match reply.content {
         content @ (Content::Empty | Content::Bytes(_)) => content,
         Content::Stream { length, source } => {

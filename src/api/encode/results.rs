@@ -8,8 +8,6 @@
 //! {"results":[{"columns":["id"],"types":["integer"],"values":[[1]]}]}
 //! {"results":[{"types":{"id":"integer"},"rows":[{"id":1}]}]}
 //! ```
-//!
-//! Where an encoder sends a response.
 
 use std::io;
 

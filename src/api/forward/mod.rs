@@ -16,8 +16,6 @@
 //! | `headers` | relayed headers and the target URI |
 //! | `counts` | the maps `cluster` and `proxy` of `/debug/vars` |
 //! | `gate` | the receiving side, on the Raft listener |
-//!
-//! Connects the forwarder to the node, which knows the current leader.
 
 mod attempt;
 mod counts;

@@ -2,15 +2,13 @@
 //!
 //! ureq formats and parses the messages, and this file does the socket I/O. It is needed because
 //! retry safety depends on the bytes sent, and because waits must be cancellable. It resolves names
-//! only when connecting, uses no proxy and never retries. TLS is in `encrypted`.
+//! only when connecting, uses no proxy and never retries. It speaks TLS too.
 //!
 //! The leader may respond before it has read a whole upload (invalid file, disk full). The
 //! connection then becomes *deaf*: it stops relaying the upload, still reads the response, and is
 //! not reused.
 //!
-//! TLS I/O on a connection to the leader.
-//!
-//! The guarantees of `wire` also hold here. Sending starts when the kernel accepts the first
+//! With TLS the guarantees are the same. Sending starts when the kernel accepts the first
 //! encrypted byte. The leader cannot read a request whose last bytes were not accepted, because a
 //! partial record cannot be decrypted. Records without application data, such as session tickets,
 //! are consumed and not mistaken for a response.
@@ -142,7 +140,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    addresses.sort_by_key(SocketAddr::is_ipv6);
+    crate::sorting::by_key(&mut addresses, SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {
@@ -294,7 +292,7 @@ fn is_cut(kind: ErrorKind) -> bool {
 
 impl Line {
     /// Completes the TLS handshake, if TLS is on, before `deadline`. Sends no request data.
-    pub(super) fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
+    fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
         let Some(mut session) = self.session.take() else { return Ok(()) };
         let socket = &mut Socket { stream: &self.stream, has_sent: None };
         loop {
@@ -316,11 +314,7 @@ impl Line {
         Ok(())
     }
 
-    pub(super) fn send_encrypted(
-        &mut self,
-        amount: usize,
-        timeout: NextTimeout,
-    ) -> Result<(), Error> {
+    fn send_encrypted(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let mut taken = 0;
         while taken < amount {
             let Some(session) = &mut self.session else { return Ok(()) };
@@ -346,7 +340,7 @@ impl Line {
     }
 
     /// Receives without blocking. Returns whether data or the end of the stream is available.
-    pub(super) fn has_encrypted_input(&mut self) -> io::Result<bool> {
+    fn has_encrypted_input(&mut self) -> io::Result<bool> {
         let Some(session) = &mut self.session else { return Ok(true) };
         let socket = &mut Socket { stream: &self.stream, has_sent: None };
         while !session.has_input() {
@@ -360,7 +354,7 @@ impl Line {
         Ok(true)
     }
 
-    pub(super) fn receive_encrypted(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
+    fn receive_encrypted(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
         loop {
             let Some(session) = &mut self.session else { return Ok(0) };
             match session.read(self.buffers.input_append_buf()) {

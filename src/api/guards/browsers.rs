@@ -1,3 +1,5 @@
+//! Keeps foreign web pages from using a visitor's browser against the node.
+//!
 //! Checks the `Host` header on nodes without authentication, to prevent DNS rebinding.
 //!
 //! A web site can point its own name at this machine, and the browser then lets its pages read and
@@ -23,8 +25,8 @@ pub const REFUSAL: &str = "the name in the Host header is not allowed on a node 
 const PRIVATE: &[&str] = &["localhost", "local", "internal", "home.arpa"];
 
 /// Error returned for a rejected cross-site request.
-pub(in crate::api) const REFUSAL_OF_SITE: &str = "a browser has sent this for another web site: -http-allow-origin \
-                                  names the one whose pages may write here";
+pub(in crate::api) const REFUSAL_OF_SITE: &str = "a browser has sent this for another web \
+    site: -http-allow-origin names the one whose pages may write here";
 
 /// The allowed host names.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +70,7 @@ impl Hosts {
 }
 
 /// The host of `host:port`.
-pub(in crate::api) fn without_port(authority: &str) -> &str {
+fn without_port(authority: &str) -> &str {
     match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => authority,

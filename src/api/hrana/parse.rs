@@ -1,3 +1,5 @@
+//! Reads the JSON of Hrana: requests on the server, and results for our own client.
+//!
 //! Parses request bodies. Unknown fields are ignored, as the protocol asks.
 //!
 //! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the

@@ -398,7 +398,7 @@ impl Preparing<'_> {
 }
 
 /// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
-pub(super) fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
+fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
     if !steps.iter().all(|step| only_prepares(step)) {
         return;
     }

@@ -7,11 +7,10 @@
 //!
 //! The response may contain many rows, so it is parsed as a stream and only the errors are kept.
 
-use std::fmt;
 use std::io::{BufReader, Read};
 use std::time::Duration;
 
-use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde::Deserialize;
 
 use crate::api::forward::{Fate, Outgoing, Passed, Remote, Terms, Upload};
 use crate::command::{Batch, Statement};
@@ -71,11 +70,10 @@ impl Delivery {
         payload: &[u8],
         credentials: Option<&str>,
     ) -> Result<Vec<Failure>, Undelivered> {
-        if !self.remote.node.is_leader() {
-            let forwarded = self.forward(payload, credentials);
-            if let Some(result) = forwarded {
-                return result;
-            }
+        if !self.remote.node.is_leader()
+            && let Some(result) = self.forward(payload, credentials)
+        {
+            return result;
         }
         let batch = Batch {
             statements,
@@ -179,44 +177,17 @@ fn read(answer: impl Read) -> Result<Vec<Failure>, Undelivered> {
 }
 
 /// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
-pub(super) fn failures_in(answer: impl Read) -> serde_json::Result<Vec<Failure>> {
+fn failures_in(answer: impl Read) -> serde_json::Result<Vec<Failure>> {
     let answer: Said = serde_json::from_reader(BufReader::new(answer))?;
     Ok(failures(answer.results.into_iter().map(|result| result.error)))
 }
 
 /// A response, or one result in it.
-#[derive(Default)]
+#[derive(Deserialize)]
 struct Said {
     error: Option<String>,
+    #[serde(default)]
     results: Vec<Self>,
-}
-
-impl<'de> Deserialize<'de> for Said {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(SaidVisitor)
-    }
-}
-
-struct SaidVisitor;
-
-impl<'de> Visitor<'de> for SaidVisitor {
-    type Value = Said;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("results")
-    }
-
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Said, M::Error> {
-        let mut said = Said::default();
-        while let Some(key) = map.next_key::<String>()? {
-            match key.as_str() {
-                "error" => said.error = Some(map.next_value()?),
-                "results" => said.results = map.next_value()?,
-                _ => drop(map.next_value::<IgnoredAny>()?),
-            }
-        }
-        Ok(said)
-    }
 }
 
 #[cfg(test)]

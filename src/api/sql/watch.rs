@@ -1,12 +1,10 @@
+//! `/db/query`: chooses the format, and whether the read waits for a change.
+//!
 //! `/db/query?watch`: a read that waits until its result differs from the client's.
 //!
 //! A request waits on the node that the client called, and runs again after each change there. A
 //! follower forwards each run, and the leader does not wait for a change. So the wait outlasts a
 //! leader. Between two runs a request holds its thread and its statements, and nothing else.
-//!
-//! Limits how many blocking queries wait, and how much of the processor they take together.
-//!
-//! `/db/query`: chooses the format, and whether the read waits for a change.
 
 use std::io::{self, Cursor};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,6 +14,7 @@ use super::statements::{Call, Unread, form, read_once};
 use crate::api::Api;
 use crate::api::body::{Form as BodyForm, Submission};
 use crate::api::copies::conditions::is_known;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply::{self, SQL_FAILED};
 use crate::api::encode::results::{Endpoint, Form, Sink};
 use crate::api::encode::tag::Tag;
@@ -65,28 +64,25 @@ const REST_PER_WORK: u32 = 10;
 const REST_MIN: Duration = Duration::from_millis(10);
 
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
-pub(super) fn watch(
+fn watch(
     api: &Api,
     request: &mut Request<'_>,
     params: &Params,
     call: Call,
     wait: Duration,
-) -> Reply {
-    let submission = match watched(api, request, params, call) {
-        Ok(submission) => submission,
-        Err(refusal) => return refusal,
-    };
+) -> Routed {
+    let submission = watched(api, request, params, call)?;
     // A follower may have applied a change before its leader has. It asks only once for each.
     if params.origin == Origin::Node && api.node.wait_applied(params.timeout / 2).is_err() {
-        return reply::busy(BEHIND);
+        return Ok(reply::busy(BEHIND));
     }
     let look = |request: &mut Request<'_>| look(api, request, params, &submission, call);
     if request.header("If-None-Match").is_none() {
-        return look(request);
+        return Ok(look(request));
     }
     let is_forwarded = params.origin == Origin::Node;
     let Some(waiter) = api.waiters.enter() else {
-        return if is_forwarded { look(request) } else { reply::busy(TOO_MANY) };
+        return Ok(if is_forwarded { look(request) } else { reply::busy(TOO_MANY) });
     };
     // A follower waits for the leader's response until `timeout`.
     let wait = if is_forwarded { wait.min(params.timeout / 2) } else { wait };
@@ -103,25 +99,21 @@ pub(super) fn watch(
             rest(api, request, deadline.min(os::now() + waiter.rest_after(work)));
         }
         if is_over {
-            return reply;
+            return Ok(reply);
         }
         drop(reply);
         is_first = false;
         loop {
             let left = deadline.saturating_duration_since(os::now());
-            match api.node.await_change(seen, left.min(CHECK_EVERY)) {
-                Err(error) => return api.fail(error.into(), request, params),
-                Ok(_) if request.client.is_gone() => {
-                    return api.fail(ReadError::ClientGone.into(), request, params);
-                }
-                Ok(has_changed) if has_changed || left.is_zero() => break,
-                Ok(_) => {}
+            let has_changed = api.node.await_change(seen, left.min(CHECK_EVERY))?;
+            if request.client.is_gone() {
+                return Err(ReadError::ClientGone.into());
+            } else if has_changed || left.is_zero() {
+                break;
             }
         }
         // The user may have lost the permission meanwhile.
-        if let Some(refusal) = api.refusal_of_query(request) {
-            return refusal;
-        }
+        api.refusal_of_query(request).map_or(Ok(()), Err)?;
     }
 }
 
@@ -138,11 +130,8 @@ fn watched(
     } else {
         let body = api.body(request, params)?;
         if body.bytes.len() > BODY_BYTES_MAX {
-            let kib = BODY_BYTES_MAX >> 10;
-            return Err(reply::text(
-                413,
-                &format!("watch takes up to {kib} KiB of SQL: use a view"),
-            ));
+            let text = format!("watch takes up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
+            return Err(reply::text(413, &text));
         }
         api.parse(request, params, body, BodyForm::JsonOrText)?
     };
@@ -180,14 +169,12 @@ fn look(
         Ok(begun) => begun,
         Err(Unread::Refused(refusal)) => return refusal,
         Err(Unread::NotLeader) => {
-            return match api.job(FORWARD_BYTES, request, params) {
-                Ok(job) => {
-                    let reply =
-                        api.retry_elsewhere(request, params, &submission.payload, call.form);
-                    reply::holding(reply, job)
-                }
-                Err(refusal) => refusal,
+            let job = match api.job(FORWARD_BYTES, request, params) {
+                Ok(job) => job,
+                Err(refusal) => return refusal,
             };
+            let reply = api.retry_elsewhere(request, params, &submission.payload, call.form);
+            return reply::holding(reply, job);
         }
     };
     let (mut whole, mut tag) = (Whole::default(), Tag::default());
@@ -283,7 +270,7 @@ impl Waiters {
 
 impl Waiter<'_> {
     /// How long to rest after a query that took this much processor time.
-    pub(super) fn rest_after(&self, work: Duration) -> Duration {
+    fn rest_after(&self, work: Duration) -> Duration {
         let waiters = u32::try_from(self.0.figures().0).unwrap_or(u32::MAX);
         work.saturating_mul(waiters.saturating_mul(REST_PER_WORK)).max(REST_MIN)
     }
@@ -296,27 +283,25 @@ impl Drop for Waiter<'_> {
 }
 
 /// Runs statements that only read.
-pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let started = Instant::now();
-    let text = match Text::named(params.text.as_deref()) {
-        Ok(text) => text,
-        Err(bad) => return reply::text(400, &bad.to_string()),
-    };
+    let text = Text::named(params.text.as_deref());
+    let text = text.map_err(|bad| reply::text(400, &bad.to_string()))?;
     let fails = params.has(Flag::Fail) || text.is_some() || params.watch.is_some();
     let form = Form { fails, text, ..form(Endpoint::Query, params) };
     let level = api.level(params);
     let reply = match params.watch {
         Some(wait) => watch(api, request, params, Call { form, level, started }, wait),
         None => read_once(api, request, params, Call { form, level, started }),
-    };
+    }?;
     // An older leader ignores the parameters that it does not know.
     let header = |wanted| reply.headers.iter().find(|(name, _)| *name == wanted);
     let lacks_text = text.is_some() && header("Content-Type").is_none_or(|it| it.1 == reply::JSON);
     if reply.status == 200 && (lacks_text || params.watch.is_some() && header("ETag").is_none()) {
         let sentence = "the leader is too old for watch and format: upgrade it, or use level=none";
-        return reply::text(501, sentence);
+        return Ok(reply::text(501, sentence));
     }
-    reply
+    Ok(reply)
 }
 
 #[cfg(test)]

@@ -16,8 +16,6 @@
 //! |---|---|
 //! | `config` | the configuration file; refusing a command that would overwrite the copy |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
-//!
-//! Why a restore at the first start fails.
 
 pub(super) mod config;
 mod install;
@@ -79,16 +77,7 @@ pub struct Restore {
 
 impl Restore {
     /// Fetches the copy if this data directory needs one. `file` is the configuration. A failure
-    /// leaves no data in the directory.
-    pub fn begin(
-        file: Option<&Path>,
-        directory: &Path,
-        stop: &Stop,
-    ) -> Result<Option<Self>, String> {
-        Self::begin_as(false, file, directory, stop).map_err(|error| error.to_string())
-    }
-
-    /// Like [`Self::begin`]. `joins` says whether the node may find a cluster that has data.
+    /// leaves no data in the directory. `joins` says whether the node may find a cluster with data.
     pub(crate) fn begin_as(
         joins: bool,
         file: Option<&Path>,
@@ -231,7 +220,7 @@ impl Restore {
         let is_named = wish.timeline.is_some();
         let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
         let origin = past::origin(locations, archive.timeline(), is_named, stop);
-        let (point, _) = archive.locate(moment)?;
+        let (point, _) = archive.locate_asking(moment, |_, _| false)?;
         archive.others().into_iter().for_each(&mut *warn);
         log::info!(
             "auto-restore: building the state after {point} from the archive{}",

@@ -11,7 +11,7 @@
 //! | remove the old sidecar            | the new backup, and a leftover             |
 //!
 //! A sidecar is never beside a file that it does not describe. The next run restores a missing one
-//! from its hidden name (`recover`). If there is no old backup, the sidecar is renamed first,
+//! from its hidden name. If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
 //!
 //! Restores sidecars that a killed run left under hidden names.
@@ -32,7 +32,7 @@ use crate::client::terminal::{Terminal, warn};
 use crate::storage::{copies, durable};
 
 /// Suffixes of the hidden names of the new and the old sidecar.
-pub(super) const NEW_SIDECAR: &str = ".json.part";
+const NEW_SIDECAR: &str = ".json.part";
 pub(super) const OLD_SIDECAR: &str = ".json.old";
 
 /// The paths involved in publishing.

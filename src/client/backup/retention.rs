@@ -190,7 +190,9 @@ pub(super) struct Found {
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
 pub(super) fn surplus(mut found: Vec<Found>, keep: usize) -> Vec<OsString> {
     // The name breaks ties.
-    found.sort_by(|a, b| (a.sequence, a.modified, &a.name).cmp(&(b.sequence, b.modified, &b.name)));
+    crate::sorting::by(&mut found, |a, b| {
+        (a.sequence, a.modified, &a.name).cmp(&(b.sequence, b.modified, &b.name))
+    });
     let newest_verified = found.iter().rposition(|backup| backup.is_verified);
     let old = found.len().saturating_sub(keep);
     found.truncate(old);

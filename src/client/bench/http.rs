@@ -5,7 +5,7 @@
 //!
 //! The address of a server: `http://[user:password@]host[:port]`, or just `host:port`.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::client::connection::{PORT, Scheme, Settings, host_and_port, without_user};
 use crate::client::failure::{Failure, Status};
+use crate::streams;
 
 /// Applies to each address of a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -195,16 +196,9 @@ impl Connection {
 
     /// Reads once into `buffer[at..]` and returns the byte count.
     fn fill(&mut self, at: usize) -> io::Result<usize> {
-        loop {
-            match self.stream.read(&mut self.buffer[at..]) {
-                Ok(count) => {
-                    self.end = at + count;
-                    return Ok(count);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let count = streams::read(&mut self.stream, &mut self.buffer[at..])?;
+        self.end = at + count;
+        Ok(count)
     }
 }
 

@@ -1,6 +1,4 @@
 //! Prints benchmark results as tables or JSON.
-//!
-//! Tables of padded columns on a terminal.
 
 use std::io::{self, Write};
 
@@ -157,7 +155,7 @@ fn tenth(value: f64) -> f64 {
 
 /// Writes rows under their headings, two blanks apart. The first column is flush left, all
 /// others, which hold numbers, are flush right. Every row has as many cells as `headings`.
-pub(super) fn write_columns(
+fn write_columns(
     output: &mut dyn Write,
     headings: &[&str],
     rows: &[Vec<String>],

@@ -6,7 +6,7 @@
 //! that the same request must go to the leader.
 
 use std::fmt::Display;
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -16,6 +16,7 @@ use super::client::{Effect, place};
 use super::lost;
 use super::settings::Scheme;
 use crate::client::failure::{Failure, Status};
+use crate::streams;
 
 /// Maximum bytes shown of an error body.
 const REFUSAL_BYTES_MAX: u64 = 64 << 10;
@@ -73,12 +74,7 @@ impl Answer {
         self,
     ) -> impl FnMut(&mut [u8]) -> Result<usize, Failure> + 'static {
         let (mut body, effect) = (self.body.into_reader(), self.effect);
-        move |buffer| loop {
-            match body.read(buffer) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                read => return read.map_err(|error| cut_short(effect, &error)),
-            }
-        }
+        move |buffer| streams::read(&mut body, buffer).map_err(|error| cut_short(effect, &error))
     }
 
     /// Turns an error response into a failure with the server's message and a hint.

@@ -2,24 +2,18 @@
 //!
 //! | file   | commands                   |
 //! |--------|----------------------------|
-//! | status | status                     |
-//! | nodes  | nodes, leader              |
-//! | ready  | ready                      |
-//! | orders | remove, stepdown, snapshot |
+//! | reports | status, nodes, leader, ready |
+//! | orders | remove, stepdown, snapshot, takeover, rejoin |
 //! |        | promote, demote            |
 //! | damage | scrub, repair              |
-//! | takeover | takeover, rejoin         |
 
 mod damage;
 mod orders;
 mod reports;
 
 pub(super) use damage::{Repair, Scrub};
-pub(super) use orders::{Assign, Remove, Snapshot, Stepdown};
-pub(super) use orders::{Rejoin, Takeover};
-pub(super) use reports::Ready;
-pub(super) use reports::Status;
-pub(super) use reports::{Leader, Nodes};
+pub(super) use orders::{Assign, Rejoin, Remove, Snapshot, Stepdown, Takeover};
+pub(super) use reports::{Leader, Nodes, Ready, Status};
 
 use serde_json::Value;
 

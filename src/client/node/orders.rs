@@ -1,4 +1,4 @@
-//! The `remove`, `promote`, `demote`, `stepdown` and `snapshot` commands.
+//! The commands that change the members of a cluster or its leader.
 //!
 //! `takeover` lets a survivor go on alone, and `rejoin` brings the other nodes back.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{fetch, raw, read};
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{Body, Call, Effect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::values::{BadValue, read_duration};
@@ -80,7 +80,7 @@ impl Remove {
             Ok(_) | Err(_) => {}
         }
         let target = if self.force { "remove?force" } else { "remove" };
-        order(session, "DELETE", target, &json!({ "id": self.id }), Effect::Some)
+        order(session, "DELETE", target, &json!({ "id": self.id }))
     }
 }
 
@@ -88,14 +88,7 @@ impl Assign {
     /// `route` is `promote` or `demote`.
     pub(in crate::client) fn run(&self, session: &mut Session, route: &str) -> Result<(), Failure> {
         let body = json!({ "id": self.id }).to_string();
-        let answer = session.client.send(Call {
-            method: "POST",
-            target: route,
-            headers: &[],
-            body: Body::Json(body.as_bytes()),
-            effect: Effect::Some,
-            patience: Patience::Whole,
-        })?;
+        let answer = session.client.post(route, body.as_bytes(), Effect::Some)?;
         if answer.status == 404 {
             let text =
                 format!("{route} needs Quorlite 0.3.0 or later on this node and on the leader");
@@ -110,11 +103,11 @@ impl Stepdown {
         let target = if self.wait { "leader?wait" } else { "leader" };
         let body = self.id.as_ref().map_or_else(|| json!({}), |id| json!({ "id": id }));
         let before = if self.wait { leader(session)? } else { None };
-        order(session, "POST", target, &body, Effect::Some)?;
+        order(session, "POST", target, &body)?;
         let Some(mut before) = before else { return Ok(()) };
         for _ in 0..PASSED_ON_MAX {
             let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
-            order(session, "POST", target, &body, Effect::Some)?;
+            order(session, "POST", target, &body)?;
             before = third;
         }
         let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
@@ -163,18 +156,9 @@ fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
 
 impl Snapshot {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let target = self.trailing_logs.map_or_else(
-            || "snapshot".to_owned(),
-            |count| format!("snapshot?trailing_logs={count}"),
-        );
-        let answer = session.client.send(Call {
-            method: "POST",
-            target: &target,
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Whole,
-        })?;
+        let keep = self.trailing_logs.map(|count| format!("?trailing_logs={count}"));
+        let target = format!("snapshot{}", keep.unwrap_or_default());
+        let answer = session.client.send(Call::post(&target, Body::Empty, Effect::None))?;
         if answer.status == 204 {
             session.terminal.remark("the log has nothing to cut");
         }
@@ -187,15 +171,10 @@ fn order(
     method: &'static str,
     target: &str,
     body: &Value,
-    effect: Effect,
 ) -> Result<(), Failure> {
-    let (body, patience) = (body.to_string(), Patience::Whole);
-    let body = Body::Json(body.as_bytes());
-    session
-        .client
-        .send(Call { method, target, headers: &[], body, effect, patience })?
-        .successful()?;
-    Ok(())
+    let body = body.to_string();
+    let call = Call::post(target, Body::Json(body.as_bytes()), Effect::Some);
+    session.client.send(Call { method, ..call })?.successful().map(drop)
 }
 
 fn read_count(text: &str) -> Result<u64, BadValue> {

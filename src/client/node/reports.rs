@@ -1,8 +1,4 @@
-//! `nodes` and `leader` list the cluster's members.
-//!
-//! `status` prints a node's status or selected values from it.
-//!
-//! `ready` checks or waits for a node's readiness.
+//! `status`, `nodes`, `leader` and `ready`: the commands that report on nodes.
 
 use std::io::Write;
 use std::thread::sleep;
@@ -13,7 +9,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::{fetch, raw};
 use crate::api::LEADS;
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{Call, Patience};
 use crate::client::failure::{self, Failure};
 use crate::client::session::Session;
 use crate::client::terminal;
@@ -49,13 +45,8 @@ pub(in crate::client) struct Nodes {
     #[arg(long)]
     all: bool,
     /// table or json
-    #[arg(
-        short,
-        long,
-        default_value = "table",
-        value_name = "FORMAT",
-        hide_possible_values = true
-    )]
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    #[arg(hide_possible_values = true)]
     format: Format,
 }
 
@@ -134,12 +125,8 @@ fn bad_disks(nodes: &[Value]) -> Option<String> {
 impl Leader {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let leader = fetch(&mut session.client, "leader")?;
-        let Some(id) = leader["id"].as_str() else {
-            return Err(Failure::new(
-                failure::Status::NotReady,
-                "the server does not say who leads",
-            ));
-        };
+        let unknown = || Failure::not_ready("the server does not say who leads");
+        let id = leader["id"].as_str().ok_or_else(unknown)?;
         Ok(writeln!(session.output, "{id} {}", raw_or_dash(&leader["api_addr"]))?)
     }
 }
@@ -328,25 +315,11 @@ impl Ready {
         let left = left.map_or(Duration::MAX, |left| left.max(POLL_EVERY));
         let time = left.min(session.client.settings().timeout).min(TIME_MAX);
         let mut target = "readyz?".to_owned();
-        if self.noleader {
-            target.push_str("noleader&");
-        }
-        if self.sync {
-            target.push_str("sync&");
-        }
-        if self.leader {
-            target.push_str("leader&");
-        }
+        let flags = [(self.noleader, "noleader&"), (self.sync, "sync&"), (self.leader, "leader&")];
+        target.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         // The server gives up before this client does, so that it can say why.
         target.push_str(&format!("timeout={}", duration::print(time.mul_f64(0.9))));
-        let answer = session.client.send(Call {
-            method: "GET",
-            target: &target,
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Within(time),
-        })?;
+        let answer = session.client.send(Call::get(&target).waiting(Patience::Within(time)))?;
         if answer.status != 503 {
             let report = answer.successful()?.bytes()?;
             // Anything that speaks HTTP may answer 200.
@@ -360,7 +333,7 @@ impl Ready {
             {
                 return Ok(());
             }
-            return Err(Failure::new(failure::Status::NotReady, "this node is not the leader"));
+            return Err(Failure::not_ready("this node is not the leader"));
         }
         let report = answer.bytes()?;
         let report = String::from_utf8_lossy(&report);
@@ -370,7 +343,7 @@ impl Ready {
             Some(NO_LEADER) => format!("{NO_LEADER}; {last}"),
             _ => last.to_owned(),
         };
-        Err(Failure::new(failure::Status::NotReady, why))
+        Err(Failure::not_ready(why))
     }
 }
 

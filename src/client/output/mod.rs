@@ -2,13 +2,11 @@
 //!
 //! | file      | purpose            |
 //! |-----------|--------------------|
-//! | cell      | decodes one value  |
-//! | table     | aligned columns    |
+//! | cell      | one value, and whether it is exact |
+//! | table     | columns; one line per value |
 //! | separated | csv, tsv and list  |
 //! | json      | json and jsonl     |
-//! | line      | one line per value |
 //! | insert    | SQL statements     |
-//! | losses    | inexact values     |
 
 mod cell;
 mod insert;
@@ -20,8 +18,7 @@ use std::io::{self, Write};
 
 use super::results::Rows;
 
-pub(super) use cell::Cell;
-pub(super) use cell::Loss;
+pub(super) use cell::{Cell, Loss};
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

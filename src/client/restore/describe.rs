@@ -1,8 +1,4 @@
-//! Formats the report of `restore --dry-run` as text or JSON.
-//!
-//! Compares a file's schema and row counts with the live database.
-//!
-//! Fetches the server's schema, row counts and Raft index.
+//! `restore --dry-run`: describes a file, and compares it with the live database.
 //!
 //! All tables are counted in one request, so the counts are from nearly the same moment.
 
@@ -13,7 +9,7 @@ use std::path::Path;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::client::connection::{Body, Call, Client, Effect, Patience};
+use crate::client::connection::{Call, Client, Effect};
 use crate::client::failure::Failure;
 use crate::client::inspect::Found;
 use crate::client::results::{Outcome, Results, Rows};
@@ -224,7 +220,7 @@ impl Description<'_> {
     fn differences(&self) -> Vec<Value> {
         let Some(live) = self.live else { return Vec::new() };
         let of = |pair: &Pair<'_>| {
-            let change = pair.change()?.words();
+            let change = pair.change()?;
             Some(json!({ "kind": pair.kind, "name": pair.name, "difference": change }))
         };
         let mut found: Vec<Value> =
@@ -265,38 +261,13 @@ pub(super) struct Pair<'a> {
     pub(super) live: Option<&'a Element>,
 }
 
-/// What is different about an element.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
-    OnlyInFile,
-    OnlyLive,
-    Schema,
-    Rows,
-}
-
-impl Change {
-    pub(super) fn words(self) -> &'static str {
-        match self {
-            Change::OnlyInFile => "only in the file",
-            Change::OnlyLive => "only live",
-            Change::Schema => "another schema",
-            Change::Rows => "another number of rows",
-        }
-    }
-}
-
 /// All elements of both sides: tables first, then by kind and name.
 pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a>> {
     let mut found: BTreeMap<(bool, &str, &str), Pair<'a>> = BTreeMap::new();
     let key = |element: &'a Element| {
         (element.kind != "table", element.kind.as_str(), element.name.as_str())
     };
-    let empty = |element: &'a Element| Pair {
-        kind: &element.kind,
-        name: &element.name,
-        file: None,
-        live: None,
-    };
+    let empty = |it: &'a Element| Pair { kind: &it.kind, name: &it.name, file: None, live: None };
     for element in file {
         found.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
     }
@@ -308,12 +279,12 @@ pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a
 
 impl Pair<'_> {
     /// What is different, if anything.
-    pub(super) fn change(&self) -> Option<Change> {
+    pub(super) fn change(&self) -> Option<&'static str> {
         match (self.file, self.live) {
-            (Some(_), None) => Some(Change::OnlyInFile),
-            (None, _) => Some(Change::OnlyLive),
-            (Some(file), Some(live)) if file.sql != live.sql => Some(Change::Schema),
-            (Some(file), Some(live)) if file.rows != live.rows => Some(Change::Rows),
+            (Some(_), None) => Some("only in the file"),
+            (None, _) => Some("only live"),
+            (Some(file), Some(live)) if file.sql != live.sql => Some("another schema"),
+            (Some(file), Some(live)) if file.rows != live.rows => Some("another number of rows"),
             (Some(_), Some(_)) => None,
         }
     }
@@ -338,12 +309,9 @@ pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
     let answer = query(client, &statements)?;
     let parsed = Results::parse(&answer)?;
     let mut results = parsed.results.iter();
-    let mut elements = rows_of(results.next())?
-        .values
-        .iter()
-        .map(element)
-        .collect::<Option<Vec<_>>>()
-        .ok_or_else(odd)?;
+    let odd = Failure::not_of_this_api;
+    let elements: Option<Vec<_>> = rows_of(results.next())?.values.iter().map(element).collect();
+    let mut elements = elements.ok_or_else(odd)?;
     let user_version = number(rows_of(results.next())?).ok_or_else(odd)?;
     let application_id = number(rows_of(results.next())?).ok_or_else(odd)?;
     remove_shadows(&mut elements);
@@ -374,14 +342,7 @@ pub(super) fn sizes((tables, rows): (usize, u64)) -> String {
 
 /// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
 fn index(client: &mut Client) -> Option<u64> {
-    let call = Call {
-        method: "HEAD",
-        target: "db/backup",
-        headers: &[],
-        body: Body::Empty,
-        effect: Effect::None,
-        patience: Patience::Whole,
-    };
+    let call = Call { method: "HEAD", ..Call::get("db/backup") };
     let answer = client.send(call).ok()?.successful().ok()?;
     answer.header("x-quorlite-raft-index")?.parse().ok()
 }
@@ -413,7 +374,7 @@ fn rows_of<'r, 'a>(outcome: Option<&'r Outcome<'a>>) -> Result<&'r Rows<'a>, Fai
     match outcome {
         Some(Outcome::Rows(rows)) => Ok(rows),
         Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
-        Some(Outcome::Done(_)) | None => Err(odd()),
+        Some(Outcome::Done(_)) | None => Err(Failure::not_of_this_api()),
     }
 }
 
@@ -424,10 +385,6 @@ fn element(row: &[&serde_json::value::RawValue]) -> Option<Element> {
 
 fn number(rows: &Rows<'_>) -> Option<i64> {
     rows.values.iter().next()?.first()?.get().parse().ok()
-}
-
-fn odd() -> Failure {
-    Failure::not_of_this_api()
 }
 
 #[cfg(test)]
@@ -457,11 +414,11 @@ mod tests {
         let pairs = pairs(&file, &live);
         let found: Vec<_> = pairs.iter().map(|pair| (pair.name, pair.change())).collect();
         let wanted = [
-            ("new", Some(Change::OnlyLive)),
-            ("old", Some(Change::OnlyInFile)),
-            ("rows", Some(Change::Rows)),
+            ("new", Some("only live")),
+            ("old", Some("only in the file")),
+            ("rows", Some("another number of rows")),
             ("same", None),
-            ("a", Some(Change::Schema)),
+            ("a", Some("another schema")),
         ];
         assert_eq!(found, wanted);
     }

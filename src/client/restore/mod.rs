@@ -5,12 +5,8 @@
 //! | file     | purpose                                   |
 //! |----------|-------------------------------------------|
 //! | source   | the input file or stream                  |
-//! | upload   | sends it and interprets the response      |
-//! | delta    | sends only the pages that differ          |
-//! | live     | summarises the live database              |
-//! | compare  | compares the file with the live database  |
-//! | describe | the `--dry-run` report                    |
-//! | question | asks before data is overwritten           |
+//! | upload   | sends it, or only the pages that differ   |
+//! | describe | `--dry-run`: the file and the live database |
 //! | table    | `restore --table`                         |
 //! | undo     | the `undo` command                        |
 
@@ -132,15 +128,10 @@ struct Common {
     json: bool,
 }
 
-/// The upload endpoint and the verb for the summary.
-struct Way {
-    target: &'static str,
-    verb: &'static str,
-}
-
 /// A finished upload.
 struct Done {
-    way: Way,
+    /// The verb for the summary.
+    verb: &'static str,
     bytes: u64,
     /// The changes made by SQL text, as JSON. Null for a database.
     written: Value,
@@ -233,16 +224,15 @@ impl Restore {
         let source = source.replaced(mended.as_ref().map(Unfinished::path))?;
         let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
-        let way = Way { target: "db/load", verb: "restored" };
         let (client, terminal) = (&mut session.client, session.terminal);
         let sent = if self.delta {
             upload::send_delta(client, origin, &source, terminal)?
         } else {
-            upload::send(client, &ancestry::target(way.target, origin), &source, terminal)?
+            upload::send(client, &ancestry::target("db/load", origin), &source, terminal)?
         };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
-        let done = Done { way, bytes, written, kind, started };
+        let done = Done { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
 
@@ -267,12 +257,7 @@ impl Restore {
         let found =
             local::check_reindexed(&name, &path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
-        let live = if self.offline { None } else { Some(describe::ask(&mut session.client)) };
-        let (live, failure) = match live {
-            Some(Ok(live)) => (Some(live), None),
-            Some(Err(failure)) => (None, Some(failure)),
-            None => (None, None),
-        };
+        let live = (!self.offline).then(|| describe::ask(&mut session.client)).transpose();
         let description = Description {
             name: &name,
             found: &found,
@@ -280,7 +265,7 @@ impl Restore {
             sidecar: sidecar.as_ref(),
             modified,
             is_encrypted: source.clear().is_some(),
-            live: live.as_ref(),
+            live: live.as_ref().ok().and_then(Option::as_ref),
         };
         if self.common.json {
             writeln!(session.output, "{}", description.json())?;
@@ -288,7 +273,7 @@ impl Restore {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        failure.map_or(Ok(()), Err)
+        live.map(drop)
     }
 }
 
@@ -305,17 +290,14 @@ impl Boot {
         }
         let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
-        let way = Way { target: "boot", verb: "booted from" };
-        let target = ancestry::target(way.target, &ancestry::of(&self.file));
+        let target = ancestry::target("boot", &ancestry::of(&self.file));
         let Sent { answer, bytes } =
             upload::send(&mut session.client, &target, &source, session.terminal)?;
         let said = answer.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
-            return Err(Failure::refused(
-                "the answer is not what a server of this API gives; is the port right?",
-            ));
+            return Err(Failure::not_of_this_api());
         }
-        let done = Done { way, bytes, written: Value::Null, kind, started };
+        let done = Done { verb: "booted from", bytes, written: Value::Null, kind, started };
         self.common.report(&source, &done, session)
     }
 }
@@ -370,7 +352,7 @@ impl Common {
             writeln!(session.output, "{object}")?;
             return Ok(());
         }
-        let (verb, bytes) = (done.way.verb, done.bytes);
+        let (verb, bytes) = (done.verb, done.bytes);
         let text = format!("{verb} {name} on {node}, {bytes} bytes in {seconds:.2}s");
         session.terminal.remark(text);
         Ok(())

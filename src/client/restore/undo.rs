@@ -70,12 +70,8 @@ impl Undo {
 fn load(tag: String, session: &mut Session) -> Result<(), Failure> {
     let _waiting = session.terminal.waiting("the server loads it");
     let sent = session.client.send(Call {
-        method: "POST",
-        target: "db/undo",
         headers: &[("If-Match", tag)],
-        body: Body::Empty,
-        effect: Effect::Some,
-        patience: Patience::Moving(WORK_MAX),
+        ..Call::post("db/undo", Body::Empty, Effect::Some).waiting(Patience::Moving(WORK_MAX))
     });
     sent.and_then(|answer| answer.successful()?.bytes()).map(drop).map_err(|mut failure| {
         if failure.status == Status::Unknown {

@@ -24,6 +24,7 @@ use crate::db::delta::{self, Checksums};
 use crate::db::lineage::Lineage;
 use crate::db::upload::{GZIP, may_be_file};
 use crate::memory::Short;
+use crate::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
@@ -98,14 +99,10 @@ pub(in crate::client) fn transfer(
         };
         Ok::<Opened, io::Error>((Box::new(moving), length))
     };
-    let sent = client.send(Call {
-        method: "POST",
-        target,
-        headers: &[],
-        body: Body::Stream(&mut open),
-        effect: Effect::Some,
-        patience: Patience::Moving(WORK_MAX),
-    });
+    let sent = client.send(
+        Call::post(target, Body::Stream(&mut open), Effect::Some)
+            .waiting(Patience::Moving(WORK_MAX)),
+    );
     // A partial upload was not applied, whatever the response says.
     if let Some(error) = broken.take() {
         let what = format!("cannot read {}, nothing was changed", source.name());
@@ -122,16 +119,7 @@ pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
         Status::BadFile => format!("{}: {text}", source.name()),
         Status::Unreachable => format!("{text}; nothing was changed"),
         Status::Unknown => format!("{text}; compare it with \"quorlite restore --dry-run\""),
-        Status::Done
-        | Status::Refused
-        | Status::Usage
-        | Status::NotReady
-        | Status::Unauthorised
-        | Status::LocalFile
-        | Status::Interrupted
-        | Status::Unchanged
-        | Status::Locked
-        | Status::LockLost => text,
+        _ => text,
     };
     Failure::new(status, text)
 }
@@ -182,16 +170,8 @@ impl Read for Moving {
             }
             _ => Ok(count),
         });
-        let count = match read {
-            Ok(count) => count,
-            Err(error) => {
-                let kind = error.kind();
-                if kind != io::ErrorKind::Interrupted {
-                    *self.broken.borrow_mut() = Some(error);
-                }
-                return Err(kind.into());
-            }
-        };
+        let count =
+            read.map_err(|error| streams::set_aside(error, &mut self.broken.borrow_mut()))?;
         if let Some(progress) = &self.progress {
             progress.add(count as u64);
         }
@@ -265,14 +245,7 @@ fn patch(
 
 /// Fetches the checksums of the live database.
 fn checksums(client: &mut Client, source: &Source) -> Result<Checksums, Stop> {
-    let answer = client.send(Call {
-        method: "GET",
-        target: "db/checksums",
-        headers: &[],
-        body: Body::Empty,
-        effect: Effect::None,
-        patience: Patience::Moving(ANSWER_MAX),
-    });
+    let answer = client.send(Call::get("db/checksums").waiting(Patience::Moving(ANSWER_MAX)));
     let answer = answer.map_err(|failure| Stop::Failed(explain(failure, source)))?;
     if answer.lacks_route() {
         return Err(Stop::Whole(NO_DELTAS.to_owned()));

@@ -189,7 +189,7 @@ pub(super) struct History {
 
 impl History {
     /// Returns the user's history. A size of zero removes the file.
-    pub(super) fn of_environment() -> History {
+    fn of_environment() -> History {
         let given = ENTRIES_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
         let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
         let path = home.map(|home| PathBuf::from(home).join(FILE_NAME));

@@ -37,7 +37,7 @@ mod statement;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use self::options::Options;
-use super::connection::{Answer, Body, Call, Effect, Patience};
+use super::connection::{Answer, Body, Call, Effect};
 use super::failure::{Failure, Status};
 use super::screen;
 use super::session::Session;
@@ -195,8 +195,7 @@ impl<'s> Shell<'s> {
         json: &[u8],
     ) -> Result<Answer, Failure> {
         let body = if json.is_empty() { Body::Empty } else { Body::Json(json) };
-        let (effect, patience) = (Effect::Some, Patience::Whole);
-        self.session.client.send(Call { method, target, headers: &[], body, effect, patience })
+        self.session.client.send(Call { method, ..Call::post(target, body, Effect::Some) })
     }
 
     /// Prints a line on standard output.
@@ -220,16 +219,13 @@ fn explain(line: &str, text: &str) -> String {
 impl Trouble {
     /// Prefixes the message with a location.
     fn at(self, place: &str) -> Trouble {
+        let placed = |Failure { status, text }| Failure::new(status, format!("{place}: {text}"));
         match self {
-            Trouble::Sql(Failure { status, text }) => {
-                Trouble::Sql(Failure::new(status, format!("{place}: {text}")))
-            }
+            Trouble::Sql(failure) => Trouble::Sql(placed(failure)),
             Trouble::Unchecked => self,
             // A silent failure stays silent.
             Trouble::Other(failure) if failure.text.is_empty() => Trouble::Other(failure),
-            Trouble::Other(Failure { status, text }) => {
-                Trouble::Other(Failure::new(status, format!("{place}: {text}")))
-            }
+            Trouble::Other(failure) => Trouble::Other(placed(failure)),
         }
     }
 }

@@ -200,7 +200,7 @@ enum Value<'a> {
 }
 
 /// Writes one line per member and indents nested objects. Omits null members.
-pub(super) fn write_tree(output: &mut dyn Write, members: &Members<'_>) -> io::Result<()> {
+fn write_tree(output: &mut dyn Write, members: &Members<'_>) -> io::Result<()> {
     write_at(output, members, 0)
 }
 

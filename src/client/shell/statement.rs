@@ -1,6 +1,4 @@
-//! Runs SQL in the shell and prints the results.
-//!
-//! Runs the shell's statements in its session, and guards its transaction.
+//! Runs the shell's statements in its session, prints their results, and guards its transaction.
 
 use std::io::Write as _;
 
@@ -174,7 +172,7 @@ impl Shell<'_> {
 
     /// Returns the result of the last statement that has run, or `None` if the statements must go
     /// outside the session.
-    pub(super) fn run_in_session(
+    fn run_in_session(
         &mut self,
         statements: &[Statement],
         asked: &[String],

@@ -1,8 +1,6 @@
-//! Collects statements and their line numbers for one request.
+//! One request of SQL: its statements with their line numbers, its key and its read level.
 //!
 //! `--once`: sends a write with a key, and repeats it until its outcome is known.
-//!
-//! The read consistency options.
 
 use std::io::{self, Cursor, Read as _};
 use std::panic::resume_unwind;

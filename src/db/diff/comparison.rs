@@ -151,7 +151,7 @@ impl Comparison {
         let both = self.new.elements.iter().chain(&self.old.elements).filter(is_selected);
         let mut elements: Vec<_> =
             both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
-        elements.sort_by_key(|one| (&one.owner, one.kind != "table", &one.name));
+        crate::sorting::by_key(&mut elements, |one| (&one.owner, one.kind != "table", &one.name));
         let mut differences = Vec::new();
         for element in elements {
             let sides = [&self.old, &self.new]
@@ -273,6 +273,17 @@ impl Comparison {
 pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
     let opened = load::open_untrusted(path);
     Ok(Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?)?)
+}
+
+impl Change {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Added => "added",
+            Self::Removed => "removed",
+            Self::Redefined => "redefined",
+            Self::Changed => "changed",
+        }
+    }
 }
 
 impl Difference {

@@ -7,8 +7,6 @@
 //! |---|---|
 //! | `comparison` | finds all differences; puts the statements in order |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
-//!
-//! The errors of a comparison.
 
 mod comparison;
 pub(super) mod rows;

@@ -1,6 +1,4 @@
-//! Why nothing is changed.
-//!
-//! Why a restore of tables cannot be exact, and what the user can do about it.
+//! Why nothing is changed, and what the user can do about it.
 
 use std::{fmt, io};
 

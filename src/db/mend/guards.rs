@@ -1,3 +1,5 @@
+//! Checks that the script breaks no foreign key, view or trigger.
+//!
 //! Checks that no row loses its parent.
 //!
 //! A database may have such rows. Only one that neither the live database nor the wanted state has

@@ -48,6 +48,5 @@ mod tables;
 mod tests;
 
 pub(crate) use error::MendError;
-pub(crate) use script::Choices;
-pub(crate) use script::Plan;
+pub(crate) use script::{Choices, Plan};
 pub(crate) use separate::Shared;

@@ -215,7 +215,7 @@ impl<'p> Script<'p> {
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         // A row that comes back has the sums of the file already, so no trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
-        tables.sort_by_key(|it| {
+        crate::sorting::by_key(&mut tables, |it| {
             self.preview.pairing.followed.contains(&it.name.to_ascii_lowercase())
         });
         for (number, table) in tables.into_iter().enumerate() {
@@ -260,7 +260,7 @@ impl<'p> Script<'p> {
             }
             elements.push((rank.unwrap_or(usize::MAX), one));
         }
-        elements.sort_by_key(|(rank, _)| *rank);
+        crate::sorting::by_key(&mut elements, |(rank, _)| *rank);
         for kind in ["index", "view", "trigger"] {
             for (_, one) in elements.iter().filter(|(_, one)| one.kind == kind) {
                 writeln!(out, "{};", one.sql)?;

@@ -8,8 +8,7 @@ use super::{Element, Schema};
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 
 /// The words that can begin a statement of a trigger.
-pub(super) const VERBS: [&str; 7] =
-    ["INSERT", "UPDATE", "DELETE", "REPLACE", "SELECT", "WITH", "VALUES"];
+const VERBS: [&str; 7] = ["INSERT", "UPDATE", "DELETE", "REPLACE", "SELECT", "WITH", "VALUES"];
 
 /// The words that end the assignments behind SET.
 const CLAUSES: [&str; 6] = ["FROM", "WHERE", "ON", "RETURNING", "ORDER", "LIMIT"];
@@ -260,7 +259,7 @@ fn row_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
     tokens.get(at.checked_sub(2)?).filter(|_| tokens[at - 1].is_sign("."))
 }
 
-pub(super) fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
+fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
     words.iter().any(|word| token.is_word(word))
 }
 

@@ -108,10 +108,7 @@ fn tell_of_idle_flags(record: &Record, settings: &Settings) {
 }
 
 impl Record {
-    pub(super) fn of_directory(
-        directory: &Directory,
-        settings: &Settings,
-    ) -> Result<Self, StartError> {
+    fn of_directory(directory: &Directory, settings: &Settings) -> Result<Self, StartError> {
         let (identity, last) = (&directory.identity, directory.log.last());
         Ok(Self {
             own: settings.own_member(identity),
@@ -188,7 +185,7 @@ fn alone(
     let since = peers_file::next_since(term);
     let others = known.members.values().filter(|one| one.id != own.id);
     let former = others.chain(known.left_out()).cloned().collect();
-    let unix_ms = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    let unix_ms = os::unix_milliseconds();
     let fork = Box::new(Fork { history: known.history().to_owned(), last, unix_ms });
     let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former, fork });
     let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });

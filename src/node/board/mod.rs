@@ -2,8 +2,6 @@
 //!
 //! `consensus` and `writer` each hold what that one thread publishes. This file has what several
 //! threads publish, and the answers that need both parts.
-//!
-//! A time that fits into an atomic number.
 
 mod consensus;
 mod turnstile;

@@ -1,10 +1,10 @@
+//! Hands the leadership over: by priority, or because a caller asks.
+//!
 //! Hands the leadership to a voter with a higher priority, without failing a request.
 //!
 //! `ranking` chooses the voter. The leader first outwaits its long requests and open transactions,
 //! while new ones go on. Then it closes the turnstile, waits for the rest, and transfers. A node
 //! that learns of a transfer closes its turnstile too, until it knows the new leader.
-//!
-//! Carries out a leadership transfer that a caller has asked for.
 
 use std::cmp::Reverse;
 

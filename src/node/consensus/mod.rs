@@ -2,8 +2,7 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `changing` (membership), `transferring` and `yielding` (leadership) and `resting` (when
-//! ticks run).
+//! nodes), `changing` (membership), `handover` (leadership) and `resting` (when ticks run).
 
 mod changing;
 mod handing;

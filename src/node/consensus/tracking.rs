@@ -1,3 +1,5 @@
+//! What the consensus thread remembers about the entries in the log.
+//!
 //! Tracks the memberships in the log, so that truncation restores the previous one (thesis, 4.1).
 //!
 //! The Raft core does the same with ids only. This list also has the addresses. Every change

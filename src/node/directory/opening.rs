@@ -10,8 +10,6 @@
 //! | other entries after the checkpoint | goes on in doubt | stops, and changes nothing |
 //!
 //! A node in doubt fetches what it lacks before it votes as usual; see `raft::doubt`.
-//!
-//! Opens the outbox of change data capture.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -65,12 +65,7 @@ impl Handle {
         self.inner.board.unarchived().recover(&self.inner.loads.bodies(), archives);
     }
 
-    /// Whether the archive lacks entries that a load has cut off the log.
-    pub fn has_unarchived_load(&self) -> bool {
-        self.has_load_after(0)
-    }
-
-    /// Like [`Self::has_unarchived_load`], for one archive that ends at `archived`.
+    /// Whether an archive that ends at `archived` lacks entries that a load has cut off the log.
     pub(crate) fn has_load_after(&self, archived: Index) -> bool {
         self.inner.board.unarchived().last_saved().is_some_and(|last| last > archived)
     }

@@ -189,7 +189,7 @@ impl Handle {
         }
         let disk = board.writer.disk();
         if freshness.strict && disk.applied.index < board.consensus.known_commit() {
-            let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+            let now = os::unix_milliseconds();
             let age = u64::try_from(now - disk.applied_unix_milliseconds).unwrap_or(0);
             if Duration::from_millis(age) > freshness.staleness_max {
                 return Err(ReadError::Stale);

@@ -1,12 +1,10 @@
-//! Collects the status of the node from the board, SQLite and the file system.
+//! What an operator asks of a node: its status, its liveness, its digest, and changes of roles.
 //!
 //! Liveness checks of the consensus and writer threads, for a watchdog.
 //!
 //! The consensus thread never blocks, so it must respond in time. The writer may spend minutes in a
 //! statement or on disk I/O, so its OS thread state decides when it does not respond. It counts as
 //! dead only if it is blocked on a lock or channel and has not run between two checks.
-//!
-//! Who is a member, who votes, and who should lead.
 //!
 //! Computes a digest of the database content for comparing nodes.
 //!

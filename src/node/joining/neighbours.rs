@@ -378,7 +378,7 @@ pub(super) fn announce(own: &Member, node: &(impl Door + Caller)) {
 }
 
 /// Makes the calls that the consensus thread wants, until the node stops.
-pub(super) fn keep_asking(handle: &Handle, caller: &dyn Caller, stop: &Receiver<()>) {
+fn keep_asking(handle: &Handle, caller: &dyn Caller, stop: &Receiver<()>) {
     loop {
         let inquiry = select! {
             recv(handle.inner.board.inquiries.1) -> inquiry => inquiry.ok(),
@@ -396,7 +396,7 @@ pub(super) fn keep_asking(handle: &Handle, caller: &dyn Caller, stop: &Receiver<
     }
 }
 
-pub(super) fn answer_rank(
+fn answer_rank(
     question: &Value,
     handle: &Handle,
     door: &(impl Door + Sync),

@@ -14,9 +14,7 @@ mod transfer;
 mod wire;
 
 pub(super) use failure::{Failure, Kind, printable};
-pub(super) use keys::Keys;
-pub(super) use keys::{Page, list};
-pub(super) use transfer::{Rest, download, read_whole};
-pub(super) use transfer::{check_total, fill, reserve, whole_document};
+pub(super) use keys::{Keys, Page, list};
+pub(super) use transfer::{Rest, check_total, download, fill, read_whole, reserve, whole_document};
 pub(crate) use wire::SILENCE_MAX;
 pub(super) use wire::{ATTEMPTS_MAX, Answer, JOIN_MAX, Request, Wire};

@@ -1,3 +1,5 @@
+//! Moves the bytes of an object in both directions.
+//!
 //! Downloads an object as a stream that resumes after a broken connection.
 //!
 //! Reads a copy part by part, so that an upload can repeat a part with bounded memory.

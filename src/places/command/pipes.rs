@@ -1,3 +1,5 @@
+//! Feeds a command's stdin, or reads its stdout.
+//!
 //! Feeds a command's stdin, and kills its process group if it stalls.
 //!
 //! A command treats EOF as the end of the copy. Its input must therefore stay open until everything
@@ -24,6 +26,7 @@ use rustix::process::Pid;
 use super::program::{Cause, CommandError, Program, Stderr, Variables, kill};
 use crate::os;
 use crate::stop::Stop;
+use crate::streams;
 
 /// Interval between checks of the command's progress.
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -231,11 +234,10 @@ pub(super) fn start(program: &Program, variables: Variables<'_>) -> io::Result<O
 fn carry(mut stdout: ChildStdout, pieces: &Sender<io::Result<Vec<u8>>>) {
     loop {
         let mut piece = vec![0; PIECE_BYTES];
-        let read = match stdout.read(&mut piece) {
-            Ok(0) => return,
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            read => read,
-        };
+        let read = streams::read(&mut stdout, &mut piece);
+        if matches!(read, Ok(0)) {
+            return;
+        }
         let is_over = read.is_err();
         let piece = read.map(|count| {
             piece.truncate(count);

@@ -41,7 +41,7 @@ const SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_write";
 const GRANT: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 
 /// The longest life that Google allows a JWT, and the usual life of a token.
-pub(super) const LIFE_SECONDS: u64 = 3600;
+const LIFE_SECONDS: u64 = 3600;
 
 /// A key file has a few kilobytes. The limit keeps a wrong path from filling the memory.
 const FILE_BYTES_MAX: u64 = 64 << 10;

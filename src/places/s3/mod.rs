@@ -8,8 +8,8 @@
 //! | `settings` | the configuration; finding keys outside it |
 //! | `service` | the operations on objects |
 //! | `upload` | uploading one copy; part sizes; not replacing another writer's object; copying inside the bucket |
-//! | `client` | signing and sending a request |
-//! | `xml` | error responses; XML parsing |
+//! | `client` | signing and sending a request; error responses |
+//! | `xml` | XML parsing |
 
 mod client;
 #[cfg(any(test, fuzzing))]

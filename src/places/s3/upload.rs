@@ -32,7 +32,7 @@ use crate::places::bucket::{
 };
 
 /// The metadata that tells the object of one upload from all others.
-pub(super) const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
+const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
 
 /// The smallest part size. A smaller copy is sent in a single PUT.
 pub(super) const PART_BYTES_MIN: u64 = 8 << 20;
@@ -41,7 +41,7 @@ pub(super) const PART_BYTES_MIN: u64 = 8 << 20;
 const PART_BYTES_MAX: u64 = 5 << 30;
 
 /// Maximum number of parts in an upload.
-pub(super) const PARTS_MAX: u64 = 10_000;
+const PARTS_MAX: u64 = 10_000;
 
 /// The largest object of most services.
 const OBJECT_BYTES_MAX: u64 = 5 << 40;
@@ -341,7 +341,7 @@ impl Upload<'_> {
     }
 
     /// Fails if the name is known to hold something else than what was seen.
-    pub(super) fn check_unchanged(&self) -> Result<(), Failure> {
+    fn check_unchanged(&self) -> Result<(), Failure> {
         if *self.object.seen == Seen::Unknown || self.look() != Found::Other {
             return Ok(());
         }

@@ -12,8 +12,7 @@
 //! | file   | purpose                                       |
 //! |--------|-----------------------------------------------|
 //! | plan   | what the schema says about each index         |
-//! | tree   | reads the entries of an index from its pages  |
-//! | record | decodes, compares and hashes entries          |
+//! | record | reads, compares and hashes the entries of an index |
 
 mod plan;
 mod record;

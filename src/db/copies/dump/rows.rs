@@ -112,7 +112,7 @@ impl Form {
 
 impl Writer<'_> {
     /// Writes all rows of a table. From the first value that the table would not take as it is, the
-    /// rows are written under a [`loose`] definition.
+    /// rows are written under a loose definition.
     pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);

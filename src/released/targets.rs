@@ -1,17 +1,19 @@
-//! The interfaces of the releases, as adapters. The programs use [`crate::places`] instead.
+//! The released traits for targets and sources of backups, on top of [`crate::places`].
 
 use std::io::Read;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::target::{self, Context, Found};
 use crate::archive::Peers;
+use crate::backup::target::{self, Context, Found};
 use crate::fields::Fields;
 use crate::past::{Copies, Location, Shelf, Wish};
 use crate::places::{Address, Copy, Guarded, PlaceError, PlaceKind, SILENCE_MAX, Seen};
 
-type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), String>;
+/// The released traits tell an error as a sentence.
+type Told<T> = Result<T, String>;
+type MayReplace<'a> = &'a mut dyn FnMut() -> Told<()>;
 
 /// Builds a target from the `type` and `sub` fields of a configuration.
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
@@ -186,35 +188,35 @@ impl Target for Adapter<target::Target> {
         self.0.attach(peers);
     }
 
-    fn probe(&mut self) -> Result<(), String> {
+    fn probe(&mut self) -> Told<()> {
         text(self.0.place.probe())
     }
 
-    fn check(&mut self) -> Result<(), String> {
+    fn check(&mut self) -> Told<()> {
         text(self.0.place.check())
     }
 
-    fn find(&mut self, name: &str) -> Result<Found, String> {
+    fn find(&mut self, name: &str) -> Told<Found> {
         text(self.0.find(name))
     }
 
-    fn discard(&mut self, name: &str) -> Result<(), String> {
+    fn discard(&mut self, name: &str) -> Told<()> {
         text(self.0.place.discard(name))
     }
 
-    fn mark(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn mark(&mut self, name: &str) -> Told<Option<String>> {
         text(self.0.version(name))
     }
 
-    fn digest(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn digest(&mut self, name: &str) -> Told<Option<String>> {
         text(self.0.place.digest(name))
     }
 
-    fn set_aside(&mut self, name: &str, kept_as: &str) -> Result<(), String> {
+    fn set_aside(&mut self, name: &str, kept_as: &str) -> Told<()> {
         text(self.0.place.set_aside(name, kept_as))
     }
 
-    fn catalogue(&mut self) -> Result<Option<Vec<u8>>, String> {
+    fn catalogue(&mut self) -> Told<Option<Vec<u8>>> {
         text(self.0.catalogue())
     }
 
@@ -226,27 +228,22 @@ impl Target for Adapter<target::Target> {
         self.0.is_shared()
     }
 
-    fn save_catalogue(&mut self, catalogue: &[u8]) -> Result<(), String> {
+    fn save_catalogue(&mut self, catalogue: &[u8]) -> Told<()> {
         self.save_catalogue_if(catalogue, &mut || Ok(()))
     }
 
-    fn save_catalogue_if(&mut self, catalogue: &[u8], may: MayReplace<'_>) -> Result<(), String> {
+    fn save_catalogue_if(&mut self, catalogue: &[u8], may: MayReplace<'_>) -> Told<()> {
         text(self.0.save_catalogue(catalogue, &mut typed(may)))
     }
 
-    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String> {
+    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Told<()> {
         match self.0.place.kind() {
             PlaceKind::Bucket => self.put_over(&Seen::Unknown, copy, source, &mut || Ok(())),
             PlaceKind::Folder | PlaceKind::Command => self.put_if(copy, source, &mut || Ok(())),
         }
     }
 
-    fn put_if(
-        &mut self,
-        copy: &Copy,
-        source: &mut dyn Read,
-        may: MayReplace<'_>,
-    ) -> Result<(), String> {
+    fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> Told<()> {
         let seen = match self.0.place.version(&copy.name) {
             Ok(Some(version)) => Seen::Marked(version),
             Ok(None) if self.0.place.kind() == PlaceKind::Folder => Seen::Absent,
@@ -263,11 +260,11 @@ impl Target for Adapter<target::Target> {
         copy: &Copy,
         source: &mut dyn Read,
         may: MayReplace<'_>,
-    ) -> Result<(), String> {
+    ) -> Told<()> {
         text(self.0.put(copy, seen, source, &mut typed(may)))
     }
 
-    fn remove(&mut self, name: &str) -> Result<(), String> {
+    fn remove(&mut self, name: &str) -> Told<()> {
         text(self.0.place.remove(name))
     }
 }
@@ -277,7 +274,7 @@ impl Source for Adapter<Copies> {
         self.0.describe()
     }
 
-    fn open(&mut self) -> Result<Option<Box<dyn Read + Send>>, String> {
+    fn open(&mut self) -> Told<Option<Box<dyn Read + Send>>> {
         text(self.0.open())
     }
 
@@ -290,7 +287,7 @@ impl Source for Adapter<Copies> {
     }
 }
 
-fn text<T>(result: Result<T, impl ToString>) -> Result<T, String> {
+fn text<T>(result: Result<T, impl ToString>) -> Told<T> {
     result.map_err(|error| error.to_string())
 }
 
