@@ -16,7 +16,7 @@ use super::decrypt;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
-use super::past::{Origin, State};
+use super::past::{Origin, PastState};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
@@ -62,7 +62,7 @@ impl Local {
     }
 
     /// Builds a state of an archive, or finds it in the cache.
-    pub(super) fn past(state: &State) -> Result<Local, Failure> {
+    pub(super) fn past(state: &PastState) -> Result<Local, Failure> {
         let (path, scratch) = state.cached()?;
         Ok(Local { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
     }

@@ -39,10 +39,10 @@ const LOADED_MAX: usize = 3;
 const LOADED_AGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Unarchived(Mutex<State>);
+pub(super) struct Unarchived(Mutex<Backlog>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Backlog {
     /// The last entry in the archive; `None` if there is no archive.
     archived: Option<Index>,
     /// The oldest first.

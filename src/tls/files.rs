@@ -109,10 +109,10 @@ pub(super) fn identity(
 /// A value built from the files in `paths`.
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
-    state: Mutex<State<T>>,
+    state: Mutex<Loaded<T>>,
 }
 
-struct State<T> {
+struct Loaded<T> {
     looked: Instant,
     stamps: Vec<Option<Stamp>>,
     value: Arc<T>,
@@ -126,7 +126,7 @@ impl<T> Watched<T> {
         // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(make()?);
-        Ok(Self { paths, state: Mutex::new(State { looked: Instant::now(), stamps, value }) })
+        Ok(Self { paths, state: Mutex::new(Loaded { looked: Instant::now(), stamps, value }) })
     }
 
     /// Returns the value, rebuilding it first if the files have changed.
@@ -151,7 +151,7 @@ impl<T> Watched<T> {
         self.remake(&mut state, make);
     }
 
-    fn remake(&self, state: &mut State<T>, make: impl FnOnce() -> Result<T, Unusable>) {
+    fn remake(&self, state: &mut Loaded<T>, make: impl FnOnce() -> Result<T, Unusable>) {
         match make() {
             Ok(value) => {
                 state.value = Arc::new(value);

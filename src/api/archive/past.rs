@@ -30,7 +30,7 @@ use crate::api::guards::limits::shorter;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
-use crate::api::scratch::{self, State, Turn};
+use crate::api::scratch::{self, Rebuilt, Turn};
 use crate::api::sql::statements;
 use crate::api::{Api, body};
 use crate::backup::Board;
@@ -132,7 +132,7 @@ pub(in crate::api) fn board(api: &Api) -> Result<&Board, Failure> {
 }
 
 /// Returns the requested state. Its file stays while the turn lasts.
-fn reach(api: &Api, request: &Request<'_>, params: &Params) -> Result<(Turn, State), Failure> {
+fn reach(api: &Api, request: &Request<'_>, params: &Params) -> Result<(Turn, Rebuilt), Failure> {
     let moment = match (params.before, &params.at) {
         (Some(entry), None) => Moment::Before(entry),
         (None, Some(time)) => Moment::parse(time).map_err(|why| Failure::Text(400, why))?,
@@ -151,7 +151,7 @@ fn find_or_build(
     moment: Moment,
     request: &Request<'_>,
     turn: &mut Turn,
-) -> Result<State, Failure> {
+) -> Result<Rebuilt, Failure> {
     let board = board(api)?;
     let timeline = board.own_timeline()?;
     // An entry names its state without a request to the target.
@@ -175,7 +175,7 @@ fn find_or_build(
         Ok(built?)
     };
     let file = turn.fill(move || client.is_gone(), move || stop.set(), build)?;
-    let state = State { timeline, point, file };
+    let state = Rebuilt { timeline, point, file };
     turn.keep(state.clone())?;
     Ok(state)
 }
@@ -193,7 +193,7 @@ fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
     last <= entry
 }
 
-fn tag(state: &State) -> String {
+fn tag(state: &Rebuilt) -> String {
     format!("{}-{}", state.timeline, state.point.entry)
 }
 

@@ -62,12 +62,12 @@ pub(super) struct Consensus {
     changes: Changes,
     transfer: Transfer,
     yielding: Yielding,
-    state: State,
+    state: BetweenTurns,
 }
 
 /// Working state kept between turns.
 #[derive(Default)]
-struct State {
+struct BetweenTurns {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
     harmless: Harmless,
@@ -150,7 +150,7 @@ impl Consensus {
             wants_foreign_keys: settings.foreign_keys && !enforces,
             transfer: Transfer::default(),
             yielding: Yielding::default(),
-            state: State::default(),
+            state: BetweenTurns::default(),
         }
     }
 

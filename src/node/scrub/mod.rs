@@ -37,7 +37,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use self::damage::Doubts;
 use self::error::ScrubError;
-use self::state::State;
+use self::state::Published;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
 use super::joining::neighbours::Neighbours;
@@ -173,7 +173,7 @@ impl Scrub {
         }
     }
 
-    pub(in crate::node) fn show<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(in crate::node) fn show<T>(&self, change: impl FnOnce(&mut Published) -> T) -> T {
         change(&mut lock(&self.handle.inner.scrub.state))
     }
 
