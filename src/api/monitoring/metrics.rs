@@ -124,6 +124,7 @@ pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Rou
     for (name, help, values) in api.settings.backups.iter().flat_map(Board::labelled) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
         for (label, value) in values {
+            let label = label.replace('\\', "\\\\").replace('"', "\\\"");
             text += &format!("quorlite_{name}{{target=\"{label}\"}} {value}\n");
         }
     }

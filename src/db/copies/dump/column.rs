@@ -9,7 +9,7 @@
 //! must never change.
 
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::{Connection, OptionalExtension as _, Row};
 
 use super::literal::quote_name;
 use super::{on_schema, quote};
@@ -61,6 +61,11 @@ enum Affinity {
     Numeric,
 }
 
+/// Reads text of the schema. An old file may have it in Latin-1, but a script must be UTF-8.
+pub(super) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<String> {
+    Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
+}
+
 impl Column {
     pub(super) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
         let sql = "SELECT name, upper(type), pk, hidden, \"notnull\"
@@ -70,7 +75,7 @@ impl Column {
             .query_map([table], |row| {
                 Ok(Self {
                     name: row.get(0)?,
-                    declared: row.get(1)?,
+                    declared: lossy(row, 1)?,
                     key: row.get(2)?,
                     hidden: row.get(3)?,
                     is_required: row.get(4)?,
