@@ -12,9 +12,8 @@ use super::errors::Failure;
 use super::json::{push_double, push_integer, push_real};
 use super::pieces;
 use super::reply::{PLAIN, SQL_FAILED};
-use super::results::Form;
+use super::results::{Form, Sink};
 use super::rows::{Counted, KEPT_BYTES_MAX};
-use super::sink::Sink;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
 use crate::separated::{
