@@ -7,10 +7,12 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `timetable` | when the next backup is due |
-//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
+//! | `timetable`, `schedule` | when the next backup is due |
+//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
 //! | `order` | backups that a user asks for |
-//! | `stage` | copying, verifying and compressing; the database that is copied |
+//! | `current` | whether the newest copy still serves |
+//! | `stage` | copying, verifying and compressing |
+//! | `origin` | the database that is copied |
 //! | `keep` | which copies stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
@@ -19,10 +21,12 @@
 //! | `prune` | thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
+//! | `released` | the interfaces of earlier releases |
 
 mod board;
 mod boards;
 mod config;
+mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -32,12 +36,15 @@ mod keep;
 mod keeper;
 mod listing;
 mod order;
+mod origin;
 mod prune;
+mod released;
 mod restore;
 mod retention;
 mod run;
+mod schedule;
 mod stage;
-pub(crate) mod target;
+mod target;
 mod thread;
 mod timetable;
 mod watch;
@@ -57,6 +64,8 @@ pub use boards::Board;
 pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
+#[doc(hidden)]
+pub use released::{Source, Target, open_source, open_target};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -64,13 +73,9 @@ pub use thread::Thread;
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::past::{Archive, Moment, Point, Step, local_time, parse_time};
+pub use crate::past::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
-#[doc(hidden)]
-pub use crate::released::archive::ArchiveError;
-#[doc(hidden)]
-pub use crate::released::targets::{Source, Target, open_source, open_target};
 pub use crate::stop::Stop;
 
 use crate::archive::{self, Progress};

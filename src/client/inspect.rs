@@ -15,11 +15,9 @@ use super::private;
 use super::terminal::{Progress, Terminal};
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, LoadError, Verdict};
-use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
-use crate::streams;
 
 /// Bytes that a check leaves free on the disk of its scratch files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
@@ -148,26 +146,40 @@ pub(super) fn refusal(name: &str, error: LoadError) -> Failure {
 }
 
 /// Why a file is rejected.
-#[derive(Debug, thiserror::Error)]
 enum Bad {
-    #[error(transparent)]
-    File(#[from] LoadError),
-    #[error("{0}")]
+    File(LoadError),
     Text(String),
-    #[error(transparent)]
-    Local(#[from] Failure),
+    Local(Failure),
+}
+
+impl From<LoadError> for Bad {
+    fn from(error: LoadError) -> Bad {
+        Bad::File(error)
+    }
+}
+
+impl From<Failure> for Bad {
+    fn from(failure: Failure) -> Bad {
+        Bad::Local(failure)
+    }
 }
 
 fn explain(name: &str, bad: Bad) -> Failure {
-    let (status, way) = match bad {
-        Bad::Local(failure) => return failure,
-        Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => (Status::LocalFile, ""),
-        Bad::Text(ref text) if needs_extension(text) => {
-            (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
+    let status = match &bad {
+        Bad::Local(_) | Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => {
+            Status::LocalFile
         }
-        Bad::File(_) | Bad::Text(_) => (Status::BadFile, ""),
+        Bad::File(_) | Bad::Text(_) => Status::BadFile,
     };
-    Failure::new(status, format!("{name}: {bad}{way}"))
+    match bad {
+        Bad::Local(failure) => failure,
+        Bad::File(error) => Failure::new(status, format!("{name}: {error}")),
+        Bad::Text(text) if needs_extension(&text) => Failure::new(
+            status,
+            format!("{name}: {text}; name its extension in QUORLITE_EXTENSIONS"),
+        ),
+        Bad::Text(text) => Failure::new(status, format!("{name}: {text}")),
+    }
 }
 
 pub(super) fn needs_extension(error: &str) -> bool {
@@ -212,7 +224,7 @@ impl Checks<'_> {
         self.check_companions()?;
         let index_damage = self.check_contents(self.path)?;
         let form = inventory::form(self.path)?;
-        let found = self.found(Kind::Database, false, form, self.path.to_owned());
+        let found = self.found(Kind::Database, false, form, self.path.to_owned(), Vec::new());
         Ok(Found { index_damage, ..found })
     }
 
@@ -224,8 +236,7 @@ impl Checks<'_> {
         let path = unfinished.path().to_owned();
         let index_damage = self.check_contents(&path)?;
         let form = Form { is_wal, ..inventory::form(&path)? };
-        let scratch = vec![unfinished];
-        Ok(Found { index_damage, scratch, ..self.found(Kind::Database, true, form, path) })
+        Ok(Found { index_damage, ..self.found(Kind::Database, true, form, path, vec![unfinished]) })
     }
 
     fn script(&self, upload: Upload<'_>) -> Result<Found, Bad> {
@@ -238,7 +249,7 @@ impl Checks<'_> {
         let mut source = Aside { upload, error: None };
         let rehearsed = rehearse::rehearse(&mut source, &path);
         if let Some(error) = source.error.take() {
-            return Err(LoadError::from(error).into());
+            return Err(error.into());
         }
         rehearsed.map_err(|error| match error {
             RehearsalError::Failed(message) => Bad::Text(message),
@@ -249,7 +260,7 @@ impl Checks<'_> {
         })?;
         self.check_room()?;
         let form = inventory::form(&path)?;
-        Ok(Found { scratch, ..self.found(Kind::Script, is_packed, form, path) })
+        Ok(self.found(Kind::Script, is_packed, form, path, scratch))
     }
 
     /// Rechecks disk space after running SQL, which may write much after the last read.
@@ -259,13 +270,31 @@ impl Checks<'_> {
         if free < needed { Err(LoadError::NoSpace { free, needed }) } else { Ok(()) }
     }
 
-    fn found(&self, kind: Kind, is_packed: bool, form: Form, contents: PathBuf) -> Found {
-        let (bytes, name, scratch) = (self.bytes, self.name.to_owned(), Vec::new());
-        Found { kind, is_packed, bytes, form, name, contents, scratch, index_damage: None }
+    fn found(
+        &self,
+        kind: Kind,
+        is_packed: bool,
+        form: Form,
+        contents: PathBuf,
+        scratch: Vec<Unfinished>,
+    ) -> Found {
+        Found {
+            kind,
+            is_packed,
+            bytes: self.bytes,
+            form,
+            name: self.name.to_owned(),
+            contents,
+            scratch,
+            index_damage: None,
+        }
     }
 
     fn check_length(&self) -> Result<(), Bad> {
-        let head = start_of(self.path, HEADER_BYTES).map_err(LoadError::Read)?;
+        let mut head = Vec::new();
+        let read =
+            File::open(self.path).and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut head));
+        read.map_err(LoadError::Read)?;
         judge_length(&head, self.bytes).map_or(Ok(()), |error| Err(error.into()))
     }
 
@@ -300,28 +329,39 @@ impl Checks<'_> {
 
     fn unpack(&self, upload: &mut Upload<'_>, file: &mut File) -> Result<(), Bad> {
         let mut buffer = vec![0; COPY_BYTES];
-        while let count @ 1.. = streams::read(upload, &mut buffer).map_err(LoadError::from)? {
+        loop {
+            let count = match upload.read(&mut buffer) {
+                Ok(0) => return Ok(()),
+                Ok(count) => count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return Err(LoadError::from(error).into()),
+            };
             file.write_all(&buffer[..count]).map_err(|error| {
                 let what = format!("cannot unpack {} in {}", self.name, self.room.folder.display());
                 Failure::local(what, &error)
             })?;
         }
-        Ok(())
     }
 }
 
 /// Returns the paths of the database's WAL and journal, each only if it holds pages.
 pub(super) fn companions(database: &Path) -> [Option<PathBuf>; 2] {
-    let (wal, journal) = (beside(database, "-wal"), beside(database, "-journal"));
+    let beside = |ending: &str| {
+        let mut name = database.as_os_str().to_owned();
+        name.push(ending);
+        PathBuf::from(name)
+    };
+    let (wal, journal) = (beside("-wal"), beside("-journal"));
     let is_wal_used = fs::metadata(&wal).is_ok_and(|found| found.len() > WAL_HEADER_BYTES);
-    let is_journal_used =
-        start_of(&journal, JOURNAL_MAGIC.len() as u64).is_ok_and(|it| it == JOURNAL_MAGIC);
+    let is_journal_used = begins_with(&journal, &JOURNAL_MAGIC);
     [is_wal_used.then_some(wal), is_journal_used.then_some(journal)]
 }
 
-/// Reads the first bytes of a file.
-pub(super) fn start_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    streams::start(File::open(path)?, bytes_max)
+fn begins_with(path: &Path, start: &[u8]) -> bool {
+    let mut found = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(start.len() as u64).read_to_end(&mut found));
+    read.is_ok() && found == start
 }
 
 /// A file reader that updates a progress bar.
@@ -341,12 +381,18 @@ impl Read for Counted {
 /// Saves an upload's read error, which is more specific than the SQL runner's.
 struct Aside<'a> {
     upload: Upload<'a>,
-    error: Option<io::Error>,
+    error: Option<LoadError>,
 }
 
 impl Read for Aside<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.upload.read(buffer).map_err(|error| streams::set_aside(error, &mut self.error))
+        self.upload.read(buffer).map_err(|error| {
+            let kind = error.kind();
+            if kind != io::ErrorKind::Interrupted {
+                self.error = Some(error.into());
+            }
+            kind.into()
+        })
     }
 }
 

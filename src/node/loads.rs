@@ -18,7 +18,6 @@ use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
 use crate::os;
 use crate::storage::bodies::{Body, Staging};
-use crate::streams;
 use sha2::{Digest as _, Sha256};
 
 /// Disk space kept free for the log while an upload is staged.
@@ -91,7 +90,7 @@ impl Staged {
         while let count @ 1.. = file.read(&mut buffer)? {
             hash.update(&buffer[..count]);
         }
-        let now = os::unix_milliseconds();
+        let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(0);
         Ok(Forebear::File(crate::hex::encode(&hash.finalize()[..NAME_BYTES]), now))
     }
 
@@ -167,15 +166,19 @@ impl Loads {
 fn copy(upload: &mut Upload<'_>, staging: &mut Staging) -> Result<(), LoadError> {
     let mut buffer = vec![0; COPY_BYTES];
     let mut synced = 0;
-    let unread = |error| refuse(FileError::from(error));
-    while let count @ 1.. = streams::read(upload, &mut buffer).map_err(unread)? {
+    loop {
+        let count = match upload.read(&mut buffer) {
+            Ok(0) => return Ok(()),
+            Ok(count) => count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err(refuse(FileError::from(error))),
+        };
         staging.write_all(&buffer[..count]).map_err(disk)?;
         if staging.bytes() - synced >= SYNC_BYTES {
             synced = staging.bytes();
             staging.sync_behind().map_err(disk)?;
         }
     }
-    Ok(())
 }
 
 fn refuse(error: FileError) -> LoadError {

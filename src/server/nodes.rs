@@ -148,7 +148,9 @@ impl Nodes {
             _ => text(400, "the request body is too large or not JSON"),
         }
     }
+}
 
+impl Nodes {
     /// Returns an error response unless the caller is authorised for this request.
     fn refusal(
         &self,

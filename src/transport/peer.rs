@@ -65,13 +65,13 @@ pub(super) enum Bulk {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    state: Mutex<PeerQueues>,
+    state: Mutex<State>,
     urgent_work: Condvar,
     bulk_work: Condvar,
 }
 
 #[derive(Debug)]
-struct PeerQueues {
+struct State {
     address: Arc<str>,
     is_stopping: bool,
     messages: VecDeque<(Message, Index)>,
@@ -97,7 +97,7 @@ struct PeerQueues {
 impl Peer {
     pub(super) fn new(id: &NodeId, address: &str) -> Self {
         let figures = PeerStatus { id: id.clone(), ..PeerStatus::default() };
-        let state = PeerQueues {
+        let state = State {
             address: Arc::from(address),
             is_stopping: false,
             messages: VecDeque::new(),
@@ -122,7 +122,7 @@ impl Peer {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, PeerQueues> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         os::lock(&self.state)
     }
 
@@ -398,7 +398,7 @@ impl Peer {
     }
 }
 
-fn wait<'a>(work: &Condvar, state: MutexGuard<'a, PeerQueues>) -> MutexGuard<'a, PeerQueues> {
+fn wait<'a>(work: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
     work.wait(state).unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -12,10 +12,9 @@ use super::{activity, health};
 use crate::api::Api;
 use crate::api::cluster::members::json_reply;
 use crate::api::encode::dates::moment;
-use crate::api::encode::errors::Routed;
 use crate::api::params::Params;
 use crate::backup::Board;
-use crate::http::Request;
+use crate::http::{Reply, Request};
 use crate::node::Member;
 use crate::os;
 
@@ -23,7 +22,7 @@ use crate::os;
 const ASK_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the members' reports by id, and the last hour.
-pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
+pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let cluster = api.node.cluster();
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
         let others = cluster.members.values().filter(|member| member.id != cluster.id);
@@ -48,7 +47,7 @@ pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) 
         "members": members,
         "last_hour": last_hour,
     });
-    Ok(json_reply(&overview, params))
+    json_reply(&overview, params)
 }
 
 fn ask(api: &Api, member: &Member, leads: bool) -> Value {

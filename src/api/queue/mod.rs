@@ -14,6 +14,7 @@
 //!
 //! The request's thread parses the statements. The batch payload is the requests' JSON, joined.
 
+mod answer;
 mod deliver;
 mod enqueue;
 mod pending;
@@ -29,7 +30,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use self::deliver::{Delivery, Failure, Undelivered};
 use self::pending::{Item, Pending, Unwritten};
 use super::Limits;
-use super::forward::Remote;
+use super::forward::remote::Remote;
 use super::guards::limits::instructions;
 use crate::command::{Statement, parse_statements};
 use crate::os;

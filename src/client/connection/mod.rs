@@ -9,6 +9,7 @@
 //! | client   | requests over `ureq`, with failover          |
 //! | answer   | responses and HTTP errors                    |
 //! | lost     | transport errors                             |
+//! | redirect | resolves redirects                           |
 //! | wire     | tracks whether a request was sent            |
 
 mod address;
@@ -16,6 +17,7 @@ mod answer;
 mod client;
 mod lost;
 mod password;
+mod redirect;
 mod settings;
 mod sources;
 #[cfg(test)]

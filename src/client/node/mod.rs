@@ -2,18 +2,27 @@
 //!
 //! | file   | commands                   |
 //! |--------|----------------------------|
-//! | reports | status, nodes, leader, ready |
-//! | orders | remove, stepdown, snapshot, takeover, rejoin |
+//! | status | status                     |
+//! | nodes  | nodes, leader              |
+//! | ready  | ready                      |
+//! | orders | remove, stepdown, snapshot |
 //! |        | promote, demote            |
 //! | damage | scrub, repair              |
+//! | takeover | takeover, rejoin         |
 
 mod damage;
+mod nodes;
 mod orders;
-mod reports;
+mod ready;
+mod status;
+mod takeover;
 
 pub(super) use damage::{Repair, Scrub};
-pub(super) use orders::{Assign, Rejoin, Remove, Snapshot, Stepdown, Takeover};
-pub(super) use reports::{Leader, Nodes, Ready, Status};
+pub(super) use nodes::{Leader, Nodes};
+pub(super) use orders::{Assign, Remove, Snapshot, Stepdown};
+pub(super) use ready::Ready;
+pub(super) use status::Status;
+pub(super) use takeover::{Rejoin, Takeover};
 
 use serde_json::Value;
 

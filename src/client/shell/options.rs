@@ -149,8 +149,12 @@ fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut Options) -> &mut bo
             let shown = on_off(*option);
             shell.say(shown)
         }
-        "on" | "off" => {
-            *option = argument == "on";
+        "on" => {
+            *option = true;
+            Ok(())
+        }
+        "off" => {
+            *option = false;
             Ok(())
         }
         other => Err(usage(format!("invalid option '{other}'. Use 'on' or 'off' (default)"))),

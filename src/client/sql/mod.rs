@@ -10,13 +10,17 @@
 //! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
-//! | batch      | one request: statements, key and read level   |
+//! | batch      | builds request bodies                         |
+//! | once       | writes with a key                             |
+//! | levels     | read consistency options                      |
 //! | printing   | output options                                |
 
 mod batch;
 mod catalog;
 mod execute;
 mod import;
+mod levels;
+mod once;
 mod parameters;
 mod printing;
 mod query;

@@ -165,8 +165,7 @@ impl<'s> History<'s> {
     /// Groups states into histories.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s Stored>) -> Vec<Self> {
         let mut states: Vec<&Stored> = states.into_iter().collect();
-        crate::sorting::by_key(
-            &mut states,
+        states.sort_by_key(
             |Stored { position: Position { changed, .. }, copy, target, .. }| {
                 Reverse((*changed, copy.index, Reverse(*target), copy.sequence))
             },
@@ -178,7 +177,7 @@ impl<'s> History<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        crate::sorting::by_key(&mut all, |history| Reverse(history.head().copy.taken_at));
+        all.sort_by_key(|history| Reverse(history.head().copy.taken_at));
         all
     }
 

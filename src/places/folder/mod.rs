@@ -23,9 +23,10 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use self::disk::Disk;
+use super::error::{PlaceError, optional};
 use super::place::{
-    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceError, PlaceKind, Purpose, Put,
-    Reader, Seen, VERSIONS, optional,
+    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceKind, Purpose, Put, Reader, Seen,
+    VERSIONS,
 };
 use super::{Listed, throttle};
 use crate::fields::{ConfigError, Fields};

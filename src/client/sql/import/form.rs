@@ -7,7 +7,6 @@ use std::io::{Chain, Cursor, Read};
 
 use encoding_rs::UTF_8;
 
-use super::array::Array;
 use super::csv::{Bad, Form, Reader, Record};
 use super::lines::Lines;
 use super::options::Import;
@@ -52,8 +51,7 @@ pub(super) struct Sample {
 /// A file whose format is known.
 pub(super) enum Opened {
     Csv(Reader<Text>, Sample),
-    /// JSON Lines, unless there is an array.
-    Json(Text, Option<Array>),
+    JsonLines(Text),
 }
 
 /// Detects the format and the dialect. Fails if the separator is ambiguous.
@@ -72,14 +70,19 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
     }
     if import.separator.is_none() && !import.tsv {
         let signs = first_signs(&bytes, &import.skipped());
-        let is_json = match &signs[..] {
-            b"{\"" | b"{}" | b"[{" | b"[]" => true,
-            [b'[', ..] => name.ends_with(".json"),
-            signs => signs.is_empty() && name.ends_with(".jsonl"),
-        };
-        if is_json {
-            let array = signs.starts_with(b"[").then(Array::default);
-            return Ok(Opened::Json(Cursor::new(bytes).chain(text), array));
+        match &signs[..] {
+            b"{\"" | b"{}" => return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text))),
+            b"" if name.ends_with(".jsonl") => {
+                return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text)));
+            }
+            b"[{" => {
+                let way = "write JSON Lines with \"query --format jsonl --stored\" or jq -c '.[]'";
+                return Err(Failure::new(
+                    Status::BadFile,
+                    format!("{name} is a JSON array: {way}"),
+                ));
+            }
+            _ => {}
         }
     }
     let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;
