@@ -37,13 +37,8 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
 }
 
 /// A ureq connector that sends plain http through a proxy. It must precede the CONNECT connector.
+#[derive(Debug)]
 pub struct Forwarding;
-
-impl fmt::Debug for Forwarding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Forwarding")
-    }
-}
 
 impl<In: Transport> Connector<In> for Forwarding {
     type Out = Either<In, Forwarded>;

@@ -9,8 +9,7 @@ use std::io::Read;
 use super::Limits;
 use super::encode::json::push_string;
 use super::encode::reply;
-use super::guards::memory::{Memory, refusal};
-use super::guards::weight;
+use super::guards::memory::{self, Memory, refusal};
 use crate::command::{BadBody, Statement, parse_statements_up_to};
 use crate::http::{Reply, Request};
 use crate::memory::{Held, Patience};
@@ -65,9 +64,9 @@ impl Body {
     ) -> Result<Self, Reply> {
         let mut body = decoded(self).map_err(|bad| refuse(&bad))?;
         let bytes = if form == Form::Json {
-            weight::of_json(&body.bytes)
+            memory::of_json(&body.bytes)
         } else {
-            weight::of_text(&body.bytes)
+            memory::of_text(&body.bytes)
         };
         if outlives || bytes > WEIGHT_FREE {
             body.held.grow_to(bytes, patience).map_err(refusal)?;

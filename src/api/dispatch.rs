@@ -1,11 +1,11 @@
 //! Checks the origin and the user of a request, calls its route, and adds the common headers.
 
 use super::encode::reply;
-use super::guards::{foreign, hosts};
+use super::guards::browsers;
 use super::params::{Origin, Params};
-use super::routes::{Match, Permission, Route};
+use super::routes::{self, Match, Permission, Route};
 use super::sql::keys;
-use super::{Api, RQLITE_VERSION, VERSION, hrana, remote, routes};
+use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::auth::{Credentials, Needed, Verdict};
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
@@ -67,10 +67,10 @@ impl Api {
         }
         // A forwarding node has already checked the Host header.
         if origin == Origin::Client && !self.settings.hosts.admit(request) {
-            return reply::text(403, hosts::REFUSAL);
+            return reply::text(403, browsers::REFUSAL);
         }
-        if foreign::is_foreign(request, self.settings.allow_origin.as_deref()) {
-            return reply::text(403, foreign::REFUSAL);
+        if browsers::is_foreign(request, self.settings.allow_origin.as_deref()) {
+            return reply::text(403, browsers::REFUSAL_OF_SITE);
         }
         keys::move_to_own_path(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
@@ -117,7 +117,9 @@ impl Api {
 
     /// Calls a route. Those of SQL and backups draw their memory themselves.
     fn within_budget(&self, route: &Route, request: &mut Request<'_>, params: &Params) -> Reply {
-        let answer = |request: &mut Request<'_>| (route.answer)(self, request, params);
+        let answer = |request: &mut Request<'_>| {
+            self.reply((route.answer)(self, request, params), request, params)
+        };
         // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
         let is_counted = params.origin == Origin::Client || memory::shares().is_small();
         if !route.uses_database() {
@@ -127,8 +129,7 @@ impl Api {
             Ok(place) => place,
             Err(refusal) => return refusal,
         };
-        let is_on_files = route.works_on_files();
-        let reply = if is_on_files {
+        let reply = if route.works_on_files() {
             self.on_files(request, params, route.is_load(), answer)
         } else {
             answer(request)

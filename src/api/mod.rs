@@ -53,14 +53,13 @@ use std::time::{Duration, Instant};
 
 use self::cluster::peers::Schemes;
 use self::encode::errors::Failure;
-use self::encode::reply::NOT_DONE;
-use self::encode::results::Envelope;
-use self::encode::{reply, results};
-use self::forward::remote::Remote;
-use self::forward::{Forwarder, SecretHeader};
+use self::encode::errors::{Early, Routed};
+use self::encode::reply::{self, NOT_DONE};
+use self::encode::results::{self, Envelope};
+use self::forward::{Forwarder, Remote, SecretHeader};
 use self::guards::memory::Memory;
 use self::guards::once;
-use self::monitoring::{activity, backup_age};
+use self::monitoring::{activity, health};
 use self::params::Params;
 use self::queue::Queue;
 use crate::auth::Users;
@@ -70,10 +69,10 @@ use crate::node::Handle;
 use crate::os;
 use crate::tls::Caller;
 
-pub use guards::hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
+pub use guards::browsers::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
-pub(crate) use hrana::result::HranaResult;
-pub(crate) use monitoring::leading::LEADS;
+pub(crate) use hrana::parse::HranaResult;
+pub(crate) use monitoring::health::LEADS;
 pub(crate) use offline::query_file;
 pub(crate) use queue::Waiting;
 pub use queue::{QueueSettings, QueueThread};
@@ -146,7 +145,7 @@ pub struct Api {
     schemes: Schemes,
     queue: Queue,
     memory: Memory,
-    waiters: sql::waiters::Waiters,
+    waiters: sql::watch::Waiters,
     once: once::Once,
     spent: hrana::Spent,
     scratch: Arc<scratch::Scratch>,
@@ -154,7 +153,7 @@ pub struct Api {
     started_wall: Duration,
     /// Milliseconds since 1970 of the last backup; 0 before the first.
     last_backup: AtomicU64,
-    last_backup_answer: backup_age::LastAnswer,
+    last_backup_answer: health::LastAnswer,
     activity: activity::Activity,
     /// Sections of `/status` from optional parts, by key.
     sections: Mutex<Vec<(&'static str, Section)>>,
@@ -174,7 +173,7 @@ pub fn start(
     let memory = Memory::new(&settings.limits);
     let handle = node.clone();
     let api = Api {
-        waiters: sql::waiters::Waiters::default(),
+        waiters: sql::watch::Waiters::default(),
         once: once::Once::default(),
         spent: hrana::Spent::default(),
         scratch: scratch::Scratch::new(node.folder(), move || handle.disk().free_bytes_min),
@@ -189,7 +188,7 @@ pub fn start(
         started: Instant::now(),
         started_wall: os::wall_clock(),
         last_backup: AtomicU64::new(0),
-        last_backup_answer: backup_age::LastAnswer::default(),
+        last_backup_answer: health::LastAnswer::default(),
         activity: activity::Activity::default(),
         sections: Mutex::default(),
     };
@@ -209,6 +208,14 @@ impl Api {
     /// Keeps some of the listener's `connections_max` free of queries that wait for a change.
     pub(crate) fn limit_waiters_by(&self, connections_max: usize) {
         self.waiters.share_connections(connections_max);
+    }
+
+    /// The response of a route, however it has ended.
+    fn reply(&self, routed: Routed, request: &Request<'_>, params: &Params) -> Reply {
+        match routed {
+            Ok(reply) | Err(Early::Reply(reply)) => reply,
+            Err(Early::Failure(failure)) => self.fail(failure, request, params),
+        }
     }
 
     /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.

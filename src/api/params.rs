@@ -34,6 +34,7 @@ pub(super) enum Flag {
     Stored,
     Exact,
     Lossless,
+    NoFormulas,
     QualifyColumns,
     RaftIndex,
     KeepRandom,
@@ -47,38 +48,6 @@ pub(super) enum Flag {
     Incomplete,
     Fail,
     Leader,
-}
-
-/// Parameters with a value.
-#[derive(Clone, Copy)]
-enum Key {
-    Timeout,
-    DbTimeout,
-    LinearizableTimeout,
-    Freshness,
-    Level,
-    Retries,
-    TrailingLogs,
-    Index,
-    Sql,
-    Format,
-    Tables,
-    Version,
-    Path,
-    BackupMaxAge,
-    BackupTarget,
-    Before,
-    Request,
-    At,
-    Grep,
-    Watch,
-    Text,
-    Origin,
-}
-
-enum Name {
-    Flag(Flag),
-    Key(Key),
 }
 
 /// The requested read consistency level. `auto` depends on this node's role.
@@ -216,7 +185,7 @@ impl Params {
     /// Parses a query string without its leading `?`.
     pub(super) fn parse(query: &str) -> Result<Self, BadParam> {
         let mut params = Self::default();
-        let mut seen = 0_u32;
+        let mut seen = Vec::new();
         if query.contains(';') {
             return Err(BadParam::Semicolon);
         }
@@ -224,13 +193,10 @@ impl Params {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
             let value = decode(value)?;
-            match lookup(&name) {
-                Some(Name::Flag(flag)) => params.flags |= 1 << flag as u32,
-                Some(Name::Key(key)) if seen & (1 << key as u32) == 0 => {
-                    seen |= 1 << key as u32;
-                    params.set(key, value)?;
-                }
-                Some(Name::Key(_)) | None => {}
+            if let Some(flag) = flag(&name) {
+                params.flags |= 1 << flag as u32;
+            } else if !seen.contains(&name) && params.set(&name, value)? {
+                seen.push(name);
             }
         }
         params.resolve()
@@ -244,60 +210,62 @@ impl Params {
         self.flags & (1 << flag as u32) != 0
     }
 
-    fn set(&mut self, key: Key, value: Cow<'_, str>) -> Result<(), BadParam> {
-        match key {
-            Key::Timeout => {
+    /// Returns whether a parameter has this name.
+    fn set(&mut self, name: &str, value: Cow<'_, str>) -> Result<bool, BadParam> {
+        match name {
+            "timeout" => {
                 self.timeout = read_duration("timeout", &value)?;
                 self.turn_timeout = nonzero(self.timeout);
             }
-            Key::DbTimeout => self.db_timeout = nonzero(read_duration("db_timeout", &value)?),
-            Key::LinearizableTimeout => {
+            "db_timeout" => self.db_timeout = nonzero(read_duration("db_timeout", &value)?),
+            "linearizable_timeout" => {
                 self.linearizable_timeout = read_duration("linearizable_timeout", &value)?;
             }
-            Key::Freshness => {
+            "freshness" => {
                 let staleness_max = read_duration("freshness", &value)?;
                 self.freshness = Some(Freshness { staleness_max, strict: false });
             }
-            Key::Level => self.level = read_level(&value),
-            Key::Retries => {
+            "level" => self.level = read_level(&value),
+            "retries" => {
                 let retries = read_integer("retries", &value)?;
                 self.retries = u32::try_from(retries.max(0)).unwrap_or(u32::MAX);
             }
-            Key::TrailingLogs => {
+            "trailing_logs" => {
                 self.trailing_logs =
                     read_integer("trailing_logs", &value)?.try_into().unwrap_or_default();
             }
-            Key::Index => {
+            "index" => {
                 self.index = read_integer("index", &value)?.try_into().unwrap_or_default();
             }
-            Key::Sql if value.is_empty() => return Err(BadParam::EmptySql),
-            Key::Sql => self.sql = Some(value.into_owned()),
-            Key::Format => self.format = read_format(&value),
-            Key::Tables => {
+            "q" if value.is_empty() => return Err(BadParam::EmptySql),
+            "q" => self.sql = Some(value.into_owned()),
+            "fmt" => self.format = read_format(&value),
+            "tables" => {
                 let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
                 self.tables = names.map(str::to_owned).collect();
             }
-            Key::Before => {
+            "before" => {
                 self.before = Some(read_integer("before", &value)?.try_into().unwrap_or_default());
             }
-            Key::Request => {
+            "request" => {
                 self.request =
                     Some(read_integer("request", &value)?.try_into().unwrap_or_default());
             }
-            Key::At => self.at = Some(value.into_owned()),
-            Key::Grep => self.grep = value.into_owned(),
-            Key::Watch if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
-            Key::Watch => self.watch = Some(read_duration("watch", &value)?),
-            Key::Text => self.text = Some(value.into_owned()),
-            Key::Origin => self.ancestors = Lineage::parse(&value),
-            Key::Version => self.wants_node_list = value == "2",
-            Key::Path => self.key = Some(value.into_owned()),
-            Key::BackupTarget => self.backup_target = Some(value.into_owned()),
-            Key::BackupMaxAge => {
+            "at" => self.at = Some(value.into_owned()),
+            "grep" => self.grep = value.into_owned(),
+            "watch" if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
+            "watch" => self.watch = Some(read_duration("watch", &value)?),
+            "format" => self.text = Some(value.into_owned()),
+            "origin" => self.ancestors = Lineage::parse(&value),
+            "ver" => self.wants_node_list = value == "2",
+            "key" => self.key = Some(value.into_owned()),
+            "backup_target" => self.backup_target = Some(value.into_owned()),
+            "backup_max_age" => {
                 self.backup_max_age = Some(read_duration("backup_max_age", &value)?);
             }
+            _ => return Ok(false),
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Resolves parameters that depend on each other, since they can come in any order.
@@ -314,56 +282,35 @@ impl Params {
     }
 }
 
-fn lookup(name: &str) -> Option<Name> {
+fn flag(name: &str) -> Option<Flag> {
     Some(match name {
-        "pretty" => Name::Flag(Flag::Pretty),
-        "timings" => Name::Flag(Flag::Timings),
-        "transaction" => Name::Flag(Flag::Transaction),
-        "queue" => Name::Flag(Flag::Queue),
-        "wait" => Name::Flag(Flag::Wait),
-        "freshness_strict" => Name::Flag(Flag::FreshnessStrict),
-        "redirect" => Name::Flag(Flag::Redirect),
-        "noleader" => Name::Flag(Flag::NoLeader),
-        "associative" => Name::Flag(Flag::Associative),
-        "blob_array" => Name::Flag(Flag::BlobArray),
-        "stored" => Name::Flag(Flag::Stored),
-        "exact" => Name::Flag(Flag::Exact),
-        "lossless" => Name::Flag(Flag::Lossless),
-        "qualify_columns" => Name::Flag(Flag::QualifyColumns),
-        "raft_index" => Name::Flag(Flag::RaftIndex),
-        "norwrandom" => Name::Flag(Flag::KeepRandom),
-        "norwtime" => Name::Flag(Flag::KeepTime),
-        "vacuum" => Name::Flag(Flag::Vacuum),
-        "compress" => Name::Flag(Flag::Compress),
-        "nonvoters" => Name::Flag(Flag::NonVoters),
-        "sync" => Name::Flag(Flag::Sync),
-        "use_reserve" => Name::Flag(Flag::UseReserve),
-        "force" => Name::Flag(Flag::Force),
-        "incomplete" => Name::Flag(Flag::Incomplete),
-        "fail" => Name::Flag(Flag::Fail),
-        "leader" => Name::Flag(Flag::Leader),
-        "watch" => Name::Key(Key::Watch),
-        "format" => Name::Key(Key::Text),
-        "timeout" => Name::Key(Key::Timeout),
-        "db_timeout" => Name::Key(Key::DbTimeout),
-        "linearizable_timeout" => Name::Key(Key::LinearizableTimeout),
-        "freshness" => Name::Key(Key::Freshness),
-        "level" => Name::Key(Key::Level),
-        "retries" => Name::Key(Key::Retries),
-        "trailing_logs" => Name::Key(Key::TrailingLogs),
-        "before" => Name::Key(Key::Before),
-        "request" => Name::Key(Key::Request),
-        "at" => Name::Key(Key::At),
-        "origin" => Name::Key(Key::Origin),
-        "grep" => Name::Key(Key::Grep),
-        "index" => Name::Key(Key::Index),
-        "q" => Name::Key(Key::Sql),
-        "fmt" => Name::Key(Key::Format),
-        "tables" => Name::Key(Key::Tables),
-        "ver" => Name::Key(Key::Version),
-        "key" => Name::Key(Key::Path),
-        "backup_max_age" => Name::Key(Key::BackupMaxAge),
-        "backup_target" => Name::Key(Key::BackupTarget),
+        "pretty" => Flag::Pretty,
+        "timings" => Flag::Timings,
+        "transaction" => Flag::Transaction,
+        "queue" => Flag::Queue,
+        "wait" => Flag::Wait,
+        "freshness_strict" => Flag::FreshnessStrict,
+        "redirect" => Flag::Redirect,
+        "noleader" => Flag::NoLeader,
+        "associative" => Flag::Associative,
+        "blob_array" => Flag::BlobArray,
+        "stored" => Flag::Stored,
+        "exact" => Flag::Exact,
+        "lossless" => Flag::Lossless,
+        "no_formulas" => Flag::NoFormulas,
+        "qualify_columns" => Flag::QualifyColumns,
+        "raft_index" => Flag::RaftIndex,
+        "norwrandom" => Flag::KeepRandom,
+        "norwtime" => Flag::KeepTime,
+        "vacuum" => Flag::Vacuum,
+        "compress" => Flag::Compress,
+        "nonvoters" => Flag::NonVoters,
+        "sync" => Flag::Sync,
+        "use_reserve" => Flag::UseReserve,
+        "force" => Flag::Force,
+        "incomplete" => Flag::Incomplete,
+        "fail" => Flag::Fail,
+        "leader" => Flag::Leader,
         _ => return None,
     })
 }

@@ -108,6 +108,17 @@ impl Api {
         }
     }
 
+    /// Like [`Self::elsewhere`], for a route that goes on only if this node leads.
+    pub(super) fn lead(
+        &self,
+        request: &mut Request<'_>,
+        params: &Params,
+        body: Carried<'_>,
+        task: Task,
+    ) -> Result<(), Reply> {
+        self.elsewhere(request, params, body, task).map_or(Ok(()), Err)
+    }
+
     /// Builds the error for a forwarded request that got no response.
     fn unanswered(
         &self,

@@ -5,17 +5,18 @@
 use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
-use super::archive::{changes, past, revert};
-use super::cluster::{members, roles, scrub, takeover};
-use super::copies::{backup, delta, digest, inspect, load, mirror, scheduled, undo};
+use super::archive::{past, revert};
+use super::cluster::{members, scrub};
+use super::copies::{backup, delta, inspect, load};
+use super::encode::errors::Routed;
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
-use super::monitoring::{leading, metrics, overview, status};
+use super::monitoring::{health, metrics, overview, status};
 use super::params::Params;
-use super::sql::{analyze, history, query, statements};
+use super::sql::{analyze, statements, watch};
 use super::{Api, console};
 use crate::auth;
-use crate::http::{Content, Method, Reply, Request};
+use crate::http::{Content, Method, Request};
 use crate::stats::Stat;
 
 /// The permission that a route requires. Shown in `/status`, and enforced only with `-auth`.
@@ -96,7 +97,7 @@ impl Path {
     }
 }
 
-type Answer = fn(&Api, &mut Request<'_>, &Params) -> Reply;
+type Answer = fn(&Api, &mut Request<'_>, &Params) -> Routed;
 
 /// One endpoint and method.
 pub(super) struct Route {
@@ -146,8 +147,8 @@ const fn route(
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
-    route(Get, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
+    route(Get, Prefix("/db/query"), Permission::Query, watch::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/query"), Permission::Query, watch::query, Some(Stat::Queries), Some(JSON)),
     route(Post, Prefix("/db/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
     route(Post, Exact("/db/once/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
     route(Post, Exact("/db/once/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
@@ -162,22 +163,22 @@ pub(super) static ROUTES: &[Route] = &[
     route(Head, Prefix("/db/backup"), Permission::Backup, backup::backup, None, None),
     route(Post, Exact("/db/delta"), Permission::Backup, delta::delta, Some(Stat::Backups), None),
     route(Get, Exact("/db/checksums"), Permission::Backup, delta::checksums, None, None),
-    route(Get, Exact("/db/mirror"), Permission::Backup, mirror::follow, None, None),
-    route(Post, Exact("/db/mirror"), Permission::Backup, mirror::compare, None, None),
+    route(Get, Exact("/db/mirror"), Permission::Backup, delta::follow, None, None),
+    route(Post, Exact("/db/mirror"), Permission::Backup, delta::compare, None, None),
     route(Post, Exact("/db/patch"), Permission::Load, delta::patch, Some(Stat::Loads), Some(JSON)),
-    route(Get, Prefix("/db/digest"), Permission::Backup, digest::digest, Some(Stat::Digests), Some(JSON)),
+    route(Get, Prefix("/db/digest"), Permission::Backup, scrub::digest, Some(Stat::Digests), Some(JSON)),
     route(Post, Prefix("/db/load"), Permission::Load, load::load, Some(Stat::Loads), Some(PLAIN)),
-    route(Get, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
-    route(Post, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
+    route(Get, Exact("/db/undo"), Permission::Load, load::undo, None, Some(JSON)),
+    route(Post, Exact("/db/undo"), Permission::Load, load::undo, None, Some(JSON)),
     route(Post, Exact("/boot"), Permission::Load, load::boot, Some(Stat::Boots), None),
     route(Post, Exact("/snapshot"), Permission::Snapshot, members::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
     route(Post, Exact("/repair/page"), Permission::Snapshot, scrub::offer_page, None, Some(JSON)),
-    route(Get, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
-    route(Post, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
-    route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
-    route(Get, Exact("/db/archive"), Permission::Backup, changes::changes, None, Some(JSON)),
+    route(Get, Exact("/backups"), Permission::Backup, past::backups, None, Some(JSON)),
+    route(Post, Exact("/backups"), Permission::Backup, past::backups, None, Some(JSON)),
+    route(Get, Exact("/db/history"), Permission::Backup, past::history, None, Some(JSON)),
+    route(Get, Exact("/db/archive"), Permission::Backup, past::changes, None, Some(JSON)),
     route(Post, Exact("/db/archive/state"), Permission::Backup, past::state, None, Some(JSON)),
     route(Post, Exact("/db/archive/query"), Permission::BackupAndQuery, past::query, None, Some(JSON)),
     route(Post, Exact("/db/archive/restore"), Permission::BackupAndLoad, past::restore, Some(Stat::Loads), Some(JSON)),
@@ -186,14 +187,14 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
-    route(Post, Exact("/promote"), Permission::Join, roles::promote, None, None),
-    route(Post, Exact("/demote"), Permission::Remove, roles::demote, None, None),
-    route(Get, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
-    route(Post, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
-    route(Get, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
-    route(Post, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
-    route(Get, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Head, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Post, Exact("/promote"), Permission::Join, members::promote, None, None),
+    route(Post, Exact("/demote"), Permission::Remove, members::demote, None, None),
+    route(Get, Exact("/takeover"), Permission::Remove, members::takeover, None, Some(JSON)),
+    route(Post, Exact("/takeover"), Permission::Remove, members::takeover, None, Some(JSON)),
+    route(Get, Exact("/rejoin"), Permission::Remove, members::rejoin, None, Some(JSON)),
+    route(Post, Exact("/rejoin"), Permission::Remove, members::rejoin, None, Some(JSON)),
+    route(Get, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Head, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),
     route(Get, Prefix("/nodes"), Permission::Status, members::nodes, None, Some(JSON)),
     route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),
@@ -204,8 +205,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/debug/vars"), Permission::Status, metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), Permission::Status, metrics::metrics, None, Some(metrics::PROMETHEUS)),
     route(Get, Prefix("/debug/pprof"), Permission::Status, no_profiles, None, None),
-    route(Get, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
-    route(Head, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
+    route(Get, Prefix("/console"), Permission::Ui, console, Some(Stat::Ui), Some(JSON)),
+    route(Head, Prefix("/console"), Permission::Ui, console, Some(Stat::Ui), Some(JSON)),
     route(Get, Exact("/dump"), Permission::Backup, hrana::dump, Some(Stat::Backups), None),
     route(Get, Exact("/health"), Permission::Ready, hrana::health, None, None),
     route(Get, Exact("/version"), Permission::Status, hrana::version, None, None),
@@ -261,7 +262,7 @@ pub(super) fn find(method: &Method, path: &str) -> Match {
     on_path.find(|route| route.method == *method).map_or(Match::WrongMethod(first), Match::Route)
 }
 
-fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
+fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Routed {
     // libSQL's clients send their handshake here.
     if request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
         let (scheme, host) = (api.scheme(), request.header("Host").unwrap_or("HOST:PORT"));
@@ -269,16 +270,20 @@ fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
         // These clients show only the status.
         log::info!("a handshake was refused: {sentence}");
-        return reply::text(400, &sentence);
+        return Ok(reply::text(400, &sentence));
     }
     let mut reply = reply::redirect(302, "console/".to_owned());
     reply.content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
-    reply
+    Ok(reply)
+}
+
+fn console(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    Ok(console::console(api, request, params))
 }
 
 /// Rejects pprof requests, which are specific to the Go runtime.
-fn no_profiles(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb")
+fn no_profiles(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+    Ok(reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb"))
 }
 
 #[cfg(test)]

@@ -35,14 +35,14 @@ const BUSY: &str = "the node is busy with another past state or dry run: try aga
 
 /// A database that was rebuilt from the archive.
 #[derive(Clone)]
-pub(super) struct State {
+pub(super) struct Rebuilt {
     pub(super) timeline: String,
     pub(super) point: Point,
     pub(super) file: PathBuf,
 }
 
 struct Kept {
-    state: State,
+    state: Rebuilt,
     used: Instant,
     /// Dropping it ends the thread.
     _sweeping: Sender<()>,
@@ -111,7 +111,7 @@ impl Drop for Scratch {
 
 impl Turn {
     /// Returns the kept state if it is the one after this entry.
-    pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<State> {
+    pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<Rebuilt> {
         let Kept { state, used, .. } = self.kept.as_mut()?;
         *used = os::now();
         (state.timeline == timeline && state.point.entry == entry).then(|| state.clone())
@@ -150,7 +150,7 @@ impl Turn {
     }
 
     /// Keeps the folder, which holds this state, for later turns.
-    pub(super) fn keep(&mut self, state: State) -> Result<(), Failure> {
+    pub(super) fn keep(&mut self, state: Rebuilt) -> Result<(), Failure> {
         let ((sweeping, ended), scratch) = (bounded(0), Arc::downgrade(&self.scratch));
         let sweep = move || {
             while ended.recv_timeout(SWEEP_EVERY) == Err(RecvTimeoutError::Timeout)
@@ -199,7 +199,7 @@ mod tests {
         let mut turn = scratch.turn(Duration::ZERO).unwrap();
         assert_eq!(scratch.turn(Duration::ZERO).err(), Some(Failure::Busy(BUSY.into())));
         let file = turn.fill(|| false, || (), |room| Ok(room.folder.clone())).unwrap();
-        let state = State { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
+        let state = Rebuilt { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
         // Without the thread, nobody else takes a turn.
         turn.kept = Some(Kept { state, used: os::now(), _sweeping: bounded(0).0 });
         let found = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| turn.find(name, at).is_some());

@@ -2,6 +2,8 @@
 //!
 //! A bare mount point, or a command that hides its errors, looks like an empty target. So each
 //! node remembers the cluster's timeline, and a leader that does not find it waits for it.
+//!
+//! Opens the archive on the leader that writes it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,17 +11,20 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::settings::Settings;
-use crate::hex;
-use crate::os;
+use super::status::{Settings, SharedStatus};
 use crate::past::index::Index;
 use crate::past::log_file::Defect;
 use crate::past::store::{ArchiveError, Flaw, Store, TIMELINES};
+use crate::past::{Archive, Moment};
 use crate::places::memory::{Fact, Memory};
+use crate::stop::Stop;
+use crate::{hex, os};
 
 /// How long a leader waits. It covers the restart of a file server. A new disk or an emptied
 /// bucket must get an archive even if nobody reads the alarm.
 const AWAY_MAX: Duration = Duration::from_hours(1);
+
+const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet. Try again soon";
 
 pub(super) struct Presence {
     /// Identifies the target without showing its settings.
@@ -89,4 +94,27 @@ impl Presence {
              after an hour, or at once if you {way}"
         )))
     }
+}
+
+impl SharedStatus {
+    /// The name of the timeline that this node writes, once it has a copy.
+    pub(crate) fn timeline(&self) -> Result<String, ArchiveError> {
+        let (timeline, error) = self.with(|status| {
+            let index = status.index.as_ref().filter(|index| !index.bases.is_empty());
+            (index.map(|index| index.timeline.clone()), status.error.clone())
+        });
+        timeline.ok_or_else(|| unreadable(error.as_deref().unwrap_or(NOT_READY)))
+    }
+
+    /// Reads a timeline from the configured target. `stop` ends all work on the result.
+    pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+        let settings = self.with(|status| status.settings.clone());
+        let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
+        let store = Store::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
+        Ok(Archive::pick(Archive::all(&store, Some(timeline), stop)?, Moment::Latest)?)
+    }
+}
+
+fn unreadable(why: impl std::fmt::Display) -> ArchiveError {
+    ArchiveError::Target(format!("cannot read the archive: {why}"))
 }

@@ -1,13 +1,17 @@
+//! The archive's settings, and the state that its thread shares with the other threads.
+//!
 //! The state that the archive's thread shares with the backup thread, `/status` and `/metrics`.
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::settings::Settings;
+use crate::encrypt::Keys;
 use crate::past::index::{Base, Index, Proof};
 use crate::past::store::Flaw;
+use crate::places::Address;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled copy is taken even if they changed nothing.
@@ -228,6 +232,28 @@ impl Status {
 /// The earliest entry from which the log reaches the newest one.
 fn needed(index: &Index) -> u64 {
     index.breaks.last().map_or(0, |found| found.last).max(index.expired)
+}
+
+#[derive(Clone)]
+pub(crate) struct Settings {
+    /// The interval at which entries are sent.
+    pub(crate) every: Duration,
+    pub(crate) proves: bool,
+    /// Whether the log is removed together with its copies.
+    pub(crate) expires: bool,
+    /// Bytes of disk space to leave free.
+    pub(crate) min_free: u64,
+    pub(crate) address: Address,
+    pub(crate) keys: Keys,
+    /// Its position among the node's archives.
+    pub(crate) number: usize,
+}
+
+/// Shows no field, because some are secret.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings").finish_non_exhaustive()
+    }
 }
 
 #[cfg(test)]

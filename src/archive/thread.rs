@@ -1,23 +1,19 @@
 //! The `archive` thread. On the leader it sends the log and starts proofs. On a follower it learns
 //! how much of the log the node must keep in case it becomes the leader.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
-use super::clock::Shown;
-use super::cluster::{Peers, is_on_duty};
+use super::cluster::{Peers, Progress, Shown, is_on_duty};
 use super::drain::{self, Drain};
 use super::presence::Presence;
-use super::progress::Progress;
-use super::settings::Settings;
-use super::status::SharedStatus;
+use super::status::{Settings, SharedStatus};
 use super::writer::{WriteError, Writer, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};

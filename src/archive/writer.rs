@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::clock::SETBACK_MIN_MS;
-use super::cluster::{NotLeading, confirm_lead};
+use super::cluster::{NotLeading, SETBACK_MIN_MS, confirm_lead};
 use super::expiry;
 use super::presence::Presence;
 use crate::db::lineage::Lineage;
@@ -341,7 +340,7 @@ impl Writer {
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);
-        self.index.breaks.sort_by_key(|known| known.last);
+        crate::sorting::by_key(&mut self.index.breaks, |known| known.last);
         self.save()
     }
 
@@ -389,7 +388,7 @@ impl Writer {
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&copy.name, retired);
                 self.index.bases.push(copy.clone());
-                self.index.bases.sort_by_key(Base::entry);
+                crate::sorting::by_key(&mut self.index.bases, Base::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {

@@ -10,10 +10,8 @@
 //! | `roster` | parses and validates the users file |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
-//! | `generation` | caches verified passwords |
-//! | `throttle` | delays responses to wrong passwords |
-//! | `turns` | limits concurrent password checks |
-//! | `users` | checks requests and reloads the file |
+//! | `turns` | limits concurrent password checks; delays responses to wrong passwords |
+//! | `users` | checks requests and reloads the file; caches verified passwords |
 //!
 //! Invariants:
 //! * No password, and nothing derived from one, appears in an error, a log line or `Debug`.
@@ -31,11 +29,9 @@
 mod credentials;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod generation;
 mod password;
 mod permission;
 mod roster;
-mod throttle;
 mod turns;
 mod users;
 

@@ -4,6 +4,7 @@
 //! request, and guesses from the same address cannot lock its user out. A reload evicts changed
 //! passwords. An invalid file leaves the previous users in force and is reported in [`State`].
 
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,12 +16,10 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq as _;
 
 use super::credentials::Credentials;
-use super::generation::{Generation, Guess};
-use super::password::{Key, Stored};
+use super::password::{Key, Keyed, Stored};
 use super::permission::Needed;
-use super::roster::{Roster, read_file};
-use super::throttle::Throttle;
-use super::turns::{Turn, Turns};
+use super::roster::{Roster, User, read_file};
+use super::turns::{Throttle, Turn, Turns};
 use crate::memory::{self, Short};
 use crate::os;
 
@@ -29,6 +28,10 @@ const BUSY: &str = "too many passwords are being checked: try again later";
 
 /// The read permission bits for group and others.
 const READABLE_BY_OTHERS: u32 = 0o044;
+
+/// How long a verified password stays cached after its last use. Eight days lets a weekly job in
+/// even while its address is throttled.
+const REMEMBERED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
 /// The result of an authorization check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -281,11 +284,6 @@ impl Users {
         }
     }
 
-    #[doc(hidden)]
-    pub fn look(&self) {
-        self.reload_if_changed();
-    }
-
     /// Reloads the file even if it appears unchanged.
     pub fn read_again(&self) {
         let mut seen = os::lock(&self.seen);
@@ -348,6 +346,58 @@ fn announce(path: &Path, roster: &Roster, metadata: &Metadata) {
             "{path} holds passwords and can be read by others than its owner: chmod 600 it, or hash \
              them by `quorlite hash-password`"
         );
+    }
+}
+
+/// A login attempt.
+pub(super) struct Guess<'g> {
+    /// The user, if there is one of that name.
+    pub(super) user: Option<(&'g str, &'g User)>,
+    pub(super) password: &'g [u8],
+    pub(super) digest: Keyed,
+}
+
+/// One loaded version of the users file.
+pub(super) struct Generation {
+    pub(super) roster: Roster,
+    /// Each user's verified password digest and the time of its last use.
+    pub(super) remembered: Mutex<BTreeMap<String, (Keyed, Instant)>>,
+    pub(super) loaded: Duration,
+}
+
+impl Generation {
+    pub(super) fn new(roster: Roster) -> Self {
+        Self { roster, remembered: Mutex::default(), loaded: os::wall_clock() }
+    }
+
+    /// Builds the next generation, keeping the cache entries of unchanged passwords.
+    fn followed_by(&self, roster: Roster) -> Self {
+        let mut remembered = os::lock(&self.remembered).clone();
+        remembered.retain(|name, _| {
+            let password = |roster: &Roster| Some(roster.find(name.as_bytes())?.1.password.clone());
+            password(&roster) == password(&self.roster)
+        });
+        Self { remembered: Mutex::new(remembered), ..Self::new(roster) }
+    }
+
+    /// Whether the password is in the cache. A hit renews the entry.
+    pub(super) fn remembers(&self, guess: &Guess<'_>, now: Instant) -> bool {
+        let Some((name, _)) = guess.user else { return false };
+        let mut remembered = os::lock(&self.remembered);
+        let Some((right, used)) = remembered.get_mut(name) else { return false };
+        let age = now.saturating_duration_since(*used);
+        let is_known = age < REMEMBERED_FOR && right.is(&guess.digest);
+        if is_known {
+            *used = now;
+        }
+        is_known
+    }
+
+    pub(super) fn remember(&self, guess: &Guess<'_>) {
+        if let Some((name, _)) = guess.user {
+            let right = (guess.digest, Instant::now());
+            os::lock(&self.remembered).insert(name.to_owned(), right);
+        }
     }
 }
 

@@ -41,13 +41,13 @@ const LISTED_MAX: usize = 200;
 /// Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub(super) struct TargetBoard {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Facts>>,
     pub(super) archive: SharedStatus,
     location: Arc<Location>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Facts {
     label: String,
     destination: String,
     interval: String,
@@ -94,7 +94,7 @@ struct State {
     watch: Arc<Watch>,
 }
 
-impl State {
+impl Facts {
     fn warning(&self) -> Option<String> {
         let others = (self.others > self.left).then(|| OTHERS.to_owned());
         let left = (self.left > 0).then(|| LEFT.to_owned());
@@ -173,7 +173,7 @@ impl Age {
             Self::Unknown => None,
             Self::Since(then, age) => Some(age + os::since(then)),
             Self::At(taken_at) => {
-                let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+                let now = os::unix_milliseconds();
                 u64::try_from(now.saturating_sub(taken_at)).ok().map(Duration::from_millis)
             }
         }
@@ -197,7 +197,7 @@ pub struct Gauges {
 
 impl TargetBoard {
     pub(super) fn new(destination: String, plan: &Plan) -> Self {
-        let state = State {
+        let state = Facts {
             label: plan.label.clone(),
             destination,
             interval: plan.rhythm(),
@@ -205,7 +205,7 @@ impl TargetBoard {
             has_identity: !plan.keys.identities.is_empty(),
             is_append_only: plan.is_append_only,
             verifies: plan.verify,
-            ..State::default()
+            ..Facts::default()
         };
         let (archive, location) = (SharedStatus::new(plan.log.clone()), Arc::new(plan.location()));
         Self { state: Arc::new(Mutex::new(state)), archive, location }
@@ -215,7 +215,7 @@ impl TargetBoard {
         self.with(|state| state.label.clone())
     }
 
-    fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+    fn with<T>(&self, access: impl FnOnce(&mut Facts) -> T) -> T {
         access(&mut os::lock(&self.state))
     }
 

@@ -43,7 +43,7 @@ impl Board {
     /// The archives, those first that this node can best read.
     fn readable(&self) -> Vec<&TargetBoard> {
         let mut all: Vec<_> = self.archives().collect();
-        all.sort_by_cached_key(|it| {
+        crate::sorting::by_key(&mut all, |it| {
             it.archive(|log| (log.lacks_identity(), log.alarm().is_some()))
         });
         all
@@ -56,13 +56,13 @@ impl Board {
 
     /// The name of the timeline that this node writes, once it has a copy. Of several, it is the
     /// one that the node can best read.
-    pub fn timeline(&self) -> Result<String, ArchiveError> {
+    pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
         first.map_or_else(|| self.archives().next().unwrap_or(&self.0[0]).archive.timeline(), Ok)
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
-    pub fn open_archive(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+    pub(crate) fn archive_of(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
         let has_it = |it: &&TargetBoard| it.archive.timeline().is_ok_and(|own| own == timeline);
         let target = self.archives().find(has_it).or_else(|| self.archives().next());
         target.unwrap_or(&self.0[0]).archive.open(timeline, stop)

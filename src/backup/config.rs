@@ -15,16 +15,15 @@ use serde_json::Value;
 
 use super::heartbeat::Heartbeat;
 use super::keep::Keep;
-use super::schedule::Schedule;
 use super::target::{Context, Target};
-use crate::archive;
+use super::timetable::Schedule;
 use crate::encrypt::{Identities, Keys, Recipients};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields};
 use crate::past::{self, Location, Store};
 use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
-use crate::{duration, os, text};
+use crate::{archive, duration, os, text};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
@@ -118,11 +117,8 @@ pub(super) fn read_file<T>(
     path: &Path,
     parse: impl FnOnce(&str, Lookup<'_>) -> Result<T, ConfigError>,
 ) -> Result<T, FileError> {
-    let text = text::read(path).map_err(|error| FileError::Unreadable {
-        flag,
-        path: path.to_owned(),
-        error,
-    })?;
+    let unreadable = |error| FileError::Unreadable { flag, path: path.to_owned(), error };
+    let text = text::read(path).map_err(unreadable)?;
     parse(&text, &|name| std::env::var(name).ok())
         .map_err(|error| FileError::Invalid { flag, error })
 }
@@ -230,9 +226,8 @@ pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<Keep>, C
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
     let label = fields.text("label")?.unwrap_or_default();
-    let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    let wrong = || ConfigError::wrong("label", "in the file", "a word of letters, digits, - and _");
-    is_plain.then_some(label).ok_or_else(wrong)
+    let wrong = || ConfigError::wrong("label", "in the file", "text without control characters");
+    (!label.contains(char::is_control)).then_some(label).ok_or_else(wrong)
 }
 
 fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {

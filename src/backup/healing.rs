@@ -78,8 +78,8 @@ pub(crate) fn offer_targets(
         if from_log {
             let archive =
                 Choice::open(one, wish, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
-            let (end, _) = archive.locate(Moment::Latest)?;
-            return archive.rebuild(entry.min(end.entry), &folder, &mut drop);
+            let (end, _) = archive.locate_asking(Moment::Latest, |_, _| false)?;
+            return archive.build(entry.min(end.entry), &folder, &mut drop);
         }
         let file = folder.join("copy");
         Copies::of(one, wish, stop)?.fetch(&file)?;

@@ -7,12 +7,10 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `timetable`, `schedule` | when the next backup is due |
-//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
+//! | `timetable` | when the next backup is due |
+//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
 //! | `order` | backups that a user asks for |
-//! | `current` | whether the newest copy still serves |
-//! | `stage` | copying, verifying and compressing |
-//! | `origin` | the database that is copied |
+//! | `stage` | copying, verifying and compressing; the database that is copied |
 //! | `keep` | which copies stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
@@ -21,12 +19,10 @@
 //! | `prune` | thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
-//! | `released` | the interfaces of earlier releases |
 
 mod board;
 mod boards;
 mod config;
-mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -36,15 +32,12 @@ mod keep;
 mod keeper;
 mod listing;
 mod order;
-mod origin;
 mod prune;
-mod released;
 mod restore;
 mod retention;
 mod run;
-mod schedule;
 mod stage;
-mod target;
+pub(crate) mod target;
 mod thread;
 mod timetable;
 mod watch;
@@ -64,8 +57,6 @@ pub use boards::Board;
 pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
-#[doc(hidden)]
-pub use released::{Source, Target, open_source, open_target};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -73,9 +64,13 @@ pub use thread::Thread;
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::past::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
+pub use crate::past::{Archive, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
+#[doc(hidden)]
+pub use crate::released::archive::ArchiveError;
+#[doc(hidden)]
+pub use crate::released::targets::{Source, Target, open_source, open_target};
 pub use crate::stop::Stop;
 
 use crate::archive::{self, Progress};

@@ -21,16 +21,15 @@ use std::time::Instant;
 use super::board::TargetBoard;
 use super::config::{Pack, Plan};
 use super::error::BackupError;
-use super::origin::Origin;
-use super::schedule::civil;
-use super::stage::{self, Staged};
+use super::stage::{self, Origin, Staged};
 use super::target::{Context, Found, Target};
+use super::timetable::civil;
 use crate::archive::NotLeading;
 use crate::db::lineage::Lineage;
 use crate::node::Content;
 use crate::os;
 use crate::past::catalogue::{Catalogue, Entry, Log, moment};
-use crate::past::label;
+use crate::past::shelf;
 use crate::places::throttle::Metered;
 use crate::places::{Copy, PlaceError, Seen};
 use crate::stats::{self, Stat};
@@ -256,7 +255,7 @@ impl Runner {
         let begun =
             Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.describe(staged, catalogue)? };
         if self.plan.pack == Pack::Gzip {
-            source = Box::new(label::attach(source, &begun)?);
+            source = Box::new(shelf::attach_label(source, &begun)?);
         }
         let mut source = stage::encrypt(source, &self.plan.keys)?;
         self.update(catalogue, |now| now.begin(begun.clone()))?;
@@ -368,7 +367,7 @@ impl Runner {
     /// command. A file without a label is read whole, so only for a leader's first upload.
     fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
         let Some(file) = self.target.fetch(name) else { return Ok(true) };
-        if let Some(found) = label::read(file) {
+        if let Some(found) = shelf::read_label(file) {
             return Ok(self.origin.position().continues(&found.position(), false));
         }
         let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
@@ -459,7 +458,7 @@ pub(super) fn may_replace(origin: &dyn Origin, term: u64) -> Result<(), PlaceErr
 }
 
 pub(super) fn now() -> i64 {
-    i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
+    os::unix_milliseconds()
 }
 
 /// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.

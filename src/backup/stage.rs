@@ -8,9 +8,11 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
+use crate::archive::{self, NotLeading};
 use crate::db::lineage::Lineage;
 use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
@@ -18,8 +20,9 @@ use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
 use crate::encrypt::{CHUNK_BYTES, Keys};
-use crate::node::Content;
+use crate::node::{Content, Handle};
 use crate::os;
+use crate::past::Position;
 use crate::places::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -27,6 +30,9 @@ use crate::storage::durable::{self, Temporary};
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
+
+/// A new leader applies the entries of its predecessor within this time.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Targets copy in turn, or each would count on the same free space.
 static COPYING: Mutex<()> = Mutex::new(());
@@ -87,8 +93,10 @@ impl Staged {
 }
 
 /// Names a temporary file, and removes any that a crash left under this name.
-fn temporary(folder: &Path, name: &str) -> io::Result<Temporary> {
-    let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
+fn temporary(folder: &Path, name: &str, plan: &Plan) -> io::Result<Temporary> {
+    // A label may be no valid name of a file.
+    let target = crc32c::crc32c(plan.label.as_bytes());
+    let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
     durable::unlink(&path)?;
     Ok(Temporary::with_warning(path, "cannot remove a temporary backup file"))
 }
@@ -102,7 +110,7 @@ pub(super) fn stage(
 ) -> Result<Staged, BackupError> {
     let Content { snapshot, tag } = content;
     let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
-    let taken_at = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    let taken_at = os::unix_milliseconds();
     let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
     let staged = Staged {
         database: Database::Pinned(None),
@@ -135,7 +143,7 @@ pub(super) fn stage(
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
 fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
-    let scratch = temporary(folder, &format!("auto-backup-{}", plan.label))?;
+    let scratch = temporary(folder, "auto-backup", plan)?;
     copy::copy(&snapshot, &scratch, goes_on(stop))?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
@@ -143,7 +151,7 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Resu
     if !plan.vacuum {
         return Ok(scratch);
     }
-    let vacuumed = temporary(folder, &format!("auto-vacuum-{}", plan.label))?;
+    let vacuumed = temporary(folder, "auto-vacuum", plan)?;
     copy::vacuum_into(&scratch, &vacuumed, goes_on(stop))?;
     count(&vacuumed)?;
     Ok(vacuumed)
@@ -209,4 +217,92 @@ pub(super) fn encrypt(
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, &mut source), &mut writer)?;
         writer.finish().map(drop)
     })?))
+}
+
+/// The node operations that a backup needs.
+pub(super) trait Origin: Send {
+    /// Whether this node is the one to take backups now.
+    fn is_due(&self) -> bool;
+
+    /// Confirms leadership with a majority and returns the term.
+    fn confirm_lead(&self) -> Result<u64, NotLeading>;
+
+    /// The name of the cluster, with which each tag begins.
+    fn cluster_name(&self) -> String;
+
+    /// The names that the cluster had before its takeovers, and those of their losers.
+    fn replaced(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The tag that a copy taken now would have: equal tags mean equal content.
+    fn content_tag(&self) -> String;
+
+    /// Waits briefly until the database has what earlier leaders have committed.
+    fn catch_up(&self) {}
+
+    /// The lineage of the database.
+    fn lineage(&self) -> Lineage;
+
+    /// Identifies the data.
+    fn position(&self) -> Position {
+        let tag = self.content_tag();
+        Position::of(&tag, &self.lineage()).unwrap_or_default()
+    }
+
+    /// Whether the database has no tables or other schema objects.
+    fn is_empty(&self) -> Result<bool, BackupError>;
+
+    /// Whether the database is known to be damaged.
+    fn is_damaged(&self) -> bool;
+
+    /// Pins a snapshot of the database without blocking writes. After a load, the `archive` with
+    /// this number gets the database as the load left it.
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
+}
+
+impl Origin for Handle {
+    fn is_due(&self) -> bool {
+        archive::is_on_duty(self)
+    }
+
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        archive::confirm_lead(self)
+    }
+
+    fn cluster_name(&self) -> String {
+        Self::cluster_name(self)
+    }
+
+    fn replaced(&self) -> Vec<String> {
+        self.replaced_histories()
+    }
+
+    fn content_tag(&self) -> String {
+        Self::content_tag(self)
+    }
+
+    fn catch_up(&self) {
+        // A damaged database applies nothing, and its copy is needed all the more.
+        self.wait_applied(APPLY_WAIT_MAX).ok();
+    }
+
+    fn lineage(&self) -> Lineage {
+        Self::lineage(self).1
+    }
+
+    fn is_empty(&self) -> Result<bool, BackupError> {
+        Self::is_empty(self).map_err(BackupError::Node)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.damage().is_some()
+    }
+
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
+        archive
+            .and_then(|archive| self.take_loaded_for(archive))
+            .map_or_else(|| Self::pin(self), Ok)
+            .map_err(BackupError::Node)
+    }
 }

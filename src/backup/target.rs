@@ -34,8 +34,8 @@ pub enum Found {
     Bytes(u64),
 }
 
-pub(super) struct Target {
-    pub(super) place: Box<dyn Place>,
+pub(crate) struct Target {
+    pub(crate) place: Box<dyn Place>,
     pub(super) context: Context,
     home: Home,
     /// Equal for two configurations of one location.
@@ -55,7 +55,7 @@ enum Home {
 }
 
 impl Target {
-    pub(super) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
+    pub(crate) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
         let place = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
@@ -87,22 +87,22 @@ impl Target {
         }
     }
 
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         self.place.describe()
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.place.name()
     }
 
     /// Gives the target access to the other nodes. Called once, before any I/O.
-    pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
+    pub(crate) fn attach(&mut self, peers: Arc<dyn Peers>) {
         if let Home::Nodes(catalogue) = &mut self.home {
             catalogue.attach(peers);
         }
     }
 
-    pub(super) fn find(&self, name: &str) -> Result<Found, PlaceError> {
+    pub(crate) fn find(&self, name: &str) -> Result<Found, PlaceError> {
         match self.place.stat(name) {
             Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
             Err(PlaceError::Denied(_)) => Ok(Found::Unknown),
@@ -117,7 +117,7 @@ impl Target {
     }
 
     /// Identifies the stored version of a copy; `None` if the place does not tell.
-    pub(super) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+    pub(crate) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
         match self.place.version(name) {
             Err(PlaceError::Denied(_)) => Ok(None),
             version => version,
@@ -125,7 +125,7 @@ impl Target {
     }
 
     /// Stores a copy, unless its name no longer holds what was `seen`.
-    pub(super) fn put(
+    pub(crate) fn put(
         &self,
         copy: &Copy,
         seen: &Seen,
@@ -141,7 +141,7 @@ impl Target {
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    pub(super) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
+    pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
         let name = self.catalogue_name();
         let (memory, is_hidden) = match &mut self.home {
             Home::Folder => return places::optional(self.place.read(&name)),
@@ -174,17 +174,17 @@ impl Target {
     }
 
     /// Whether there may be a catalogue that this node has no right to read.
-    pub(super) fn hides_catalogue(&self) -> bool {
+    pub(crate) fn hides_catalogue(&self) -> bool {
         matches!(self.home, Home::Bucket { is_hidden: true, .. })
     }
 
     /// Whether other clusters may keep their copies in the same catalogue.
-    pub(super) fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         !matches!(self.home, Home::Nodes(_))
     }
 
     /// Replaces the catalogue atomically.
-    pub(super) fn save_catalogue(
+    pub(crate) fn save_catalogue(
         &self,
         mut bytes: &[u8],
         may_replace: MayReplace<'_>,

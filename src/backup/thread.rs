@@ -54,7 +54,7 @@ impl Thread {
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
-        archives.sort_by_cached_key(|archive| archive.has_alarm());
+        crate::sorting::by_key(&mut archives, |archive| archive.has_alarm());
         let mut was_hurried = false;
         for archive in archives {
             archive.drain(&mut || {
@@ -321,7 +321,7 @@ fn since(runner: &Runner, now: i64) -> i64 {
 }
 
 fn now(began: Instant) -> Now {
-    let wall = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    let wall = os::unix_milliseconds();
     Now { steady: os::since(began), wall }
 }
 

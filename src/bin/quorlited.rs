@@ -1,15 +1,24 @@
 //! The server's entry point: parses the arguments, then runs a node or a subcommand.
+//!
+//! Under the client's name it is the client, so that an installation needs their shared code once.
 
+use std::ffi::OsStr;
 use std::io::{self, Write as _};
+use std::iter;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorlite::config::{Config, Parsed, logging};
-use quorlite::{db, inspect, node, os, server};
+use quorlite::{client, db, inspect, node, os, server};
 
 /// Exit code when a part of a log could not be rescued.
 const INCOMPLETE: u8 = 3;
 
 fn main() -> ExitCode {
+    if is_client() {
+        return client::run(std::env::args_os());
+    }
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     // A lone "adopt" is a data directory of that name.
     if arguments.len() > 1 && arguments[0] == "adopt" {
@@ -63,6 +72,20 @@ fn main() -> ExitCode {
         Err(failure) => (failure.code, failure.text),
     };
     end(code, &text)
+}
+
+/// The first known name decides: the one it was called by, or that of a link on the way to the file.
+fn is_client() -> bool {
+    let file = || PathBuf::from(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
+    let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    let links = iter::once_with(file).flat_map(|file| iter::successors(Some(file), follow));
+    let known = |path: &Path| match path.file_stem()?.to_str()? {
+        "quorlited" => Some(false),
+        "quorlite" | "rqlite" | "lock-guard" => Some(true),
+        _ => None,
+    };
+    let called = std::env::args_os().take(1).map(PathBuf::from);
+    called.chain(links).find_map(|path| known(&path)).unwrap_or(false)
 }
 
 fn end(code: u8, text: &str) -> ExitCode {

@@ -280,7 +280,7 @@ impl Delivery {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
-        voters.sort_by_key(|member| member.id != self.source);
+        crate::sorting::by_key(&mut voters, |member| member.id != self.source);
         voters
     }
 
@@ -314,6 +314,6 @@ fn loss(after: Position, last: Position) -> String {
 }
 
 fn notice_at(index: u64, why: &str) -> String {
-    let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    let now = os::unix_milliseconds();
     events::notice((index, now), why)
 }

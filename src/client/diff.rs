@@ -88,7 +88,7 @@ pub(super) fn failure(error: DiffError, place: &str) -> Failure {
 pub(super) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
     for difference in &comparison.differences {
         let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
-        writeln!(out, "{kind} {}: {}", visible(name), word(difference.change()))?;
+        writeln!(out, "{kind} {}: {}", visible(name), difference.change().word())?;
         if let (Change::Redefined, Some(old), Some(new)) = (difference.change(), old_sql, new_sql) {
             write_definitions(old, new, out)?;
         }
@@ -155,7 +155,7 @@ pub(super) fn json(comparison: &Comparison) -> Value {
         json!({
             "type": difference.kind,
             "name": difference.name,
-            "change": word(difference.change()),
+            "change": difference.change().word(),
             "sql": { "old": difference.old_sql, "new": difference.new_sql },
             "rows": difference.rows.as_ref().map(rows),
             "autoincrement": number(difference.counter),
@@ -171,13 +171,4 @@ pub(super) fn json(comparison: &Comparison) -> Value {
 
 fn tallies(counts: &Counts) -> [(&'static str, &Tally); 3] {
     [("added", &counts.added), ("removed", &counts.removed), ("changed", &counts.changed)]
-}
-
-fn word(change: Change) -> &'static str {
-    match change {
-        Change::Added => "added",
-        Change::Removed => "removed",
-        Change::Redefined => "redefined",
-        Change::Changed => "changed",
-    }
 }

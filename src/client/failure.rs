@@ -69,6 +69,11 @@ impl Failure {
         Failure::refused("the answer is not what a server of this API gives; is the port right?")
     }
 
+    /// There is no leader, or the node cannot do it now.
+    pub(super) fn not_ready(text: impl Into<String>) -> Failure {
+        Failure::new(Status::NotReady, text)
+    }
+
     /// The command line is invalid.
     pub(super) fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Status::Usage, text)

@@ -100,7 +100,7 @@ impl History {
         session: &mut Session,
     ) -> Result<(), Failure> {
         let (mut is_whole, mut goes_on, mut entry) = (true, Ok(true), Vec::<Value>::new());
-        archive.history_from(last, &mut |change| {
+        archive.statements_from(last, &mut |change| {
             let number = change.as_ref().ok().map(|change| &change["entry"]);
             if entry.first().is_some_and(|first| Some(&first["entry"]) != number) {
                 goes_on = self.take_entry(&std::mem::take(&mut entry), &mut printed, session);

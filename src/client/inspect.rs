@@ -15,9 +15,11 @@ use super::private;
 use super::terminal::{Progress, Terminal};
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, LoadError, Verdict};
+use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
+use crate::streams;
 
 /// Bytes that a check leaves free on the disk of its scratch files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
@@ -146,40 +148,26 @@ pub(super) fn refusal(name: &str, error: LoadError) -> Failure {
 }
 
 /// Why a file is rejected.
+#[derive(Debug, thiserror::Error)]
 enum Bad {
-    File(LoadError),
+    #[error(transparent)]
+    File(#[from] LoadError),
+    #[error("{0}")]
     Text(String),
-    Local(Failure),
-}
-
-impl From<LoadError> for Bad {
-    fn from(error: LoadError) -> Bad {
-        Bad::File(error)
-    }
-}
-
-impl From<Failure> for Bad {
-    fn from(failure: Failure) -> Bad {
-        Bad::Local(failure)
-    }
+    #[error(transparent)]
+    Local(#[from] Failure),
 }
 
 fn explain(name: &str, bad: Bad) -> Failure {
-    let status = match &bad {
-        Bad::Local(_) | Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => {
-            Status::LocalFile
+    let (status, way) = match bad {
+        Bad::Local(failure) => return failure,
+        Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => (Status::LocalFile, ""),
+        Bad::Text(ref text) if needs_extension(text) => {
+            (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
-        Bad::File(_) | Bad::Text(_) => Status::BadFile,
+        Bad::File(_) | Bad::Text(_) => (Status::BadFile, ""),
     };
-    match bad {
-        Bad::Local(failure) => failure,
-        Bad::File(error) => Failure::new(status, format!("{name}: {error}")),
-        Bad::Text(text) if needs_extension(&text) => Failure::new(
-            status,
-            format!("{name}: {text}; name its extension in QUORLITE_EXTENSIONS"),
-        ),
-        Bad::Text(text) => Failure::new(status, format!("{name}: {text}")),
-    }
+    Failure::new(status, format!("{name}: {bad}{way}"))
 }
 
 pub(super) fn needs_extension(error: &str) -> bool {
@@ -224,7 +212,7 @@ impl Checks<'_> {
         self.check_companions()?;
         let index_damage = self.check_contents(self.path)?;
         let form = inventory::form(self.path)?;
-        let found = self.found(Kind::Database, false, form, self.path.to_owned(), Vec::new());
+        let found = self.found(Kind::Database, false, form, self.path.to_owned());
         Ok(Found { index_damage, ..found })
     }
 
@@ -236,7 +224,8 @@ impl Checks<'_> {
         let path = unfinished.path().to_owned();
         let index_damage = self.check_contents(&path)?;
         let form = Form { is_wal, ..inventory::form(&path)? };
-        Ok(Found { index_damage, ..self.found(Kind::Database, true, form, path, vec![unfinished]) })
+        let scratch = vec![unfinished];
+        Ok(Found { index_damage, scratch, ..self.found(Kind::Database, true, form, path) })
     }
 
     fn script(&self, upload: Upload<'_>) -> Result<Found, Bad> {
@@ -249,7 +238,7 @@ impl Checks<'_> {
         let mut source = Aside { upload, error: None };
         let rehearsed = rehearse::rehearse(&mut source, &path);
         if let Some(error) = source.error.take() {
-            return Err(error.into());
+            return Err(LoadError::from(error).into());
         }
         rehearsed.map_err(|error| match error {
             RehearsalError::Failed(message) => Bad::Text(message),
@@ -260,7 +249,7 @@ impl Checks<'_> {
         })?;
         self.check_room()?;
         let form = inventory::form(&path)?;
-        Ok(self.found(Kind::Script, is_packed, form, path, scratch))
+        Ok(Found { scratch, ..self.found(Kind::Script, is_packed, form, path) })
     }
 
     /// Rechecks disk space after running SQL, which may write much after the last read.
@@ -270,31 +259,13 @@ impl Checks<'_> {
         if free < needed { Err(LoadError::NoSpace { free, needed }) } else { Ok(()) }
     }
 
-    fn found(
-        &self,
-        kind: Kind,
-        is_packed: bool,
-        form: Form,
-        contents: PathBuf,
-        scratch: Vec<Unfinished>,
-    ) -> Found {
-        Found {
-            kind,
-            is_packed,
-            bytes: self.bytes,
-            form,
-            name: self.name.to_owned(),
-            contents,
-            scratch,
-            index_damage: None,
-        }
+    fn found(&self, kind: Kind, is_packed: bool, form: Form, contents: PathBuf) -> Found {
+        let (bytes, name, scratch) = (self.bytes, self.name.to_owned(), Vec::new());
+        Found { kind, is_packed, bytes, form, name, contents, scratch, index_damage: None }
     }
 
     fn check_length(&self) -> Result<(), Bad> {
-        let mut head = Vec::new();
-        let read =
-            File::open(self.path).and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut head));
-        read.map_err(LoadError::Read)?;
+        let head = start_of(self.path, HEADER_BYTES).map_err(LoadError::Read)?;
         judge_length(&head, self.bytes).map_or(Ok(()), |error| Err(error.into()))
     }
 
@@ -329,39 +300,28 @@ impl Checks<'_> {
 
     fn unpack(&self, upload: &mut Upload<'_>, file: &mut File) -> Result<(), Bad> {
         let mut buffer = vec![0; COPY_BYTES];
-        loop {
-            let count = match upload.read(&mut buffer) {
-                Ok(0) => return Ok(()),
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(LoadError::from(error).into()),
-            };
+        while let count @ 1.. = streams::read(upload, &mut buffer).map_err(LoadError::from)? {
             file.write_all(&buffer[..count]).map_err(|error| {
                 let what = format!("cannot unpack {} in {}", self.name, self.room.folder.display());
                 Failure::local(what, &error)
             })?;
         }
+        Ok(())
     }
 }
 
 /// Returns the paths of the database's WAL and journal, each only if it holds pages.
 pub(super) fn companions(database: &Path) -> [Option<PathBuf>; 2] {
-    let beside = |ending: &str| {
-        let mut name = database.as_os_str().to_owned();
-        name.push(ending);
-        PathBuf::from(name)
-    };
-    let (wal, journal) = (beside("-wal"), beside("-journal"));
+    let (wal, journal) = (beside(database, "-wal"), beside(database, "-journal"));
     let is_wal_used = fs::metadata(&wal).is_ok_and(|found| found.len() > WAL_HEADER_BYTES);
-    let is_journal_used = begins_with(&journal, &JOURNAL_MAGIC);
+    let is_journal_used =
+        start_of(&journal, JOURNAL_MAGIC.len() as u64).is_ok_and(|it| it == JOURNAL_MAGIC);
     [is_wal_used.then_some(wal), is_journal_used.then_some(journal)]
 }
 
-fn begins_with(path: &Path, start: &[u8]) -> bool {
-    let mut found = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(start.len() as u64).read_to_end(&mut found));
-    read.is_ok() && found == start
+/// Reads the first bytes of a file.
+pub(super) fn start_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    streams::start(File::open(path)?, bytes_max)
 }
 
 /// A file reader that updates a progress bar.
@@ -381,18 +341,12 @@ impl Read for Counted {
 /// Saves an upload's read error, which is more specific than the SQL runner's.
 struct Aside<'a> {
     upload: Upload<'a>,
-    error: Option<LoadError>,
+    error: Option<io::Error>,
 }
 
 impl Read for Aside<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.upload.read(buffer).map_err(|error| {
-            let kind = error.kind();
-            if kind != io::ErrorKind::Interrupted {
-                self.error = Some(error.into());
-            }
-            kind.into()
-        })
+        self.upload.read(buffer).map_err(|error| streams::set_aside(error, &mut self.error))
     }
 }
 

@@ -53,6 +53,8 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
     let sweeper = std::env::current_exe().and_then(|program| {
         let mut command = Command::new(program);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // The file may be the server's too, and then the name chooses.
+        command.arg0("quorlite");
         // In a group of its own, it outlives a signal to the client's group.
         command.arg(SWEEP).arg(&path).process_group(0).spawn()
     });

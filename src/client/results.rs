@@ -196,9 +196,7 @@ impl<'a> Results<'a> {
         let results = listed.iter().map(Outcome::read).collect::<Result<_, _>>()?;
         Ok(Ok(Results { results, sequence_number, place: Place::default() }))
     }
-}
 
-impl<'a> Results<'a> {
     /// Marks the results that a cut has divided.
     fn at(mut self, place: Place) -> Self {
         match self.results.first_mut().filter(|_| place.is_continued) {

@@ -15,16 +15,16 @@ use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::local::Local;
 use super::past::Origin;
-use super::restore::{Vouching, question, source::Source, upload};
+use super::restore::source::Source;
+use super::restore::{Vouching, upload};
 use super::results::Received;
-use super::session::Session;
+use super::session::{self, Session};
 use super::{diff, inspect};
 use crate::db::diff::DiffError;
 use crate::db::mend::{Choices, MendError};
 use crate::db::rehearse;
 use crate::os;
-use crate::past::requests::Page;
-use crate::past::revert::{self, Refusal};
+use crate::past::revert::{self, Page, Refusal};
 use crate::past::{Archive, ArchiveError, Moment};
 
 /// How long the archive may take to get an entry. It is six times the usual interval of `log`.
@@ -95,7 +95,7 @@ impl Revert {
 
     fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Why> {
         let (entry, terminal) = (self.entry, session.terminal);
-        let asks = !self.dry_run && !self.yes && question::has_listener()?;
+        let asks = !self.dry_run && !self.yes && session::has_listener()?;
         let Self { request, keep_columns, skip_rows, .. } = *self;
         let choices = Choices { keep_columns, skip_rows, ..self.vouching.choices() };
         let revert = revert::Revert { entry, request, choices };
@@ -125,7 +125,7 @@ impl Revert {
         let Site { session, scratch: _scratch, .. } = site;
         let node = session.client.node().to_owned();
         if asks {
-            question::ask(&format!("This reverts entry {entry} on {node}, as shown above."))?;
+            session::confirm(&format!("This reverts entry {entry} on {node}, as shown above."))?;
         }
         // The rehearsal and the question may have taken long.
         await_archive(&revert, &mut archive, checked, session)?;
@@ -169,10 +169,7 @@ impl Revert {
             }
             Why::Refused(why @ Refusal::Behind { .. }) => {
                 let way = "See quorlite status auto_backups.log on the leader, and try again";
-                return Failure::new(
-                    Status::NotReady,
-                    format!("{why}; nothing was changed. {way}"),
-                );
+                return Failure::not_ready(format!("{why}; nothing was changed. {way}"));
             }
             Why::Refused(why @ Refusal::Overtaken(_)) => {
                 return Failure::new(Status::Unknown, why.to_string());

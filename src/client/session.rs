@@ -1,12 +1,14 @@
-//! The context that every command of the client receives.
+//! The context that every command of the client receives, and its questions to the user.
 
 use std::cell::OnceCell;
-use std::io::StdoutLock;
+use std::io::{self, BufRead as _, IsTerminal as _, StdoutLock, Write as _};
 
 use super::connection::Client;
 use super::failure::Failure;
 use super::screen::Screen;
 use super::terminal::Terminal;
+use crate::client::failure::Status;
+use crate::client::screen;
 use crate::encrypt::Identities;
 
 /// The state shared by all commands.
@@ -34,5 +36,28 @@ impl Session {
         }
         let identities = Identities::read(&self.client.settings().identity_files)?;
         Ok(self.identities.get_or_init(|| identities))
+    }
+}
+
+/// Whether a person types the input. Fails if that person could not see the question.
+pub(in crate::client) fn has_listener() -> Result<bool, Failure> {
+    if io::stdin().is_terminal() && !io::stderr().is_terminal() {
+        let text = "nobody can be asked whether to go on, as standard error is no terminal; --yes \
+                    goes on without asking";
+        return Err(Failure::usage(text));
+    }
+    Ok(io::stdin().is_terminal())
+}
+
+/// Says what will happen, and fails unless the answer is yes.
+pub(in crate::client) fn confirm(what: &str) -> Result<(), Failure> {
+    // An error on stderr cannot be reported.
+    write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();
+    let mut answer = String::new();
+    let read = io::stdin().lock().read_line(&mut answer);
+    read.map_err(|error| Failure::local("cannot read the terminal", &error))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new(Status::Interrupted, "nothing was changed")),
     }
 }

@@ -4,7 +4,7 @@
 //! not a sidecar belongs to the user and is never touched.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::failure::{Failure, Status};
 use super::terminal::{Progress, Terminal};
+use crate::db::mirror::beside;
 use crate::hex;
+use crate::streams;
 
 /// The read limit. Real sidecars have a few hundred bytes.
 const BYTES_MAX: u64 = 64 << 10;
@@ -29,9 +31,7 @@ pub(super) struct Sidecar(Value);
 
 /// Where the sidecar of this backup is.
 pub(super) fn path_of(backup: &Path) -> PathBuf {
-    let mut path = backup.as_os_str().to_owned();
-    path.push(".json");
-    PathBuf::from(path)
+    beside(backup, ".json")
 }
 
 /// Whether the sidecar path may be overwritten: it is free, or holds a valid or damaged sidecar.
@@ -56,12 +56,7 @@ fn read(path: &Path) -> Option<Vec<u8>> {
     // Opening a FIFO would otherwise block.
     let no_wait = i32::try_from(OFlags::NONBLOCK.bits()).ok()?;
     let file = File::options().read(true).custom_flags(no_wait).open(path).ok()?;
-    let mut text = Vec::new();
-    if file.metadata().ok()?.is_file() {
-        file.take(BYTES_MAX).read_to_end(&mut text).ok()?;
-        return Some(text);
-    }
-    None
+    file.metadata().ok()?.is_file().then(|| streams::start(file, BYTES_MAX).ok())?
 }
 
 /// Formats a time as RFC 3339, in whole seconds.
@@ -186,16 +181,11 @@ fn digest(path: &Path, progress: &Progress) -> io::Result<[u8; 32]> {
     let mut file = File::open(path)?;
     let mut hash = Sha256::new();
     let mut buffer = vec![0; 256 << 10];
-    loop {
-        let count = match file.read(&mut buffer) {
-            Ok(0) => return Ok(hash.finalize().into()),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
-        };
+    while let count @ 1.. = streams::read(&mut file, &mut buffer)? {
         hash.update(&buffer[..count]);
         progress.add(count as u64);
     }
+    Ok(hash.finalize().into())
 }
 
 #[cfg(test)]

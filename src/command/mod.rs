@@ -27,7 +27,6 @@ pub mod events;
 pub(crate) mod fuzz;
 pub mod history;
 mod pages;
-mod parameter;
 
 pub use body::{BadBody, parse_statements, parse_statements_up_to};
 pub use codec::{BadEntry, HEAD_LENGTH, Outline, restamp};

@@ -7,7 +7,6 @@
 mod address;
 mod arguments;
 mod discovery;
-mod disk;
 pub(crate) mod extras;
 mod flags;
 mod help;
@@ -16,8 +15,6 @@ pub mod logging;
 mod otlp;
 pub(crate) mod remembered;
 mod rules;
-mod scrub;
-mod secret;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -28,18 +25,15 @@ use std::time::Duration;
 
 use log::LevelFilter;
 
-pub use address::{Address, InvalidAddress};
-use arguments::{Arguments, Values};
-pub use discovery::{DiscoveryConfig, DiscoveryMode};
-pub use disk::DiskLimits;
-pub use limits::ClientLimits;
-pub use otlp::Otlp;
-pub use scrub::Scrub;
-pub use secret::{Also, Secret};
-pub use security::{Identity, Tls, Users};
-
 use crate::duration::Span;
 use crate::manual;
+use arguments::{Arguments, Values};
+
+pub use address::{Address, InvalidAddress};
+pub use discovery::{DiscoveryConfig, DiscoveryMode};
+pub use limits::{ClientLimits, DiskLimits, Scrub};
+pub use otlp::Otlp;
+pub use security::{Also, Identity, Secret, Tls, Users};
 
 /// Raft log level used when `-raft-log-level` is not recognized.
 const LOG_LEVEL: LevelFilter = LevelFilter::Warn;

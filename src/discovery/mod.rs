@@ -2,7 +2,7 @@
 //!
 //! | mode | module | gives the node |
 //! |---|---|---|
-//! | `dns`, `dns-srv` | `dns`, `resolver` | a [`List`] of addresses |
+//! | `dns`, `dns-srv` | `dns` | a [`List`] of addresses |
 //! | `lan` | `lan` | a [`List`] of the nodes that know the secret |
 //! | `consul-kv`, `etcd-kv` | `consul`, `etcd`, `web` | a [`Register`] |
 //!
@@ -13,7 +13,6 @@ mod consul;
 mod dns;
 mod etcd;
 mod lan;
-mod resolver;
 mod web;
 
 use std::io;

@@ -4,6 +4,7 @@
 //! even if its source failed. So it is given a length of 0, and that last header line is then
 //! replaced with the real framing.
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -13,6 +14,7 @@ use super::limits::STREAM_BYTES;
 use super::outlet::{Outlet, State};
 use super::stream::Stream;
 use super::types::{Content, Header, Reply};
+use crate::os;
 
 /// Value of the `Server` header. It omits the version, which scanners look for.
 const SERVER: &str = "quorlite";
@@ -31,6 +33,22 @@ const RESERVED: [&str; 8] = [
 
 /// The end of each head that tiny_http prints for us.
 const PRINTED_END: &[u8] = b"Content-Length: 0\r\n\r\n";
+
+/// A longer head is unusual, and each connection would hold it.
+const KEPT_BYTES_MAX: usize = 512;
+
+/// The last head of a connection. Within the second of its date, the next is usually the same.
+#[derive(Default)]
+struct Last {
+    second: u64,
+    status: u16,
+    headers: Vec<Header>,
+    printed: Vec<u8>,
+}
+
+thread_local! {
+    static LAST: RefCell<Last> = RefCell::default();
+}
 
 /// How a reply is to be sent.
 #[derive(Clone, Copy)]
@@ -127,18 +145,18 @@ pub(super) fn print_head(
     if !(200..=599).contains(&status) {
         return None;
     }
-    let mut printed = Vec::with_capacity(headers.len() + 1);
-    printed.push(header("Server", SERVER)?);
-    for (name, value) in headers {
-        if !RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved)) {
-            printed.push(header(name, value)?);
+    let second = os::wall_clock().as_secs();
+    LAST.with_borrow_mut(|last| {
+        if (last.second, last.status) == (second, status) && last.headers == headers {
+            out.extend_from_slice(&last.printed);
+            return Some(());
         }
-    }
-    let response = Response::new(StatusCode(status), printed, io::empty(), Some(0), None);
-    response.raw_print(&mut *out, HTTPVersion(1, 1), &[], true, None).ok()?;
-    assert!(out.ends_with(PRINTED_END), "tiny_http prints the length last");
-    out.truncate(out.len() - PRINTED_END.len());
-
+        print_fields(out, status, headers)?;
+        if out.len() <= KEPT_BYTES_MAX {
+            *last = Last { second, status, headers: headers.to_vec(), printed: out.clone() };
+        }
+        Some(())
+    })?;
     match ending {
         Ending::Length(length) => {
             out.extend_from_slice(b"Content-Length: ");
@@ -154,6 +172,22 @@ pub(super) fn print_head(
         out.extend_from_slice(b"Connection: keep-alive\r\n");
     }
     out.extend_from_slice(b"\r\n");
+    Some(())
+}
+
+/// Prints a head up to its framing.
+fn print_fields(out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()> {
+    let mut printed = Vec::with_capacity(headers.len() + 1);
+    printed.push(header("Server", SERVER)?);
+    for (name, value) in headers {
+        if !RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved)) {
+            printed.push(header(name, value)?);
+        }
+    }
+    let response = Response::new(StatusCode(status), printed, io::empty(), Some(0), None);
+    response.raw_print(&mut *out, HTTPVersion(1, 1), &[], true, None).ok()?;
+    assert!(out.ends_with(PRINTED_END), "tiny_http prints the length last");
+    out.truncate(out.len() - PRINTED_END.len());
     Some(())
 }
 

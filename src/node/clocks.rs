@@ -39,7 +39,7 @@ pub(super) fn agree(one: i64, other: i64) -> bool {
 
 /// Returns the local Unix time in milliseconds.
 pub(super) fn own() -> i64 {
-    i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
+    os::unix_milliseconds()
 }
 
 /// Says how the time in SQL differs from the machine's, if it does.

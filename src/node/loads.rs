@@ -18,6 +18,7 @@ use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
 use crate::os;
 use crate::storage::bodies::{Body, Staging};
+use crate::streams;
 use sha2::{Digest as _, Sha256};
 
 /// Disk space kept free for the log while an upload is staged.
@@ -90,7 +91,7 @@ impl Staged {
         while let count @ 1.. = file.read(&mut buffer)? {
             hash.update(&buffer[..count]);
         }
-        let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(0);
+        let now = os::unix_milliseconds();
         Ok(Forebear::File(crate::hex::encode(&hash.finalize()[..NAME_BYTES]), now))
     }
 
@@ -166,19 +167,15 @@ impl Loads {
 fn copy(upload: &mut Upload<'_>, staging: &mut Staging) -> Result<(), LoadError> {
     let mut buffer = vec![0; COPY_BYTES];
     let mut synced = 0;
-    loop {
-        let count = match upload.read(&mut buffer) {
-            Ok(0) => return Ok(()),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(refuse(FileError::from(error))),
-        };
+    let unread = |error| refuse(FileError::from(error));
+    while let count @ 1.. = streams::read(upload, &mut buffer).map_err(unread)? {
         staging.write_all(&buffer[..count]).map_err(disk)?;
         if staging.bytes() - synced >= SYNC_BYTES {
             synced = staging.bytes();
             staging.sync_behind().map_err(disk)?;
         }
     }
+    Ok(())
 }
 
 fn refuse(error: FileError) -> LoadError {

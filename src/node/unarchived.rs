@@ -39,10 +39,10 @@ const LOADED_MAX: usize = 3;
 const LOADED_AGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Unarchived(Mutex<State>);
+pub(super) struct Unarchived(Mutex<Backlog>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Backlog {
     /// The last entry in the archive; `None` if there is no archive.
     archived: Option<Index>,
     /// The oldest first.
@@ -86,7 +86,7 @@ impl Unarchived {
                 None => remove(&folder),
             }
         }
-        lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
+        crate::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
     pub(super) fn set_archived(&self, index: Index) {

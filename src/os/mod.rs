@@ -51,7 +51,7 @@ pub fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    Builder::new().name(name.to_owned()).spawn(work)
+    spawn_boxed(Builder::new(), name, Box::new(work))
 }
 
 /// Spawns a named thread with the given stack size, for threads that exist in large numbers.
@@ -60,7 +60,16 @@ pub fn spawn_with_stack<T: Send + 'static>(
     stack_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    Builder::new().name(name.to_owned()).stack_size(stack_bytes).spawn(work)
+    spawn_boxed(Builder::new().stack_size(stack_bytes), name, Box::new(work))
+}
+
+/// With the box, the code that starts a thread is compiled once per result and not per closure.
+fn spawn_boxed<T: Send + 'static>(
+    builder: Builder,
+    name: &str,
+    work: Box<dyn FnOnce() -> T + Send>,
+) -> io::Result<JoinHandle<T>> {
+    builder.name(name.to_owned()).spawn(work)
 }
 
 /// Locks a mutex, ignoring poisoning. No code panics with a locked value half updated, and a panic
@@ -90,6 +99,11 @@ pub fn wall_clock() -> Duration {
     #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
     let now = SystemTime::now();
     now.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The wall clock in milliseconds.
+pub(crate) fn unix_milliseconds() -> i64 {
+    i64::try_from(wall_clock().as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The monotonic clock.

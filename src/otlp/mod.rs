@@ -33,7 +33,7 @@ const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
 /// The running thread. Dropping this makes a last push.
 pub(crate) struct Pusher {
     _worker: Worker,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Figures>>,
 }
 
 impl Pusher {
@@ -46,7 +46,7 @@ impl Pusher {
     ) -> io::Result<Self> {
         let mut settings = collector.settings();
         settings["interval"] = json!(duration::print(interval));
-        let state = Arc::new(Mutex::new(State { settings, ..State::default() }));
+        let state = Arc::new(Mutex::new(Figures { settings, ..Figures::default() }));
         let (shared, started) = (Arc::clone(&state), os::wall_clock());
         let mut push = move || {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
@@ -78,7 +78,7 @@ impl Pusher {
 }
 
 #[derive(Default)]
-struct State {
+struct Figures {
     settings: Value,
     pushes: u64,
     failures: u64,
@@ -86,7 +86,7 @@ struct State {
     last: Option<Result<&'static str, PushError>>,
 }
 
-impl State {
+impl Figures {
     /// Records a push. Returns whether it is the first, or begins or ends an outage.
     fn note(&mut self, result: Result<&'static str, PushError>) -> bool {
         let is_ok = result.is_ok();

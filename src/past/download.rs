@@ -15,6 +15,7 @@ use crate::places::Reader;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::durable;
+use crate::streams;
 
 /// Bytes that stay free on the disk while the copy is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
@@ -35,6 +36,8 @@ pub(crate) enum Fault {
     Content,
     /// The copy may be sound, but no identity opens it.
     Key,
+    /// It is encrypted in a way that no key of ours can open.
+    Foreign,
     Node,
 }
 
@@ -45,7 +48,8 @@ impl Unfit {
         match self.fault {
             Fault::Reading => ArchiveError::Target(text),
             Fault::Content => ArchiveError::Damaged(text),
-            Fault::Key => ArchiveError::Usage(text),
+            Fault::Key => ArchiveError::Locked(text),
+            Fault::Foreign => ArchiveError::Usage(text),
             Fault::Node => ArchiveError::Local(text),
         }
     }
@@ -90,13 +94,7 @@ fn unpack(packed: impl Read, path: &Path) -> Result<u64, Unfit> {
     let mut file = File::create(path).map_err(failed)?;
     let mut buffer = vec![0; COPY_BYTES];
     let mut bytes = 0;
-    loop {
-        let count = match upload.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(LoadError::from(error).into()),
-        };
+    while let count @ 1.. = streams::read(&mut upload, &mut buffer).map_err(LoadError::from)? {
         file.write_all(&buffer[..count]).map_err(failed)?;
         bytes += count as u64;
     }
@@ -109,7 +107,8 @@ impl From<OpenError> for Unfit {
         let fault = match error {
             OpenError::Unreadable(_) => Fault::Reading,
             OpenError::Damaged => Fault::Content,
-            OpenError::NoIdentity | OpenError::WrongIdentity | OpenError::Foreign => Fault::Key,
+            OpenError::NoIdentity | OpenError::WrongIdentity => Fault::Key,
+            OpenError::Foreign => Fault::Foreign,
         };
         Self { why: format!("it {error}"), fault }
     }

@@ -155,13 +155,8 @@ impl Archive {
     }
 
     /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
-    /// Fails for a time behind that end, because the archive may lack writes.
-    pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
-        self.locate_asking(moment, |_, _| false)
-    }
-
-    /// Like [`Self::locate`], but takes the end of the archive for a later time if the cluster can
-    /// vouch for it. `was_idle` says whether nothing was written after an entry, up to a time.
+    /// Fails for a time behind that end, because the archive may lack writes, unless the cluster
+    /// can vouch for it. `was_idle` says whether nothing was written after an entry, up to a time.
     pub(crate) fn locate_asking(
         &self,
         moment: Moment,
@@ -290,17 +285,9 @@ impl Archive {
         Ok(Cursor { archive: self, position: low, last: entry, flaw: None })
     }
 
-    /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
-    /// missing, `visit` gets a sentence.
-    pub fn history(
-        &self,
-        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
-    ) -> Result<(), ArchiveError> {
-        self.history_from(None, visit)
-    }
-
-    /// Like [`Self::history`], but begins at the entry `last`.
-    pub fn history_from(
+    /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
+    /// Where entries are missing, `visit` gets a sentence.
+    pub(crate) fn statements_from(
         &self,
         last: Option<u64>,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
@@ -389,7 +376,7 @@ pub(super) fn add_later_copies<'c>(
     store: &Store,
 ) -> Result<(), ArchiveError> {
     let mut bases: Vec<_> = copies.filter_map(catalogue::Entry::base).collect();
-    bases.sort_by_key(|(_, base)| base.entry());
+    crate::sorting::by_key(&mut bases, |(_, base)| base.entry());
     for (timeline, base) in bases {
         let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
         if timeline == index.timeline && is_later && store.has(&base.name)? {
@@ -407,7 +394,7 @@ enum Next {
 }
 
 fn is_future(time: i64) -> bool {
-    time > i64::try_from(os::wall_clock().as_millis()).unwrap_or(0) + SKEW_MAX_MS
+    time > os::unix_milliseconds() + SKEW_MAX_MS
 }
 
 fn occurred_twice(at: i64, setback: &Setback) -> ArchiveError {

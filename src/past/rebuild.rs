@@ -37,7 +37,7 @@ impl Archive {
 
     /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
     /// folder `scratch`. The caller removes that folder, also after an error.
-    pub fn rebuild(
+    pub(crate) fn build(
         &self,
         entry: u64,
         scratch: &Path,
@@ -200,7 +200,7 @@ impl Archive {
             Err(OpenError::Damaged | OpenError::Foreign) => {
                 return Ok(Err(Flaw::File(name, Defect::Content)));
             }
-            Err(why) => return Err(ArchiveError::Usage(format!("{name} {why}"))),
+            Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
         };
         let unpacked = zstd::Decoder::new(clear).map_err(local)?;
         let mut body = Metered::new(unpacked, None, self.stop.clone());

@@ -4,8 +4,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `place`, `error` | the interface; its errors |
-//! | `address` | the settings of a place |
+//! | `place` | the interface; its errors |
 //! | `versions` | lists at a place where no file may be replaced |
 //! | `folder` | a folder on a local or network disk |
 //! | `command` | an operator's commands, and running them |
@@ -13,10 +12,8 @@
 //! | `memory` | facts about a place that survive restarts |
 //! | `throttle` | counting, hashing and pacing a stream |
 
-mod address;
 mod bucket;
 pub(crate) mod command;
-mod error;
 mod folder;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -27,16 +24,16 @@ mod s3;
 pub(crate) mod throttle;
 pub(crate) mod versions;
 
-pub(crate) use address::Address;
 pub(crate) use bucket::SILENCE_MAX;
-pub(crate) use error::{PlaceError, optional};
 #[cfg(test)]
 pub(crate) use place::Metadata;
 pub(crate) use place::{
     CATALOGUE, Content, Guarded, LOG, Listed, MayReplace, Place, PlaceKind, Purpose, Put, Reader,
 };
 pub use place::{Copy, Seen};
+pub(crate) use place::{PlaceError, optional};
 
+use self::versions::Versioned;
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 
@@ -58,4 +55,41 @@ pub(crate) fn open(
             )));
         }
     })
+}
+
+/// Each thread opens a place for itself, so that it has connections of its own.
+#[derive(Clone)]
+pub(crate) struct Address {
+    /// The fields `type` and `sub` of a configuration.
+    pub(crate) kind: String,
+    pub(crate) sub: Fields,
+    /// Whether no file may be replaced or removed.
+    pub(crate) is_append_only: bool,
+    /// Hides the versions of lists that arrived after this time, in milliseconds since 1970.
+    pub(crate) as_of: Option<i64>,
+}
+
+impl Address {
+    pub(crate) fn new(kind: &str, sub: Fields) -> Self {
+        Self { kind: kind.to_owned(), sub, is_append_only: false, as_of: None }
+    }
+
+    /// Takes the fields `type` and `sub`.
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
+        Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
+    }
+
+    pub(crate) fn open(
+        &self,
+        purpose: Purpose,
+        stop: &Stop,
+    ) -> Result<Box<dyn Place>, ConfigError> {
+        let place = open(&self.kind, self.sub.clone(), purpose, stop)?;
+        Ok(Box::new(Versioned::new(place, self.is_append_only, self.as_of)))
+    }
+
+    /// Whether the place has a way to list its files.
+    pub(crate) fn can_list(&self) -> bool {
+        self.kind != "exec" || self.sub.clone().take("list").is_some()
+    }
 }

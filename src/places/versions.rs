@@ -14,9 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::error::PlaceError;
 use super::place::{
-    CATALOGUE, Content, LOG, Listed, Metadata, Place, PlaceKind, Put, Reader, VERSIONS,
+    CATALOGUE, Content, LOG, Listed, Metadata, Place, PlaceError, PlaceKind, Put, Reader, VERSIONS,
 };
 
 pub(super) struct Versioned {

@@ -8,7 +8,7 @@ use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::ServerError;
-use super::files::Watched;
+use super::services::Watched;
 use super::setup::{self, Setup};
 use crate::config::{Address, Config, DiscoveryConfig, DiscoveryMode};
 use crate::{discovery, os, outbound};

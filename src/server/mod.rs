@@ -3,10 +3,7 @@
 //! This file holds no policy, only the order of startup and shutdown.
 
 mod adopt;
-mod budget;
-mod encryption;
 mod error;
-mod files;
 mod lan;
 mod nodes;
 mod parts;
@@ -31,19 +28,13 @@ use rustix::process::umask;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::api;
-use crate::backup;
+use self::services::Files;
 use crate::config::Config;
 use crate::config::extras::Extras;
-use crate::db;
-use crate::extensions;
-use crate::http;
 use crate::node::{Node, SessionLimits, StartError};
-use crate::os;
 use crate::tls::Doorkeeper;
-use crate::transport;
+use crate::{api, backup, db, extensions, http, os, transport};
 use error::sentence;
-use files::Files;
 use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
 use services::Services;
@@ -108,7 +99,7 @@ fn serve(
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     // SQLite takes its allocator only before its first use.
-    budget::install(config, extras, &parts)?;
+    settings::install_budget(config, extras, &parts)?;
     check_sqlite();
     let limits = settings::clients(config, extras, os::raise_files_max());
     let (listener, nodes_listener) = bind_both(config, limits.clone(), &parts)?;
@@ -252,7 +243,10 @@ fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup:
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
 fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut End) {
     if let Some(backups) = backups {
+        let mut asked = None;
+        // The archive ends its own wait when nothing moves.
         backups.drain(&mut || {
+            supervisor::ask_for_time(&mut asked);
             let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
             if is_signalled {
                 *end = End::Stop;

@@ -148,9 +148,7 @@ impl Nodes {
             _ => text(400, "the request body is too large or not JSON"),
         }
     }
-}
 
-impl Nodes {
     /// Returns an error response unless the caller is authorised for this request.
     fn refusal(
         &self,

@@ -1,11 +1,11 @@
-//! Sends systemd notifications: ready, watchdog and stopping.
+//! Sends systemd notifications: ready, watchdog, stopping, and the need for more time.
 //!
 //! Does nothing unless the environment names a notification socket.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -19,6 +19,12 @@ const LOOKS_PER_DEADLINE: u32 = 4;
 
 /// The check interval divided by this is the time that each thread has to respond.
 const WAITS_PER_LOOK: u32 = 3;
+
+/// The time that a waiting node asks for. It covers the rest of a stop, as the unit's timeout does.
+const MORE_MICROSECONDS: u32 = 90_000_000;
+
+/// A waiting node asks again after this long.
+const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Owns the watchdog thread, which ends when this is dropped.
 pub(super) struct Supervisor {
@@ -61,6 +67,14 @@ impl Supervisor {
 /// Sets the line that `systemctl status` shows.
 pub(super) fn tell_status(line: &str) {
     tell(&[NotifyState::Status(line)]);
+}
+
+/// Puts off the supervisor's stop timeout, unless it was `asked` a moment ago.
+pub(super) fn ask_for_time(asked: &mut Option<Instant>) {
+    if asked.is_none_or(|then| then.elapsed() >= ASK_EVERY) {
+        *asked = Some(Instant::now());
+        tell(&[NotifyState::ExtendTimeoutUsec(MORE_MICROSECONDS)]);
+    }
 }
 
 /// Runs long work before the node starts. After a restart in place, the watchdog is armed already.

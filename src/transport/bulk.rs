@@ -13,22 +13,18 @@ use sha2::{Digest as _, Sha256};
 
 use super::contents::{Contents, Digest};
 use super::exchange::{Connection, Reply, Trouble};
-use super::handing::{Handing, Step};
 use super::limits::{
     APPEND_BYTES_MAX, BULK_PAUSE, BULK_PAUSE_MAX, ENTRY_BYTES_WHOLE, LOG_WAIT_MAX, LOG_WAIT_STEP,
 };
-use super::pace::Pace;
+use super::links::MESSAGE_PATH;
 use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
-use super::sending::{Progress, Sending};
-use super::urgent::MESSAGE_PATH;
+use super::sending::{Handing, Pace, Progress, Sending, Step};
 use crate::command::Command;
-use crate::hex;
-use crate::memory;
-use crate::os;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, ReadError, Reader};
+use crate::{hex, memory, os};
 
 /// The approximate size of an entry without its body. The log's reader uses the same value.
 const ENTRY_OVERHEAD_BYTES: usize = 64;

@@ -2,23 +2,29 @@
 //!
 //! It uses ureq without environment proxies, redirects or a DNS lookup per request. It never
 //! retries a request or reuses a connection after a failure.
+//!
+//! The client's TCP sockets, below ureq and TLS.
+//!
+//! A large message needs a long timeout on a slow link, so timeouts detect a dead peer too late.
+//! With TCP keepalive and a user timeout, the kernel closes a connection that gets no ACKs.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::Connector as _;
+use ureq::unversioned::transport::{ConnectionDetails, Connector, ShutdownHandle};
 use ureq::{Agent, Error, Timeout};
 
 use super::call::MARK;
-use super::dial::Dial;
-use super::limits::{CONNECT_ENCRYPTED_MAX, CONNECT_MAX, PROBE_MAX, RATE_MIN};
+use super::limits::{
+    CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
+};
 use super::own::{RECOVERY_HEADER, SECRET_HEADER};
 use super::rest::REST_HEADER;
 use crate::http;
-use crate::outbound;
+use crate::outbound::{self, Socket};
 use crate::raft::Term;
 use crate::tls::{self, Caller, Layer};
 
@@ -256,6 +262,31 @@ fn of_io(error: &io::Error) -> Failure {
         | ErrorKind::NetworkDown
         | ErrorKind::AddrNotAvailable => Failure::Unreachable(error.to_string()),
         _ => Failure::Broken(error.to_string()),
+    }
+}
+
+/// Opens the connections.
+#[derive(Debug)]
+pub(super) struct Dial;
+
+impl Connector for Dial {
+    type Out = Socket;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        _: Option<()>,
+    ) -> Result<Option<Socket>, Error> {
+        // The URL holds an IP address, so there is only one.
+        let address = details.addrs.first().ok_or(Error::HostNotFound)?;
+        let time = details.timeout.not_zero().map_or(CONNECT_MAX, |time| *time);
+        let stream = outbound::dial(address, time, KEEPALIVE_EVERY)?;
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+        let socket = Socket::new(stream, details.config);
+        let stream = Arc::downgrade(&socket.stream);
+        (details.register_shutdown)(stream as Weak<dyn ShutdownHandle>)?;
+        Ok(Some(socket))
     }
 }
 

@@ -27,8 +27,7 @@
 
 use std::sync::Arc;
 
-use super::fields::{Reader, Writer};
-use super::frame::{BadFrame, Draft, Envelope};
+use super::frame::{BadFrame, Draft, Envelope, Reader, Writer};
 use super::limits::{LARGE_BYTES, PIECE_BYTES, SETTINGS_BYTES_MAX};
 use crate::raft::{EntryId, EntryKind, Index, Message, Payload, Term};
 use crate::storage::{Entry, Kind};

@@ -14,17 +14,16 @@ use crossbeam_channel::{Receiver, bounded};
 use super::call::marked;
 use super::contents::{Contents, Digest};
 use super::frame::{self, Envelope, HEAD_BYTES_MAX};
-use super::handing::BODY_PATH;
 use super::interfaces::{Inbox, Known, ReceivedSnapshot};
 use super::limits::{
     BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
     URGENT_REPLY_MAX,
 };
+use super::links::MESSAGE_PATH;
 use super::own::{OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::receiving::{About, BUSY, MALFORMED, NO_ROOM, Piece, Receiving, Refusal, Taken};
 use super::rest::REST_HEADER;
-use super::sending::SNAPSHOT_PATH;
-use super::urgent::MESSAGE_PATH;
+use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::command::Command;
 use crate::hex;
 use crate::http::{Content, Handler, Method, Reply, Request};

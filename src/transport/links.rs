@@ -2,6 +2,8 @@
 //!
 //! The consensus thread calls these methods, so they never wait for a peer. A full queue refuses or
 //! drops work, which Raft tolerates.
+//!
+//! The thread of a peer's urgent connection. It sends small urgent messages one at a time, in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,16 +12,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::exchange::{Connection, Shared};
+use super::bulk;
+use super::contents::Contents;
+use super::exchange::{Connection, Reply, Shared, Trouble};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
-use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES};
+use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
-use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder};
-use super::{bulk, urgent};
-use crate::os;
-use crate::raft::{Append, Index, Message, NodeId, Term};
+use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder, Urgent};
+use crate::os::{self, Eager};
+use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Reader};
+
+/// The request path for Raft messages.
+pub(super) const MESSAGE_PATH: &str = "/raft/message";
 
 /// The connections to all peers, and their threads. Dropping it ends them.
 pub struct Links {
@@ -80,7 +86,7 @@ impl Links {
         for lane in [Lane::Urgent, Lane::Bulk] {
             let connection = Connection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
             let (name, work): (_, fn(Connection)) = match lane {
-                Lane::Urgent => (format!("now-{name}"), urgent::run),
+                Lane::Urgent => (format!("now-{name}"), run_urgent),
                 Lane::Bulk => (format!("bulk-{name}"), bulk::run),
             };
             let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));
@@ -230,4 +236,41 @@ impl Drop for Links {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// Runs the send loop until the peer is removed or the transport stops.
+fn run_urgent(mut connection: Connection) {
+    let mut eager = Eager::default();
+    loop {
+        match connection.peer.next_urgent(&mut eager) {
+            Urgent::Send(message, membership_index) => {
+                let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
+                let ended = send(&mut connection, message, membership_index);
+                if ended.is_err() {
+                    stats::add(Stat::FailedHeartbeats, is_heartbeat.into());
+                    connection.peer.pause(Lane::Urgent, URGENT_PAUSE);
+                }
+            }
+            Urgent::Probe => connection.probe(),
+            Urgent::Stop => return,
+        }
+    }
+}
+
+fn send(
+    connection: &mut Connection,
+    message: Message,
+    membership_index: Index,
+) -> Result<(), Trouble> {
+    let envelope = connection.envelope(message.term, membership_index);
+    let contents = Contents::Message(message.payload);
+    connection.peer.count(|figures| figures.messages += 1);
+    stats::add(Stat::TransportMessagesSent, 1);
+    let reply = connection.exchange(MESSAGE_PATH, &envelope, &contents)?;
+    if let Reply::Message(answer) = reply
+        && !connection.peer.is_stopping()
+    {
+        connection.shared.events.received(&connection.peer.id, answer);
+    }
+    Ok(())
 }

@@ -65,13 +65,13 @@ pub(super) enum Bulk {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    state: Mutex<State>,
+    state: Mutex<PeerQueues>,
     urgent_work: Condvar,
     bulk_work: Condvar,
 }
 
 #[derive(Debug)]
-struct State {
+struct PeerQueues {
     address: Arc<str>,
     is_stopping: bool,
     messages: VecDeque<(Message, Index)>,
@@ -97,7 +97,7 @@ struct State {
 impl Peer {
     pub(super) fn new(id: &NodeId, address: &str) -> Self {
         let figures = PeerStatus { id: id.clone(), ..PeerStatus::default() };
-        let state = State {
+        let state = PeerQueues {
             address: Arc::from(address),
             is_stopping: false,
             messages: VecDeque::new(),
@@ -122,7 +122,7 @@ impl Peer {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PeerQueues> {
         os::lock(&self.state)
     }
 
@@ -398,7 +398,7 @@ impl Peer {
     }
 }
 
-fn wait<'a>(work: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+fn wait<'a>(work: &Condvar, state: MutexGuard<'a, PeerQueues>) -> MutexGuard<'a, PeerQueues> {
     work.wait(state).unwrap_or_else(PoisonError::into_inner)
 }
 

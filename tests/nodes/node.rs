@@ -19,12 +19,12 @@ use super::rot::Spares;
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
-use crate::node::assembly::{Ends, Parts, assemble};
-use crate::node::belonging::{order, starting};
+use crate::node::belonging::starting;
 use crate::node::bodies::Claims;
 use crate::node::messages::Pinned;
 use crate::node::peer_requests::Gate;
 use crate::node::settings::{ClusterSettings, Settings};
+use crate::node::start::{Ends, Parts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Term};
@@ -148,7 +148,7 @@ impl Node {
     pub(super) fn start(&mut self, now: u64, spares: &Arc<Spares>) -> Result<(), StartError> {
         let settings = self.settings();
         let phone = Arc::new(Phone(Arc::clone(&self.exchange), self.place));
-        order::carry_out(&settings, &*phone)?;
+        starting::carry_out(&settings, &*phone)?;
         let directory = starting::open(&settings, &*phone)?;
         let wishes = Arc::new(Mutex::new(Wishes::default()));
         let wire = Wire(Arc::clone(&wishes));

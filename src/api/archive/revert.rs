@@ -12,17 +12,17 @@ use super::past;
 use crate::api::Api;
 use crate::api::cluster::members;
 use crate::api::encode::errors::Failure;
+use crate::api::encode::errors::Routed;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::api::scratch::{self, Turn};
-use crate::db::diff::{Change, Difference};
+use crate::db::diff::Difference;
 use crate::db::mend::{Choices, MendError};
 use crate::db::outcome::StatementResult;
 use crate::db::upload::Room;
-use crate::http::{Reply, Request};
+use crate::http::Request;
 use crate::node::{Accept, Format};
-use crate::past::requests::Page;
-use crate::past::revert::{self, Planned, Refusal, Revert};
+use crate::past::revert::{self, Page, Planned, Refusal, Revert};
 use crate::past::{Archive, Moment};
 use crate::stop::Stop;
 
@@ -45,24 +45,18 @@ struct Rehearsal {
 }
 
 /// Describes what a revert would do, or why it would be refused.
-pub(in crate::api) fn preview(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    past::on_leader(api, request, params, Carried::AsSent(&[]), |request| {
-        let mut turn = api.scratch.turn(params.timeout)?;
-        let Rehearsal { mut described, script, .. } = rehearse(api, request, params, &mut turn)?;
-        described["refusal"] = json!(script.err().map(|error| error.to_string()));
-        Ok(members::json_reply(&described, params))
-    })
+pub(in crate::api) fn preview(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
+    let mut turn = api.scratch.turn(params.timeout)?;
+    let Rehearsal { mut described, script, .. } = rehearse(api, request, params, &mut turn)?;
+    described["refusal"] = json!(script.err().map(|error| error.to_string()));
+    Ok(api.served(members::json_reply(&described, params)))
 }
 
 /// Takes the entry back, and describes what that did.
-pub(in crate::api) fn revert(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Transfer) {
-        return answer;
-    }
-    match apply(api, request, params) {
-        Ok(described) => api.served(members::json_reply(&described, params)),
-        Err(failure) => api.fail(failure, request, params),
-    }
+pub(in crate::api) fn revert(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.lead(request, params, Carried::AsSent(&[]), Task::Transfer)?;
+    Ok(api.served(members::json_reply(&apply(api, request, params)?, params)))
 }
 
 fn apply(api: &Api, request: &Request<'_>, params: &Params) -> Result<Value, Failure> {
@@ -99,14 +93,14 @@ fn open(
     stop: &Stop,
 ) -> Result<(Revert, Archive), Failure> {
     let (entry, board) = (params.index, past::board(api)?);
-    let timeline = board.timeline()?;
+    let timeline = board.own_timeline()?;
     if entry == 0 {
         return Err(Failure::Text(400, NO_ENTRY.to_owned()));
     }
     if request.header("If-Match").is_some_and(|it| it != "*" && it.trim_matches('"') != timeline) {
         return Err(Failure::Text(412, OUTDATED.to_owned()));
     }
-    let mut archive = board.open_archive(&timeline, stop)?;
+    let mut archive = board.archive_of(&timeline, stop)?;
     let revert = Revert { entry, request: params.request, choices: Choices::default() };
     revert.reach(&mut archive, 0, |last| page(api, last))??;
     Ok((revert, archive))
@@ -136,7 +130,7 @@ impl revert::Site for Site<'_> {
     fn state(&mut self, entry: u64) -> Result<PathBuf, Failure> {
         let folder = self.scratch()?;
         fs::create_dir(&folder).map_err(scratch::failed)?;
-        let state = self.archive.rebuild(entry, &folder, &mut drop)?;
+        let state = self.archive.build(entry, &folder, &mut drop)?;
         self.bytes = fs::metadata(&state).map_err(scratch::failed)?.len();
         Ok(state)
     }
@@ -169,7 +163,7 @@ fn rehearse(
 ) -> Result<Rehearsal, Failure> {
     let (entry, client, stop) = (params.index, request.client.clone(), Stop::default());
     let (revert, archive) = open(api, request, params, &stop)?;
-    archive.locate(Moment::Before(entry))?;
+    archive.locate_asking(Moment::Before(entry), |_, _| false)?;
     let work = |room: &Room| {
         let archive = &archive.leaving(room.reserve);
         let mut site = Site { api, room, archive, files: 0, bytes: 0 };
@@ -195,12 +189,7 @@ fn rehearse(
 }
 
 fn describe(difference: &Difference) -> Value {
-    let change = match difference.change() {
-        Change::Added => "added",
-        Change::Removed => "removed",
-        Change::Redefined => "redefined",
-        Change::Changed => "changed",
-    };
+    let change = difference.change().word();
     let rows = difference.rows.as_ref().map(|rows| {
         json!({ "added": rows.added.rows, "removed": rows.removed.rows, "changed": rows.changed.rows })
     });

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::api::cluster::members;
 use crate::api::encode::errors::Failure;
+use crate::api::encode::errors::Routed;
 use crate::api::params::Params;
 use crate::api::{Api, scratch};
 use crate::db::inventory::{self, Element};
@@ -21,14 +22,14 @@ use crate::db::rehearse::{self, RehearsalError};
 use crate::db::splitter::Statements;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::db::work::Interrupter;
-use crate::http::{Reply, Request};
+use crate::http::Request;
 use crate::os;
 use crate::stop::Stop;
 
 /// The names that a script drops or rewrites are held in memory. No real schema has as many.
 const NAMES_BYTES_MAX: usize = 256 << 10;
 
-pub(in crate::api) fn inspect(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn inspect(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let (client, stop) = (request.client.clone(), Stop::default());
     let interrupter = Interrupter::default();
     let brakes = (stop.clone(), interrupter.clone());
@@ -37,11 +38,8 @@ pub(in crate::api) fn inspect(api: &Api, request: &mut Request<'_>, params: &Par
         brakes.1.interrupt();
     };
     let work = |room: &Room| check(&mut request.body, room, stop, interrupter);
-    let turn = api.scratch.turn(params.timeout);
-    match turn.and_then(|mut turn| turn.fill(move || client.is_gone(), halt, work)) {
-        Ok(described) => api.served(members::json_reply(&described, params)),
-        Err(failure) => api.fail(failure, request, params),
-    }
+    let described = api.scratch.turn(params.timeout)?.fill(move || client.is_gone(), halt, work)?;
+    Ok(api.served(members::json_reply(&described, params)))
 }
 
 fn check(

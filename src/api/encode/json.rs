@@ -8,6 +8,7 @@ use std::io::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
 /// Appends `"text"`.
 #[inline]
@@ -235,6 +236,12 @@ impl Indenter {
 fn new_line(out: &mut Vec<u8>, depth: usize) {
     out.push(b'\n');
     out.resize(out.len() + 4 * depth, b' ');
+}
+
+/// Leaves out the fields of an object that are null.
+pub(in crate::api) fn without_nulls(mut object: Value) -> Value {
+    object.as_object_mut().into_iter().for_each(|all| all.retain(|_, value| !value.is_null()));
+    object
 }
 
 #[cfg(test)]

@@ -2,11 +2,16 @@
 //!
 //! Text errors match those of Go's HTTP library, because scripts compare them. They end in a
 //! newline and have a `nosniff` header.
+//!
+//! Marks responses that may lack acknowledged writes.
+//!
+//! A node without a leader may not know whether its last log entries are committed. It still serves
+//! reads at level none, and adds a header as a warning.
 
-use std::io::{self, Read};
 use std::time::Duration;
 
 use crate::http::{Content, Push, Reply};
+use crate::streams::Holding;
 
 /// The JSON content type, spelled as in rqlite.
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
@@ -19,6 +24,9 @@ pub(in crate::api) const NOT_DONE: u16 = 503;
 
 /// Initial capacity of the header list, enough for most responses.
 const HEADERS: usize = 8;
+
+/// Header with the number of local log entries that the response does not reflect.
+const HEADER: &str = "X-QUORLITE-UNAPPLIED";
 
 pub(in crate::api) fn empty(status: u16) -> Reply {
     Reply { status, headers: Vec::with_capacity(HEADERS), content: Content::Empty }
@@ -72,12 +80,6 @@ pub(in crate::api) fn served_by(mut reply: Reply, address: &str) -> Reply {
 
 /// Keeps `permit` until a streamed response is sent.
 pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Reply {
-    struct Holding<P>(Box<dyn Read + Send>, P);
-    impl<P> Read for Holding<P> {
-        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            self.0.read(buffer)
-        }
-    }
     let content = match reply.content {
         content @ (Content::Empty | Content::Bytes(_)) => content,
         Content::Stream { length, source } => {
@@ -89,4 +91,10 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
         })),
     };
     Reply { content, ..reply }
+}
+
+pub(in crate::api) fn note(reply: &mut Reply, unapplied: u64) {
+    if unapplied > 0 {
+        reply.headers.push((HEADER, unapplied.to_string().into()));
+    }
 }

@@ -9,13 +9,15 @@
 //! {"results":[{"types":{"id":"integer"},"rows":[{"id":1}]}]}
 //! ```
 
+use std::io;
+
 use super::json::{indent, push_array, push_double, push_integer, push_string, push_unsigned};
 use super::reply::SQL_FAILED;
 use super::table::Table;
 use super::text::Text;
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
-use crate::http::Reply;
+use crate::http::{Outlet, Reply};
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub(in crate::api) struct Form {
     pub(in crate::api) exact: bool,
     /// Like `exact`, but also keeps infinity apart from text, and text that is not UTF-8.
     pub(in crate::api) lossless: bool,
+    /// In a format other than JSON, puts `'` before text that a spreadsheet would run.
+    pub(in crate::api) no_formulas: bool,
     pub(in crate::api) timings: bool,
     pub(in crate::api) pretty: bool,
     /// Whether every error shows in the status, or else aborts the connection.
@@ -198,6 +202,27 @@ impl Row for Held<'_> {
     }
 }
 
+/// A connection, or memory. The methods are those of [`Outlet`].
+pub(in crate::api) trait Sink {
+    fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
+    fn has_begun(&self) -> bool;
+    fn set_status(&mut self, status: u16);
+}
+
+impl Sink for Outlet<'_> {
+    fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
+        Outlet::send(self, part, is_wanted)
+    }
+
+    fn has_begun(&self) -> bool {
+        Outlet::has_begun(self)
+    }
+
+    fn set_status(&mut self, status: u16) {
+        Outlet::set_status(self, status);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,6 +235,7 @@ mod tests {
         stored: false,
         exact: false,
         lossless: false,
+        no_formulas: false,
         timings: false,
         pretty: false,
         fails: false,

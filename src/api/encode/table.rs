@@ -103,25 +103,21 @@ impl Table {
     }
 
     fn push_heading(&self, out: &mut Vec<u8>, first: Option<&dyn Row>) {
-        let kind = |place: usize, column: &Column| match first {
-            Some(row) if column.declared.is_empty() && row.text_bytes(place).is_some() => {
-                "text".to_owned()
-            }
-            Some(row) if column.declared.is_empty() => storage_class(&row.cell(place)).to_owned(),
-            Some(_) | None => column.declared.clone(),
+        let kind = |place: usize| match (first, self.columns[place].declared.as_str()) {
+            (Some(row), "") if row.text_bytes(place).is_some() => "text",
+            (Some(row), "") => storage_class(&row.cell(place)),
+            (_, declared) => declared,
         };
         if self.form.associative {
             out.extend(b"\"types\":");
             push_object(out, &self.columns, &self.places, |out, place| {
-                push_string(out, &kind(place, &self.columns[place]));
+                push_string(out, kind(place));
             });
         } else {
             out.extend(b"\"columns\":");
             push_array(out, &self.columns, |out, column| push_string(out, &column.name));
             out.extend(b",\"types\":");
-            push_array(out, self.columns.iter().enumerate(), |out, (place, column)| {
-                push_string(out, &kind(place, column));
-            });
+            push_array(out, 0..self.columns.len(), |out, place| push_string(out, kind(place)));
         }
         out.push(b',');
         // An older server ignores the parameter, so the client needs this confirmation.

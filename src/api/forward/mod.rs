@@ -10,41 +10,40 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `remote` | looks up the leader |
 //! | `attempt` | a single attempt |
 //! | `verdict` | classifies failures and decides on retries |
-//! | `wire`, `encrypted`, `pool` | socket I/O, TLS, idle connections |
+//! | `wire`, `pool` | socket I/O, TLS, idle connections |
 //! | `headers` | relayed headers and the target URI |
 //! | `counts` | the maps `cluster` and `proxy` of `/debug/vars` |
 //! | `gate` | the receiving side, on the Raft listener |
 
 mod attempt;
 mod counts;
-mod encrypted;
 mod gate;
 mod headers;
 mod pool;
-pub(super) mod remote;
 mod verdict;
 mod wire;
 
 use std::fmt;
 use std::io::Read;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-pub use gate::{Admits, Gate};
-pub use verdict::Fate;
-pub use wire::Watch;
-
-use crate::http::{Method, Reply};
+use crate::http::{Client, Method, Reply};
+use crate::node::Handle;
+use crate::os;
 use crate::tls::Caller;
 use attempt::{Attempt, Failed};
 use pool::{Link, Pool};
 use verdict::Patience;
+
+pub use gate::{Admits, Gate};
+pub use verdict::Fate;
+pub use wire::Watch;
 
 pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
 
@@ -233,3 +232,77 @@ fn look_for_another(failed: &Leader, until: Instant, find: &dyn Fn() -> Lookup) 
         sleep(LOOK_EVERY);
     }
 }
+
+/// Finds the leader and forwards requests to it.
+pub(crate) struct Remote {
+    pub(crate) node: Handle,
+    pub(crate) forwarder: Forwarder,
+}
+
+impl Remote {
+    /// Looks up the leader. Waits briefly if the leadership is being handed over.
+    pub(crate) fn find(&self) -> Lookup {
+        match self.look() {
+            Lookup::Nobody => {
+                self.node.await_hand_over();
+                self.look()
+            }
+            found @ (Lookup::Here | Lookup::There(_)) => found,
+        }
+    }
+
+    /// Waits briefly if this node was elected but cannot serve yet.
+    fn look(&self) -> Lookup {
+        let began = Instant::now();
+        loop {
+            if self.node.is_leader() {
+                return Lookup::Here;
+            }
+            let cluster = self.node.cluster();
+            if cluster.leader.as_ref() != Some(&cluster.id) {
+                let leader = cluster.leader();
+                return leader.map_or(Lookup::Nobody, |leader| {
+                    Lookup::There(Leader {
+                        raft_address: leader.raft_address.clone(),
+                        http_address: leader.http_address.clone(),
+                    })
+                });
+            }
+            if began.elapsed() >= TAKING_OFFICE_MAX {
+                return Lookup::Nobody;
+            }
+            sleep(OFFICE_LOOK_EVERY);
+        }
+    }
+
+    /// Builds a check that cancels forwarding if the client leaves or the target loses leadership.
+    pub(crate) fn watch(&self, client: Client) -> Watch {
+        let node = self.node.clone();
+        let lost_since = Mutex::new(None);
+        Arc::new(move |raft_address| {
+            if client.is_gone() {
+                return Err("the client has gone".to_owned());
+            }
+            let leads =
+                node.cluster().leader().is_some_and(|leader| leader.raft_address == raft_address);
+            let mut since = os::lock(&lost_since);
+            if leads {
+                *since = None;
+                return Ok(());
+            }
+            if since.get_or_insert_with(Instant::now).elapsed() < LOST_LEADER_MAX {
+                return Ok(());
+            }
+            Err("it lost leadership and has not responded".to_owned())
+        })
+    }
+}
+
+/// Polling interval while waiting for this node to start serving.
+const OFFICE_LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// How long to keep waiting for a response from a node that lost leadership.
+const LOST_LEADER_MAX: Duration = Duration::from_secs(5);
+
+/// How long to wait for this node to start serving after it wins an election.
+const TAKING_OFFICE_MAX: Duration = Duration::from_secs(1);

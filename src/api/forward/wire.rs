@@ -2,14 +2,19 @@
 //!
 //! ureq formats and parses the messages, and this file does the socket I/O. It is needed because
 //! retry safety depends on the bytes sent, and because waits must be cancellable. It resolves names
-//! only when connecting, uses no proxy and never retries. TLS is in `encrypted`.
+//! only when connecting, uses no proxy and never retries. It speaks TLS too.
 //!
 //! The leader may respond before it has read a whole upload (invalid file, disk full). The
 //! connection then becomes *deaf*: it stops relaying the upload, still reads the response, and is
 //! not reused.
+//!
+//! With TLS the guarantees are the same. Sending starts when the kernel accepts the first
+//! encrypted byte. The leader cannot read a request whose last bytes were not accepted, because a
+//! partial record cannot be decrypted. Records without application data, such as session tickets,
+//! are consumed and not mistaken for a response.
 
 use std::fmt;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
-use rustix::net::SendFlags;
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags};
 use ureq::config::Config;
 use ureq::http::Uri;
 use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
@@ -26,9 +31,8 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Error, Timeout};
 
-use crate::os;
-use crate::outbound;
 use crate::tls::{self, Caller, Session};
+use crate::{os, outbound};
 
 /// Interval between cancellation checks while waiting.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -136,7 +140,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    addresses.sort_by_key(SocketAddr::is_ipv6);
+    crate::sorting::by_key(&mut addresses, SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {
@@ -284,4 +288,131 @@ fn is_cut(kind: ErrorKind) -> bool {
         kind,
         ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted
     )
+}
+
+impl Line {
+    /// Completes the TLS handshake, if TLS is on, before `deadline`. Sends no request data.
+    fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
+        let Some(mut session) = self.session.take() else { return Ok(()) };
+        let socket = &mut Socket { stream: &self.stream, has_sent: None };
+        loop {
+            let flags = match send(&mut session, socket).and_then(|_| session.receive(socket)) {
+                _ if !session.is_shaking_hands() && !session.wants_to_send() => break,
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(_) => continue,
+                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+                Err(_) if session.wants_to_send() => PollFlags::OUT,
+                Err(_) => PollFlags::IN,
+            };
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            self.is_ready(flags, left.min(Duration::from_millis(500)))?;
+        }
+        self.session = Some(session);
+        Ok(())
+    }
+
+    fn send_encrypted(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
+        let mut taken = 0;
+        while taken < amount {
+            let Some(session) = &mut self.session else { return Ok(()) };
+            taken += session.write(&[IoSlice::new(&self.buffers.output()[taken..amount])])?;
+            self.flush(timeout)?;
+        }
+        Ok(())
+    }
+
+    /// Sends all pending TLS records.
+    fn flush(&mut self, timeout: NextTimeout) -> Result<(), Error> {
+        loop {
+            let Some(session) = &mut self.session else { return Ok(()) };
+            let has_sent = Some(&self.signals.has_sent);
+            match send(session, &mut Socket { stream: &self.stream, has_sent }) {
+                Ok(()) => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.wait(PollFlags::OUT, timeout)?;
+                }
+                Err(error) => return Err(Error::Io(error)),
+            }
+        }
+    }
+
+    /// Receives without blocking. Returns whether data or the end of the stream is available.
+    fn has_encrypted_input(&mut self) -> io::Result<bool> {
+        let Some(session) = &mut self.session else { return Ok(true) };
+        let socket = &mut Socket { stream: &self.stream, has_sent: None };
+        while !session.has_input() {
+            match session.receive(socket) {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                // A broken session counts as the end of the stream.
+                Err(_) => return Ok(true),
+            }
+        }
+        Ok(true)
+    }
+
+    fn receive_encrypted(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
+        loop {
+            let Some(session) = &mut self.session else { return Ok(0) };
+            match session.read(self.buffers.input_append_buf()) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                done => return done.map_err(Error::Io),
+            }
+            match session.receive(&mut Socket { stream: &self.stream, has_sent: None }) {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.wait(PollFlags::IN, timeout)?;
+                }
+                Err(error) => return Err(Error::Io(error)),
+            }
+        }
+    }
+}
+
+/// Sends pending TLS records until the socket would block.
+fn send(session: &mut Session, socket: &mut Socket<'_>) -> io::Result<()> {
+    while session.wants_to_send() {
+        match session.send(socket) {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// The non-blocking socket under TLS.
+struct Socket<'s> {
+    stream: &'s TcpStream,
+    /// Set when the kernel accepts the first byte.
+    has_sent: Option<&'s AtomicBool>,
+}
+
+impl Read for Socket<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::net::recv(self.stream, buffer, RecvFlags::DONTWAIT)?.0)
+    }
+}
+
+impl Write for Socket<'_> {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(buffer)])
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        let nothing = &mut SendAncillaryBuffer::default();
+        let count = rustix::net::sendmsg(self.stream, parts, nothing, flags)?;
+        if let Some(has_sent) = self.has_sent {
+            has_sent.store(true, Ordering::Relaxed);
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

@@ -13,6 +13,7 @@ use crate::api::body::{Body, WEIGHT_FREE};
 use crate::api::copies::backup;
 use crate::api::dispatch::refusal_of;
 use crate::api::encode::errors;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{FORWARD_BYTES, refusal};
@@ -41,41 +42,41 @@ const KNEX_AGENT: &str = "node-fetch";
 const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
                           lead to an upgraded node";
 
-pub(in crate::api) fn pipeline(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    api.serve_stream(request, params, Endpoint::Pipeline).unwrap_or_else(|refusal| refusal)
+pub(in crate::api) fn pipeline(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.serve_stream(request, params, Endpoint::Pipeline)
 }
 
-pub(in crate::api) fn cursor(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    api.serve_stream(request, params, Endpoint::Cursor).unwrap_or_else(|refusal| refusal)
+pub(in crate::api) fn cursor(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.serve_stream(request, params, Endpoint::Cursor)
 }
 
-pub(in crate::api) fn execute(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    api.serve_stream(request, params, Endpoint::Execute).unwrap_or_else(|refusal| refusal)
+pub(in crate::api) fn execute(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.serve_stream(request, params, Endpoint::Execute)
 }
 
-pub(in crate::api) fn batch(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    api.serve_stream(request, params, Endpoint::Batch).unwrap_or_else(|refusal| refusal)
+pub(in crate::api) fn batch(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    api.serve_stream(request, params, Endpoint::Batch)
 }
 
 /// Tells a probing client that this version of the protocol exists.
-pub(in crate::api) fn probe(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::text(200, "Hrana over HTTP, in JSON")
+pub(in crate::api) fn probe(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+    Ok(reply::text(200, "Hrana over HTTP, in JSON"))
 }
 
 /// Says that the process answers. `/readyz` says more.
-pub(in crate::api) fn health(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::empty(200)
+pub(in crate::api) fn health(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+    Ok(reply::empty(200))
 }
 
-pub(in crate::api) fn version(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::text(200, &format!("quorlited {VERSION}"))
+pub(in crate::api) fn version(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+    Ok(reply::text(200, &format!("quorlited {VERSION}")))
 }
 
 /// libSQL's name for `/db/backup?fmt=sql`.
-pub(in crate::api) fn dump(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
+pub(in crate::api) fn dump(api: &Api, request: &mut Request<'_>, _: &Params) -> Routed {
     (request.path, request.query) = ("/db/backup".to_owned(), "fmt=sql".to_owned());
     let params = Params::parse(&request.query).expect("it is valid");
-    backup::backup(api, request, &params)
+    Ok(api.reply(backup::backup(api, request, &params), request, &params))
 }
 
 /// Gives an error of the rest of the API the form that Hrana's clients read.
@@ -119,7 +120,7 @@ impl Api {
         request: &mut Request<'_>,
         params: &Params,
         endpoint: Endpoint,
-    ) -> Result<Reply, Reply> {
+    ) -> Routed {
         let mut caller = self.caller(request, params)?;
         let Body { bytes, held } = self.body(request, params)?;
         caller.held = held;

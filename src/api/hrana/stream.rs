@@ -1,14 +1,20 @@
 //! Runs the requests of one body in its session.
 //!
 //! All requests become steps before the first runs. So a body that is refused has done nothing.
+//!
+//! Refuses state that a request sets and loses at once, because it also closes its session.
+//!
+//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as if
+//! the state were there: a rename breaks foreign keys, or a table is dropped whose copy is gone.
 
 use super::baton::{Baton, Kept};
-use super::closing;
 use super::parse::{Pipeline, Request, Sql, Statement};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
-use crate::db::class::Class;
+use crate::db::class::{self, Class};
+use crate::db::connection::has_recursive_triggers;
+use crate::db::pragmas::{Pragma, Use, is_on};
 use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
 use crate::db::splitter::Splitter;
 use crate::memory::{Held, Short};
@@ -26,6 +32,9 @@ const STEP_BYTES: u64 = 400;
 
 const GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
                     has changed, or the node had too many";
+
+const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
+                              need it";
 
 /// Who may do what in one request.
 pub(super) struct Caller {
@@ -208,7 +217,7 @@ impl Api {
                 Prepared::Steps(steps, _) => steps.as_mut_slice(),
                 Prepared::Autocommit | Prepared::Done(_) => &mut [],
             });
-            closing::refuse_lost_state(steps.collect(), is_alone);
+            refuse_lost_state(steps.collect(), is_alone);
         }
         let (count, mut responses) = (prepared.len(), Vec::with_capacity(prepared.len()));
         for request in prepared {
@@ -385,5 +394,50 @@ impl Preparing<'_> {
         let Caller { held, visit, .. } = &mut *self.caller;
         let short = |short: Short| StreamError::Session(SessionError::Memory(short));
         held.grow_to(held.bytes() + bytes, &visit.patience).map_err(short)
+    }
+}
+
+/// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
+fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
+    if !steps.iter().all(|step| only_prepares(step)) {
+        return;
+    }
+    let is_alone = is_alone && steps.len() == 1;
+    for step in steps {
+        let (what, way_out) = match (step.class(), Pragma::of(&step.statement.sql)) {
+            (Class::Create, _) => ("temporary object", IN_ONE_SESSION),
+            (Class::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
+                if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
+                    continue;
+                }
+                ("setting", "send it with the statements that need it, or set -recursive-triggers")
+            }
+            (Class::Pragma, Some(Pragma { used: Use::Steer, value: Some(value), .. }))
+                if is_on(value) =>
+            {
+                ("setting", IN_ONE_SESSION)
+            }
+            (class, _) if class.begins() && is_alone => {
+                ("transaction", "use the client's transaction() or batch()")
+            }
+            _ => continue,
+        };
+        let message = format!(
+            "the client closes its session with this request, so the {what} would be lost before \
+             any statement could use it: {way_out}"
+        );
+        step.kind = Kind::invalid("SESSION_CLOSES", &message);
+    }
+}
+
+/// Whether the step neither reads nor writes the database.
+fn only_prepares(step: &Step) -> bool {
+    let sql = &step.statement.sql;
+    match step.class() {
+        Class::Create => class::creates_temporary(sql),
+        Class::Pragma => {
+            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.used != Use::Ask)
+        }
+        class => class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_)),
     }
 }

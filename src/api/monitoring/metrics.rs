@@ -10,10 +10,11 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::api::Api;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
 use crate::api::params::Params;
 use crate::backup::Board;
-use crate::http::{Count, Counters, Reply, Request, Tally};
+use crate::http::{Count, Counters, Request, Tally};
 use crate::node::{Cluster, Status};
 use crate::stats::{self, Sample};
 
@@ -57,7 +58,7 @@ impl Api {
 }
 
 /// Returns all counters in the layout of Go's expvar package.
-pub(in crate::api) fn vars(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn vars(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
     let mut maps = maps(&api.samples_in_maps());
     let arguments = std::env::args_os().map(|one| without_secret(&one.to_string_lossy()));
     maps.insert("cmdline".to_owned(), arguments.collect());
@@ -67,7 +68,7 @@ pub(in crate::api) fn vars(api: &Api, _: &mut Request<'_>, params: &Params) -> R
         .filter(|(name, _)| params.key.as_ref().is_none_or(|key| key == *name))
         .map(|(name, map)| format!("{}: {map}", json!(name)))
         .collect();
-    reply::bytes(format!("{{\n{}\n}}\n", lines.join(",\n")).into_bytes())
+    Ok(reply::bytes(format!("{{\n{}\n}}\n", lines.join(",\n")).into_bytes()))
 }
 
 /// Hides inline JSON and URLs, because they may hold a token or a password.
@@ -109,31 +110,25 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
         .map(|(row, value)| (row.group, row.key, row.help, row.is_gauge(), value))
         .chain(derived)
         .chain(listener)
-        .map(|(map, key, help, is_gauge, value)| Sample {
-            group: Some(map),
-            key,
-            help,
-            is_gauge,
-            value,
-        })
+        .map(|(group, key, help, is_gauge, value)| (Some(group), key, help, is_gauge, value))
+        .map(|(group, key, help, is_gauge, value)| Sample { group, key, help, is_gauge, value })
         .collect()
 }
 
 /// Returns counters and gauges in the Prometheus text format.
-pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
+pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
     let mut text = String::new();
     for sample in api.samples() {
         push_metric(&mut text, sample);
     }
     for (name, help, values) in api.settings.backups.iter().flat_map(Board::labelled) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
-        text.extend(
-            values
-                .iter()
-                .map(|(label, it)| format!("quorlite_{name}{{target=\"{label}\"}} {it}\n")),
-        );
+        for (label, value) in values {
+            let label = label.replace('\\', "\\\\").replace('"', "\\\"");
+            text += &format!("quorlite_{name}{{target=\"{label}\"}} {value}\n");
+        }
     }
-    reply::bytes(text.into_bytes())
+    Ok(reply::bytes(text.into_bytes()))
 }
 
 fn push_metric(text: &mut String, sample: Sample) {
@@ -238,8 +233,8 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     all
 }
 
-pub(in crate::api) fn licenses(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::bytes(license_text().into_bytes())
+pub(in crate::api) fn licenses(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+    Ok(reply::bytes(license_text().into_bytes()))
 }
 
 fn license_text() -> String {

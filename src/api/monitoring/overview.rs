@@ -12,9 +12,10 @@ use super::{activity, health};
 use crate::api::Api;
 use crate::api::cluster::members::json_reply;
 use crate::api::encode::dates::moment;
+use crate::api::encode::errors::Routed;
 use crate::api::params::Params;
 use crate::backup::Board;
-use crate::http::{Reply, Request};
+use crate::http::Request;
 use crate::node::Member;
 use crate::os;
 
@@ -22,7 +23,7 @@ use crate::os;
 const ASK_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the members' reports by id, and the last hour.
-pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
     let cluster = api.node.cluster();
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
         let others = cluster.members.values().filter(|member| member.id != cluster.id);
@@ -47,7 +48,7 @@ pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) 
         "members": members,
         "last_hour": last_hour,
     });
-    json_reply(&overview, params)
+    Ok(json_reply(&overview, params))
 }
 
 fn ask(api: &Api, member: &Member, leads: bool) -> Value {

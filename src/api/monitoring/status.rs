@@ -13,11 +13,13 @@ use super::metrics;
 use crate::api::cluster::members::json_reply;
 use crate::api::cluster::scrub;
 use crate::api::encode::dates::moment;
+use crate::api::encode::errors::Routed;
+use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
 use crate::api::params::Params;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
-use crate::http::{Reply, Request};
+use crate::http::Request;
 use crate::node::{DatabaseStatus, Status};
 use crate::utc;
 use crate::{auth, db, duration, os, stats};
@@ -26,12 +28,12 @@ use crate::{auth, db, duration, os, stats};
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the status tree, or the part that `key` selects.
-pub(in crate::api) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
     let tree = tree(api);
-    match &params.key {
+    Ok(match &params.key {
         None => json_reply(&tree, params),
         Some(key) => reply::bytes(select(&tree, key).to_string().into_bytes()),
-    }
+    })
 }
 
 /// Returns the value at a dotted path, or an empty object if there is none.
@@ -103,7 +105,7 @@ fn cluster(api: &Api, status: &Status) -> Value {
 fn http(api: &Api) -> Value {
     let (queue, sequence_number) = api.queue.state();
     let (waiting, waiting_max) = api.waiters.figures();
-    let mut http = json!({
+    without_nulls(json!({
         "watch": { "waiting": waiting, "waiting_max": waiting_max },
         "auth": if api.settings.users.is_some() { "enabled" } else { "disabled" },
         "bind_addr": api.settings.http_bind_address,
@@ -119,14 +121,9 @@ fn http(api: &Api) -> Value {
             "permissions": route.permission.names(),
         })).collect::<Vec<_>>(),
         "tls": tls(api),
-    });
-    if let Some(users) = &api.settings.users {
-        http["users"] = self::users(&users.state());
-    }
-    if let Some(origin) = &api.settings.allow_origin {
-        http["allow_origin"] = json!(origin);
-    }
-    http
+        "users": api.settings.users.as_ref().map(|all| users(&all.state())),
+        "allow_origin": api.settings.allow_origin,
+    }))
 }
 
 fn tls(api: &Api) -> Value {
@@ -144,16 +141,13 @@ fn tls(api: &Api) -> Value {
 
 /// Describes the users file without revealing any user.
 fn users(state: &auth::State) -> Value {
-    let mut users = json!({
+    without_nulls(json!({
         "path": state.path,
         "count": state.users,
         "loaded_at": moment(state.loaded),
-    });
-    if let Some((when, why)) = &state.refused {
-        users["refused_at"] = json!(moment(*when));
-        users["refused"] = json!(why);
-    }
-    users
+        "refused_at": state.refused.as_ref().map(|(when, _)| moment(*when)),
+        "refused": state.refused.as_ref().map(|(_, why)| why),
+    }))
 }
 
 fn node(api: &Api) -> Value {
@@ -318,7 +312,7 @@ fn raft(api: &Api, status: &Status) -> Value {
 fn peers(api: &Api) -> Value {
     let peers = api.node.peers().into_iter().map(|peer| {
         let link = peer.link;
-        let mut value = json!({
+        let value = json!({
             "addr": link.address,
             "appends": link.appends,
             "bodies_waiting": link.bodies_waiting,
@@ -327,20 +321,12 @@ fn peers(api: &Api) -> Value {
             "failures": link.failures,
             "messages": link.messages,
             "reachable": link.is_reachable.unwrap_or(false),
+            "match_index": peer.matched,
+            "last_contact": link.last_contact.map(duration::print),
+            "last_error": link.last_error,
+            "snapshot": link.snapshot.map(|(sent, bytes)| json!({ "sent": sent, "bytes": bytes })),
         });
-        if let Some(index) = peer.matched {
-            value["match_index"] = json!(index);
-        }
-        if let Some(silence) = link.last_contact {
-            value["last_contact"] = json!(duration::print(silence));
-        }
-        if let Some(error) = link.last_error {
-            value["last_error"] = json!(error);
-        }
-        if let Some((sent, bytes)) = link.snapshot {
-            value["snapshot"] = json!({ "sent": sent, "bytes": bytes });
-        }
-        (peer.id, value)
+        (peer.id, without_nulls(value))
     });
     Value::Object(peers.collect())
 }

@@ -2,13 +2,17 @@
 //!
 //! This file classifies the outcome, and the queue decides when to retry. A batch that may have
 //! been written is never retried.
+//!
+//! Extracts statement errors from the leader's response to a queued batch.
+//!
+//! The response may contain many rows, so it is parsed as a stream and only the errors are kept.
 
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::time::Duration;
 
-use super::answer;
-use crate::api::forward::remote::Remote;
-use crate::api::forward::{Fate, Outgoing, Passed, Terms, Upload};
+use serde::Deserialize;
+
+use crate::api::forward::{Fate, Outgoing, Passed, Remote, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::http::{Content, Method, Reply};
@@ -66,11 +70,10 @@ impl Delivery {
         payload: &[u8],
         credentials: Option<&str>,
     ) -> Result<Vec<Failure>, Undelivered> {
-        if !self.remote.node.is_leader() {
-            let forwarded = self.forward(payload, credentials);
-            if let Some(result) = forwarded {
-                return result;
-            }
+        if !self.remote.node.is_leader()
+            && let Some(result) = self.forward(payload, credentials)
+        {
+            return result;
         }
         let batch = Batch {
             statements,
@@ -168,9 +171,23 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
 }
 
 fn read(answer: impl Read) -> Result<Vec<Failure>, Undelivered> {
-    answer::read(answer).map_err(|error| {
+    failures_in(answer).map_err(|error| {
         Undelivered::Unknown(format!("the leader's answer cannot be read: {error}"))
     })
+}
+
+/// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
+fn failures_in(answer: impl Read) -> serde_json::Result<Vec<Failure>> {
+    let answer: Said = serde_json::from_reader(BufReader::new(answer))?;
+    Ok(failures(answer.results.into_iter().map(|result| result.error)))
+}
+
+/// A response, or one result in it.
+#[derive(Deserialize)]
+struct Said {
+    error: Option<String>,
+    #[serde(default)]
+    results: Vec<Self>,
 }
 
 #[cfg(test)]
@@ -199,5 +216,17 @@ mod tests {
         assert!(matches!(judge(reply(429, "guesses")), Err(Undelivered::Refused(_))));
         assert!(matches!(judge(reply(413, "too large")), Err(Undelivered::Lost(413, _))));
         assert!(matches!(judge(reply(503, "stopping")), Err(Undelivered::Refused(_))));
+    }
+
+    #[test]
+    fn errors_are_found_amid_results() {
+        let answer = r#"{"results":[{"rows_affected":1},{"columns":["error"],"values":[["x"]]},
+            {"error":"no such table: \"a\""},{},{"error":"full"}],"time":0.5}"#;
+        let found = failures_in(answer.as_bytes()).unwrap();
+        let found: Vec<_> = found.iter().map(|found| (found.statement, &*found.why)).collect();
+        assert_eq!(found, [(2, "no such table: \"a\""), (4, "full")]);
+        for cut in ["", "{\"results\":[{}", "502 bad gateway"] {
+            assert!(failures_in(cut.as_bytes()).is_err(), "{cut:?}");
+        }
     }
 }

@@ -9,6 +9,7 @@ use super::pending::{Item, Unwritten, must_be_alone};
 use super::{Message, count};
 use crate::api::Api;
 use crate::api::body::{self, Form, Submission};
+use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, Endpoint, Envelope};
 use crate::api::params::{Flag, Params};
@@ -20,48 +21,40 @@ use crate::stats::{self, Stat};
 
 impl Api {
     /// Queues a request and responds with its sequence number.
-    pub(in crate::api) fn enqueue(&self, request: &mut Request<'_>, params: &Params) -> Reply {
+    pub(in crate::api) fn enqueue(&self, request: &mut Request<'_>, params: &Params) -> Routed {
         let started = Instant::now();
         stats::add(Stat::QueuedExecutions, 1);
         let waits = params.has(Flag::Wait);
-        let body = match self.body(request, params) {
-            Ok(body) => body,
-            Err(refusal) => return refusal,
-        };
+        let body = self.body(request, params)?;
         let is_empty = body.bytes.is_empty();
         // Go writes a list that was never filled as `null`.
         let is_null = body.bytes.trim_ascii() == b"null";
         let patience = self.patience(request, params);
-        let body = match body.weighed(Form::Json, &patience, true) {
-            Ok(body) => body,
-            Err(refusal) => return refusal,
-        };
+        let body = body.weighed(Form::Json, &patience, true)?;
         let submission = match body::parse_json(body, &self.settings.limits) {
             Ok(submission) => submission,
             // An empty array with `wait` waits for the writes already queued.
             Err(bad) if waits && !is_empty && (is_null || matches!(bad, BadBody::NoStatements)) => {
                 Submission::without_body(Vec::new(), &self.memory)
             }
-            Err(bad) => return body::refuse(&bad),
+            Err(bad) => return Ok(body::refuse(&bad)),
         };
         if submission.statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
-            return self.disallowed(form(Endpoint::Execute, params));
+            return Ok(self.disallowed(form(Endpoint::Execute, params)));
         }
-        if let Some(refusal) = self.refuse_if_legacy(&submission.statements) {
-            return refusal;
-        }
+        self.refuse_if_legacy(&submission.statements).map_or(Ok(()), Err)?;
         if let Some(why) = self.node.astray().or_else(|| self.node.superseded()) {
-            return reply::text(503, &why);
+            return Ok(reply::text(503, &why));
         }
         let has_leader =
             params.has(Flag::NoLeader) || self.queue.has_written_lately() || self.node.has_leader();
         if !has_leader {
             stats::add(Stat::LeaderNotFound, 1);
-            return reply::text(503, "leader not found");
+            return Ok(reply::text(503, "leader not found"));
         }
         stats::add(Stat::QueuedStatementsIn, count(&submission.statements));
         let credentials = request.header("Authorization").map(str::to_owned);
-        self.put(submission, credentials, params, started)
+        Ok(self.put(submission, credentials, params, started))
     }
 
     fn put(
@@ -71,13 +64,8 @@ impl Api {
         params: &Params,
         started: Instant,
     ) -> Reply {
-        let (waiter, result) = if params.has(Flag::Wait) {
-            stats::add(Stat::QueuedWaits, 1);
-            let (sender, receiver) = bounded(1);
-            (Some(sender), Some(receiver))
-        } else {
-            (None, None)
-        };
+        stats::add(Stat::QueuedWaits, params.has(Flag::Wait).into());
+        let (waiter, result) = params.has(Flag::Wait).then(|| bounded(1)).unzip();
         let is_alone = must_be_alone(&submission.statements);
         let (unwritten, number) = (&self.queue.signs.unwritten, count(&submission.statements));
         unwritten.fetch_add(number, Ordering::Relaxed);

@@ -14,7 +14,6 @@
 //!
 //! The request's thread parses the statements. The batch payload is the requests' JSON, joined.
 
-mod answer;
 mod deliver;
 mod enqueue;
 mod pending;
@@ -30,7 +29,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use self::deliver::{Delivery, Failure, Undelivered};
 use self::pending::{Item, Pending, Unwritten};
 use super::Limits;
-use super::forward::remote::Remote;
+use super::forward::Remote;
 use super::guards::limits::instructions;
 use crate::command::{Statement, parse_statements};
 use crate::os;

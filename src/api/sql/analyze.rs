@@ -9,6 +9,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Instant;
 
 use crate::api::body::Submission;
+use crate::api::encode::errors::Routed;
 use crate::api::encode::json::{indent, push_array, push_double, push_string};
 use crate::api::encode::reply;
 use crate::api::guards::memory::{READ_BYTES, refusal};
@@ -16,7 +17,7 @@ use crate::api::params::{Flag, Params};
 use crate::api::{Api, body};
 use crate::command::Statement;
 use crate::db::lexer::{Kind, Token, Tokens};
-use crate::http::{Method, Reply, Request};
+use crate::http::{Method, Request};
 use crate::node::ReadError;
 use crate::os;
 
@@ -28,36 +29,23 @@ const JULIAN_DAY_1970: f64 = 2_440_587.5;
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
 /// Returns the rewritten form of each statement, or its syntax error.
-pub(in crate::api) fn sql(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn sql(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let started = Instant::now();
     let Submission { statements, held: _held, .. } = if request.method == Method::Get {
-        let Some(sql) = &params.sql else { return reply::text(400, "query not specified") };
+        let sql = params.sql.as_ref().ok_or_else(|| reply::text(400, "query not specified"))?;
         Submission::without_body(vec![Statement::plain(sql.clone())], &api.memory)
     } else {
-        let body = match api.body(request, params) {
-            Ok(body) => body,
-            Err(refusal) => return refusal,
-        };
-        match api.parse(request, params, body, body::Form::Json) {
-            Ok(submission) => submission,
-            Err(refusal) => return refusal,
-        }
+        let body = api.body(request, params)?;
+        api.parse(request, params, body, body::Form::Json)?
     };
-    let mut job = match api.job(READ_BYTES, request, params) {
-        Ok(job) => job,
-        Err(refusal) => return refusal,
-    };
+    let mut job = api.job(READ_BYTES, request, params)?;
     let errors: Result<Vec<_>, ReadError> = job
         .run(|| statements.iter().map(|statement| api.node.syntax_error(&statement.sql)).collect());
     if let Some(short) = job.shortage() {
-        return refusal(short);
+        return Ok(refusal(short));
     }
-    let errors = match errors {
-        Ok(errors) => errors,
-        Err(error) => return api.fail(error.into(), request, params),
-    };
     let mut out = b"{\"results\":".to_vec();
-    push_array(&mut out, statements.iter().zip(&errors), |out, (statement, error)| {
+    push_array(&mut out, statements.iter().zip(&errors?), |out, (statement, error)| {
         push_analysis(out, statement, error.as_deref(), params);
     });
     if params.has(Flag::Timings) {
@@ -65,7 +53,7 @@ pub(in crate::api) fn sql(api: &Api, request: &mut Request<'_>, params: &Params)
         push_double(&mut out, started.elapsed().as_secs_f64());
     }
     out.push(b'}');
-    reply::bytes(if params.has(Flag::Pretty) { indent(&out) } else { out })
+    Ok(reply::bytes(if params.has(Flag::Pretty) { indent(&out) } else { out }))
 }
 
 fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, params: &Params) {

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use super::keys;
 use crate::api::Api;
 use crate::api::body::{Form as BodyForm, Submission};
+use crate::api::encode::errors::Routed;
+use crate::api::encode::reply;
 use crate::api::encode::results::{self, Endpoint, Envelope, Form};
 use crate::api::encode::rows::{self, Answering, Counted};
-use crate::api::encode::{behind, reply};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{FORWARD_BYTES, READ_BYTES, refusal};
 use crate::api::params::{self, Flag, Origin, Params};
@@ -36,19 +37,16 @@ const RESULTS_BYTES_BUFFERED: u64 = 32 << 10;
 const OUTCOME_BYTES: u64 = 16;
 
 /// Runs statements that write.
-pub(in crate::api) fn execute(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn execute(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     if params.has(Flag::Queue) {
         return api.enqueue(request, params);
     }
     params.origin.count(Stat::Executions, 1);
     let started = Instant::now();
     let form = form(Endpoint::Execute, params);
-    let submission = match api.submission(request, params, BodyForm::JsonOrText, form, None) {
-        Ok(submission) => submission,
-        Err(answer) => return answer,
-    };
+    let submission = api.submission(request, params, BodyForm::JsonOrText, form, None)?;
     stats::add(Stat::ExecuteStatements, count(submission.statements.iter()));
-    api.write(request, params, submission, Call { form, level: Level::Strong, started })
+    Ok(api.write(request, params, submission, Call { form, level: Level::Strong, started }))
 }
 
 /// Runs statements that only read, once.
@@ -57,45 +55,36 @@ pub(super) fn read_once(
     request: &mut Request<'_>,
     params: &Params,
     call: Call,
-) -> Reply {
+) -> Routed {
     let Call { form, level, .. } = call;
-    let submission = match api.submission(request, params, BodyForm::JsonOrText, form, Some(level))
-    {
-        Ok(submission) => submission,
-        Err(answer) => return answer,
-    };
+    let submission = api.submission(request, params, BodyForm::JsonOrText, form, Some(level))?;
     stats::add(Stat::QueryStatements, count(submission.statements.iter()));
-    api.read(request, params, submission, call)
+    Ok(api.read(request, params, submission, call))
 }
 
 /// Runs statements of both kinds, through the log if one of them writes.
-pub(in crate::api) fn request(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn request(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     let started = Instant::now();
     let form = form(Endpoint::Request, params);
     let level = api.level(params);
-    let submission = match api.submission(request, params, BodyForm::Json, form, Some(level)) {
-        Ok(submission) => submission,
-        Err(answer) => return answer,
-    };
+    let submission = api.submission(request, params, BodyForm::Json, form, Some(level))?;
     stats::add(Stat::RequestStatements, count(submission.statements.iter()));
     let call = Call { form, level, started };
     if level == Level::Strong || keys::is_keyed(request) {
-        return api.write(request, params, submission, call);
+        return Ok(api.write(request, params, submission, call));
     }
-    let is_read_only = api.job(0, request, params).and_then(|mut job| {
-        let is_read_only = job.run(|| api.node.is_read_only(&submission.statements));
-        // What can never be compiled is no read, and fails as a write.
-        if job.shortage() == Some(Short::Now) { Err(refusal(Short::Now)) } else { Ok(is_read_only) }
-    });
-    let is_read_only = match is_read_only {
-        Ok(is_read_only) => is_read_only,
-        Err(refusal) => return refusal,
-    };
-    match is_read_only {
+    let mut job = api.job(0, request, params)?;
+    let is_read_only = job.run(|| api.node.is_read_only(&submission.statements));
+    // What can never be compiled is no read, and fails as a write.
+    if job.shortage() == Some(Short::Now) {
+        return Ok(refusal(Short::Now));
+    }
+    drop(job);
+    Ok(match is_read_only {
         Ok(true) => api.read(request, params, submission, call),
         Ok(false) => api.write(request, params, submission, call),
         Err(error) => api.fail_results(error.into(), request, params, call.form),
-    }
+    })
 }
 
 /// The leader drops a forwarded write this much before its `timeout`. The follower waits no longer
@@ -139,9 +128,7 @@ impl Api {
         if level != Some(Level::None) && !self.node.is_leader() {
             let job = self.job(FORWARD_BYTES, request, params)?;
             let (sent, task) = (Carried::AsSent(sent), Task::Data(form));
-            if let Some(answer) = self.elsewhere(request, params, sent, task) {
-                return Err(reply::holding(answer, job));
-            }
+            self.lead(request, params, sent, task).map_err(|answer| reply::holding(answer, job))?;
         }
         let Some(body) = body else {
             let statements = params.sql.clone().map(Statement::plain).into_iter().collect();
@@ -255,7 +242,7 @@ impl Api {
             let _held = held;
             job.run(|| answering.run(outlet, count))
         }));
-        behind::note(&mut reply, unapplied);
+        reply::note(&mut reply, unapplied);
         self.served(form.labelled(reply))
     }
 
@@ -291,7 +278,7 @@ impl Api {
             Err(ReadError::NotLeader) => return Err(Unread::NotLeader),
             Err(error) => {
                 let mut refusal = self.fail_results(error.into(), request, params, form);
-                behind::note(&mut refusal, unapplied);
+                reply::note(&mut refusal, unapplied);
                 return Err(Unread::Refused(refusal));
             }
         };
@@ -356,6 +343,7 @@ pub(in crate::api) fn form(endpoint: Endpoint, params: &Params) -> Form {
         stored: params.has(Flag::Stored),
         exact: params.has(Flag::Exact),
         lossless: params.has(Flag::Lossless),
+        no_formulas: params.has(Flag::NoFormulas),
         timings: params.has(Flag::Timings),
         pretty: params.has(Flag::Pretty),
         fails: params.has(Flag::Fail),

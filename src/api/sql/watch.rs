@@ -1,3 +1,5 @@
+//! `/db/query`: chooses the format, and whether the read waits for a change.
+//!
 //! `/db/query?watch`: a read that waits until its result differs from the client's.
 //!
 //! A request waits on the node that the client called, and runs again after each change there. A
@@ -5,18 +7,20 @@
 //! leader. Between two runs a request holds its thread and its statements, and nothing else.
 
 use std::io::{self, Cursor};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::statements::{Call, Unread};
+use super::statements::{Call, Unread, form, read_once};
 use crate::api::Api;
 use crate::api::body::{Form as BodyForm, Submission};
 use crate::api::copies::conditions::is_known;
-use crate::api::encode::reply::SQL_FAILED;
-use crate::api::encode::sink::Sink;
+use crate::api::encode::errors::Routed;
+use crate::api::encode::reply::{self, SQL_FAILED};
+use crate::api::encode::results::{Endpoint, Form, Sink};
 use crate::api::encode::tag::Tag;
-use crate::api::encode::{behind, reply};
+use crate::api::encode::text::Text;
 use crate::api::guards::memory::{FORWARD_BYTES, refusal};
-use crate::api::params::{Origin, Params};
+use crate::api::params::{Flag, Origin, Params};
 use crate::command::Statement;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Content, Method, Reply, Request};
@@ -45,29 +49,40 @@ const TOO_MANY: &str =
 
 const BEHIND: &str = "a long write keeps the leader from applying the newest change: try again";
 
+/// Of three connections, two may wait. The third is for the writes that they wait for. The usual
+/// 320 connections of a small box then allow 213 waiters.
+const WAITERS_OF_CONNECTIONS: (usize, usize) = (2, 3);
+
+/// The limit until that of the listener is known.
+const WAITERS_DEFAULT: usize = 200;
+
+/// A waiter rests this many times as long as all would need for a query like its own. So a flood of
+/// writes costs a tenth of one core at most.
+const REST_PER_WORK: u32 = 10;
+
+/// The least rest. It covers the work on a request that is not measured.
+const REST_MIN: Duration = Duration::from_millis(10);
+
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
-pub(super) fn watch(
+fn watch(
     api: &Api,
     request: &mut Request<'_>,
     params: &Params,
     call: Call,
     wait: Duration,
-) -> Reply {
-    let submission = match watched(api, request, params, call) {
-        Ok(submission) => submission,
-        Err(refusal) => return refusal,
-    };
+) -> Routed {
+    let submission = watched(api, request, params, call)?;
     // A follower may have applied a change before its leader has. It asks only once for each.
     if params.origin == Origin::Node && api.node.wait_applied(params.timeout / 2).is_err() {
-        return reply::busy(BEHIND);
+        return Ok(reply::busy(BEHIND));
     }
     let look = |request: &mut Request<'_>| look(api, request, params, &submission, call);
     if request.header("If-None-Match").is_none() {
-        return look(request);
+        return Ok(look(request));
     }
     let is_forwarded = params.origin == Origin::Node;
     let Some(waiter) = api.waiters.enter() else {
-        return if is_forwarded { look(request) } else { reply::busy(TOO_MANY) };
+        return Ok(if is_forwarded { look(request) } else { reply::busy(TOO_MANY) });
     };
     // A follower waits for the leader's response until `timeout`.
     let wait = if is_forwarded { wait.min(params.timeout / 2) } else { wait };
@@ -84,25 +99,21 @@ pub(super) fn watch(
             rest(api, request, deadline.min(os::now() + waiter.rest_after(work)));
         }
         if is_over {
-            return reply;
+            return Ok(reply);
         }
         drop(reply);
         is_first = false;
         loop {
             let left = deadline.saturating_duration_since(os::now());
-            match api.node.await_change(seen, left.min(CHECK_EVERY)) {
-                Err(error) => return api.fail(error.into(), request, params),
-                Ok(_) if request.client.is_gone() => {
-                    return api.fail(ReadError::ClientGone.into(), request, params);
-                }
-                Ok(has_changed) if has_changed || left.is_zero() => break,
-                Ok(_) => {}
+            let has_changed = api.node.await_change(seen, left.min(CHECK_EVERY))?;
+            if request.client.is_gone() {
+                return Err(ReadError::ClientGone.into());
+            } else if has_changed || left.is_zero() {
+                break;
             }
         }
         // The user may have lost the permission meanwhile.
-        if let Some(refusal) = api.refusal_of_query(request) {
-            return refusal;
-        }
+        api.refusal_of_query(request).map_or(Ok(()), Err)?;
     }
 }
 
@@ -119,11 +130,8 @@ fn watched(
     } else {
         let body = api.body(request, params)?;
         if body.bytes.len() > BODY_BYTES_MAX {
-            let kib = BODY_BYTES_MAX >> 10;
-            return Err(reply::text(
-                413,
-                &format!("watch takes up to {kib} KiB of SQL: use a view"),
-            ));
+            let text = format!("watch takes up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
+            return Err(reply::text(413, &text));
         }
         api.parse(request, params, body, BodyForm::JsonOrText)?
     };
@@ -161,14 +169,12 @@ fn look(
         Ok(begun) => begun,
         Err(Unread::Refused(refusal)) => return refusal,
         Err(Unread::NotLeader) => {
-            return match api.job(FORWARD_BYTES, request, params) {
-                Ok(job) => {
-                    let reply =
-                        api.retry_elsewhere(request, params, &submission.payload, call.form);
-                    reply::holding(reply, job)
-                }
-                Err(refusal) => refusal,
+            let job = match api.job(FORWARD_BYTES, request, params) {
+                Ok(job) => job,
+                Err(refusal) => return refusal,
             };
+            let reply = api.retry_elsewhere(request, params, &submission.payload, call.form);
+            return reply::holding(reply, job);
         }
     };
     let (mut whole, mut tag) = (Whole::default(), Tag::default());
@@ -193,7 +199,7 @@ fn look(
         let ago = api.node.replaced_ago().map(|ago| ago.as_millis().to_string());
         reply.headers.extend(ago.map(|ago| (REPLACED, ago.into())));
     }
-    behind::note(&mut reply, unapplied);
+    reply::note(&mut reply, unapplied);
     api.served(reply)
 }
 
@@ -227,5 +233,89 @@ impl Sink for Whole {
 
     fn set_status(&mut self, status: u16) {
         self.status = Some(status);
+    }
+}
+
+pub(in crate::api) struct Waiters {
+    count: AtomicUsize,
+    max: AtomicUsize,
+}
+
+/// A request's place among the waiters.
+pub(in crate::api) struct Waiter<'w>(&'w Waiters);
+
+impl Default for Waiters {
+    fn default() -> Self {
+        Self { count: 0.into(), max: WAITERS_DEFAULT.into() }
+    }
+}
+
+impl Waiters {
+    pub(in crate::api) fn share_connections(&self, connections_max: usize) {
+        let (waiters, connections) = WAITERS_OF_CONNECTIONS;
+        self.max.store(connections_max * waiters / connections, Ordering::Relaxed);
+    }
+
+    /// The number of waiters, and their limit.
+    pub(in crate::api) fn figures(&self) -> (usize, usize) {
+        (self.count.load(Ordering::Relaxed), self.max.load(Ordering::Relaxed))
+    }
+
+    pub(in crate::api) fn enter(&self) -> Option<Waiter<'_>> {
+        let waiter = Waiter(self);
+        let before = self.count.fetch_add(1, Ordering::Relaxed);
+        (before < self.max.load(Ordering::Relaxed)).then_some(waiter)
+    }
+}
+
+impl Waiter<'_> {
+    /// How long to rest after a query that took this much processor time.
+    fn rest_after(&self, work: Duration) -> Duration {
+        let waiters = u32::try_from(self.0.figures().0).unwrap_or(u32::MAX);
+        work.saturating_mul(waiters.saturating_mul(REST_PER_WORK)).max(REST_MIN)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Runs statements that only read.
+pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+    let started = Instant::now();
+    let text = Text::named(params.text.as_deref());
+    let text = text.map_err(|bad| reply::text(400, &bad.to_string()))?;
+    let fails = params.has(Flag::Fail) || text.is_some() || params.watch.is_some();
+    let form = Form { fails, text, ..form(Endpoint::Query, params) };
+    let level = api.level(params);
+    let reply = match params.watch {
+        Some(wait) => watch(api, request, params, Call { form, level, started }, wait),
+        None => read_once(api, request, params, Call { form, level, started }),
+    }?;
+    // An older leader ignores the parameters that it does not know.
+    let header = |wanted| reply.headers.iter().find(|(name, _)| *name == wanted);
+    let lacks_text = text.is_some() && header("Content-Type").is_none_or(|it| it.1 == reply::JSON);
+    if reply.status == 200 && (lacks_text || params.watch.is_some() && header("ETag").is_none()) {
+        let sentence = "the leader is too old for watch and format: upgrade it, or use level=none";
+        return Ok(reply::text(501, sentence));
+    }
+    Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_box_takes_two_hundred_waiters_and_they_share_a_tenth_of_a_core() {
+        let (waiters, work) = (Waiters::default(), Duration::from_millis(1));
+        waiters.share_connections(320);
+        let mut all: Vec<_> = std::iter::from_fn(|| waiters.enter()).collect();
+        assert_eq!(waiters.figures(), (213, 213));
+        assert_eq!(all[0].rest_after(work), 10 * 213 * work);
+        all.truncate(1);
+        assert_eq!(all[0].rest_after(work), REST_MIN);
     }
 }

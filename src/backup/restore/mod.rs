@@ -14,25 +14,22 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `config` | the configuration file |
-//! | `error` | why a restore fails |
-//! | `storing` | refusing a command that would overwrite the copy |
+//! | `config` | the configuration file; refusing a command that would overwrite the copy |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
 
 pub(super) mod config;
-mod error;
 mod install;
-mod storing;
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use self::config::Wanted;
-use self::error::{RestoreError, as_fields};
+use crate::backup::config::FileError;
 use crate::db::lineage::Lineage;
 use crate::node::Handle;
-use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Step, Wish};
+use crate::past::{
+    self, ArchiveError, Choice, Copies, FetchError, Location, Moment, Step, TimeError, Wish,
+};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::lock::DirectoryLock;
@@ -80,16 +77,7 @@ pub struct Restore {
 
 impl Restore {
     /// Fetches the copy if this data directory needs one. `file` is the configuration. A failure
-    /// leaves no data in the directory.
-    pub fn begin(
-        file: Option<&Path>,
-        directory: &Path,
-        stop: &Stop,
-    ) -> Result<Option<Self>, String> {
-        Self::begin_as(false, file, directory, stop).map_err(|error| error.to_string())
-    }
-
-    /// Like [`Self::begin`]. `joins` says whether the node may find a cluster that has data.
+    /// leaves no data in the directory. `joins` says whether the node may find a cluster with data.
     pub(crate) fn begin_as(
         joins: bool,
         file: Option<&Path>,
@@ -232,7 +220,7 @@ impl Restore {
         let is_named = wish.timeline.is_some();
         let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
         let origin = past::origin(locations, archive.timeline(), is_named, stop);
-        let (point, _) = archive.locate(moment)?;
+        let (point, _) = archive.locate_asking(moment, |_, _| false)?;
         archive.others().into_iter().for_each(&mut *warn);
         log::info!(
             "auto-restore: building the state after {point} from the archive{}",
@@ -275,4 +263,46 @@ fn sweep(done: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(durable::at(done, &error)),
         _ => Ok(()),
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error(transparent)]
+    Config(#[from] FileError),
+    #[error(transparent)]
+    Time(#[from] TimeError),
+    #[error("{}", as_fields(&.0.to_string()))]
+    Fetch(#[from] FetchError),
+    /// The data directory is locked, full or broken.
+    #[error(transparent)]
+    Local(#[from] io::Error),
+}
+
+impl RestoreError {
+    /// Whether a list of the backups would help the user.
+    pub(crate) const fn points_to_backups(&self) -> bool {
+        matches!(self, Self::Fetch(_))
+    }
+}
+
+impl From<ArchiveError> for RestoreError {
+    fn from(error: ArchiveError) -> Self {
+        Self::Fetch(error.into())
+    }
+}
+
+/// Turns advice about the client's options into advice about the configuration.
+fn as_fields(text: &str) -> String {
+    let field = |word: &str| match word.trim_end().strip_prefix("--timeline=") {
+        Some(name) => format!("\"timeline\": \"{name}\",{}", &word[word.trim_end().len()..]),
+        None => word.to_owned(),
+    };
+    let text: String = text.split_inclusive([' ', '\n']).map(field).collect();
+    text.replace("with restore --newest-copy", "by leaving out \"at\"")
+        .replace("use restore --newest-copy", "leave out the moment")
+        .replace("with --newest-copy", "without \"at\"")
+        .replace("--before", "\"before\":")
+        .replace("--at latest", "\"at\": \"latest\"")
+        .replace("--identity", "\"identity_file\"")
+        .replace("--timeline", "\"timeline\"")
 }

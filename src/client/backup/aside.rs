@@ -5,17 +5,17 @@
 //! name, so later runs neither count nor remove it.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::source::is_dump;
-use super::tag::cluster_in;
+use super::source::{cluster_in, is_dump};
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
+use crate::db::mirror::beside;
 use crate::db::upload;
 use crate::encrypt::is_encrypted;
 
@@ -107,12 +107,8 @@ impl Old {
         let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
         let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
         let named = |number: u64| {
-            let mut name = self.path.as_os_str().to_owned();
-            name.push(format!(".{}-{date}", reason.word()));
-            if number > 1 {
-                name.push(format!("-{number}"));
-            }
-            PathBuf::from(name)
+            let count = if number > 1 { format!("-{number}") } else { String::new() };
+            beside(&self.path, &format!(".{}-{date}{count}", reason.word()))
         };
         let is_free = |path: &PathBuf| {
             let beside = sidecar::path_of(path);
@@ -183,20 +179,15 @@ fn reason(
 
 /// Whether the file starts like a database, gzip, a dump or age. True if it is unreadable.
 fn may_hold_database(path: &Path) -> bool {
-    let mut start = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start));
-    read.is_err() || upload::may_be_file(&start) || is_dump(&start) || is_encrypted(&start)
+    let Ok(start) = inspect::start_of(path, START_BYTES) else { return true };
+    upload::may_be_file(&start) || is_dump(&start) || is_encrypted(&start)
 }
 
 /// Hard-links `old` to `new`, or renames it if linking fails. Never overwrites another file.
 fn name_also(old: &Path, new: &Path) -> io::Result<()> {
     match fs::hard_link(old, new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            if is_same(old, new) {
-                Ok(())
-            } else {
-                Err(error)
-            }
+            is_same(old, new).then_some(()).ok_or(error)
         }
         Err(_) => {
             File::create_new(new)?;

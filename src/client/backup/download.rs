@@ -13,6 +13,7 @@ use super::source::Form;
 use crate::client::connection::Answer;
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
+use crate::streams;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
@@ -69,10 +70,8 @@ pub(super) fn copy(
             start.extend_from_slice(&piece[..count.min(START_BYTES)]);
             let is_cut = count == 0 && announced.is_some_and(|announced| announced > 0);
             if !is_cut && !form.may_begin_with(&start) {
-                return Err(Broken::Failed(bad(format!(
-                    "the server did not send {}",
-                    form.noun()
-                ))));
+                let text = format!("the server did not send {}", form.noun());
+                return Err(Broken::Failed(bad(text)));
             }
         }
         if count == 0 {
@@ -119,13 +118,10 @@ fn bad(text: String) -> Failure {
 /// Fills the buffer unless the end comes first.
 pub(super) fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
-    while filled < buffer.len() {
-        match reader.read(&mut buffer[filled..]) {
-            Ok(0) => break,
-            Ok(count) => filled += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
+    while filled < buffer.len()
+        && let count @ 1.. = streams::read(reader, &mut buffer[filled..])?
+    {
+        filled += count;
     }
     Ok(filled)
 }

@@ -14,8 +14,7 @@ use super::delta::Base;
 use super::download::{self, Broken, Copied};
 use super::run::FileOrder;
 use super::seal::Sealer;
-use super::source::Form;
-use super::tag::cluster_in;
+use super::source::{Form, cluster_in};
 use super::target::Part;
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Patience};
 use crate::client::failure::{Failure, Status};
@@ -103,12 +102,8 @@ impl Request<'_> {
             known.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
         let answer_max = if self.form.vacuum { VACUUM_MAX } else { ANSWER_MAX };
         let call = Call {
-            method: "GET",
-            target: &self.target,
             headers: &headers,
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Moving(answer_max),
+            ..Call::get(&self.target).waiting(Patience::Moving(answer_max))
         };
         let answer = match &self.base {
             None => self.client.send(call),

@@ -11,8 +11,12 @@
 //! | remove the old sidecar            | the new backup, and a leftover             |
 //!
 //! A sidecar is never beside a file that it does not describe. The next run restores a missing one
-//! from its hidden name (`recover`). If there is no old backup, the sidecar is renamed first,
+//! from its hidden name. If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
+//!
+//! Restores sidecars that a killed run left under hidden names.
+//!
+//! A backup without its sidecar would count as a foreign file and never be removed.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -24,11 +28,11 @@ use super::claim::MODE;
 use super::target::{Folder, Part, Place};
 use crate::client::failure::{Failure, Status};
 use crate::client::sidecar::{self, Sidecar};
-use crate::client::terminal::warn;
+use crate::client::terminal::{Terminal, warn};
 use crate::storage::{copies, durable};
 
 /// Suffixes of the hidden names of the new and the old sidecar.
-pub(super) const NEW_SIDECAR: &str = ".json.part";
+const NEW_SIDECAR: &str = ".json.part";
 pub(super) const OLD_SIDECAR: &str = ".json.old";
 
 /// The paths involved in publishing.
@@ -159,6 +163,31 @@ impl Steps<'_> {
         match fs::rename(self.sidecar, self.old_sidecar) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             hidden => hidden,
+        }
+    }
+}
+
+impl Place {
+    /// Restores hidden sidecars and removes stale ones. The caller must exclude other runs.
+    pub(super) fn recover_sidecars(&self, terminal: Terminal) {
+        for kind in [NEW_SIDECAR, OLD_SIDECAR] {
+            let names = self.unfinished(kind);
+            let Some(hidden) = names.left() else { continue };
+            let _folder = Folder::lock(self.folder());
+            if let Some(sidecar) = Sidecar::read_at(hidden)
+                && let Some(name) = sidecar.name().filter(|name| self.pattern.has(name.as_ref()))
+            {
+                let backup = self.beside(name);
+                let described = sidecar::path_of(&backup);
+                let is_missing = fs::symlink_metadata(&described).is_err();
+                let fits = fs::metadata(&backup).is_ok_and(|found| sidecar.fits(found.len()));
+                if is_missing && fits && sidecar.describes(&backup, terminal).unwrap_or(false) {
+                    // If this fails the backup is never pruned, which only costs disk space.
+                    fs::rename(hidden, described).ok();
+                }
+            }
+            // The file may have been renamed above.
+            fs::remove_file(hidden).ok();
         }
     }
 }

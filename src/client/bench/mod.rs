@@ -14,7 +14,6 @@
 //! | sample   | histograms, percentiles, medians    |
 //! | report   | table and JSON output               |
 
-mod columns;
 mod copies;
 mod hrana;
 mod http;
@@ -23,17 +22,16 @@ mod rounds;
 mod sample;
 mod server;
 mod shop;
-mod url;
 mod workload;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use self::http::Url;
 use self::report::Line;
 use self::rounds::Requests;
 use self::server::Server;
 use self::shop::{CUSTOMERS_MAX, Shop};
-use self::url::Url;
 use self::workload::{Kind, Need, Workload};
 use super::failure::Failure;
 use super::session::Session;

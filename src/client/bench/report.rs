@@ -1,10 +1,9 @@
 //! Prints benchmark results as tables or JSON.
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::columns;
 use super::sample::Errors;
 use super::workload::LOAD;
 use super::{copies, rounds};
@@ -82,14 +81,14 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
     }
     if !requests.is_empty() {
         let headings = ["workload", "clients", "requests/s", "p50 us", "p99 us", "errors"];
-        columns::write(output, &headings, &requests)?;
+        write_columns(output, &headings, &requests)?;
     }
     if !copied.is_empty() {
         if !requests.is_empty() {
             writeln!(output)?;
         }
         let headings = ["workload", "MB", "wait ms", "seconds", "MB/s", "errors"];
-        columns::write(output, &headings, &copied)?;
+        write_columns(output, &headings, &copied)?;
     }
     for line in lines {
         if let Some(first) = &line.errors().first {
@@ -154,6 +153,40 @@ fn tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
+/// Writes rows under their headings, two blanks apart. The first column is flush left, all
+/// others, which hold numbers, are flush right. Every row has as many cells as `headings`.
+fn write_columns(
+    output: &mut dyn Write,
+    headings: &[&str],
+    rows: &[Vec<String>],
+) -> io::Result<()> {
+    let width = |column: usize| {
+        let cells = rows.iter().map(|row| row[column].chars().count());
+        cells.chain([headings[column].len()]).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..headings.len()).map(width).collect();
+    write_row(output, &widths, headings.iter().copied())?;
+    for row in rows {
+        write_row(output, &widths, row.iter().map(String::as_str))?;
+    }
+    Ok(())
+}
+
+fn write_row<'a>(
+    output: &mut dyn Write,
+    widths: &[usize],
+    cells: impl Iterator<Item = &'a str>,
+) -> io::Result<()> {
+    for (column, (cell, &width)) in cells.zip(widths).enumerate() {
+        if column == 0 {
+            write!(output, "{cell:<width$}")?;
+        } else {
+            write!(output, "  {cell:>width$}")?;
+        }
+    }
+    writeln!(output)
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::sample::Sample;
@@ -191,5 +224,13 @@ insert, 16 clients: first error: 503 leader not found
 ";
         assert_eq!(String::from_utf8(text).unwrap(), expected);
         assert!(lines.iter().all(|line| line.failed().is_some()), "nothing succeeded");
+    }
+
+    #[test]
+    fn columns_are_as_wide_as_their_widest_cell() {
+        let rows = [["a".to_owned(), "1".to_owned()], ["bcd".to_owned(), "2345".to_owned()]];
+        let mut text = Vec::new();
+        write_columns(&mut text, &["x", "n"], &rows.map(Vec::from)).unwrap();
+        assert_eq!(String::from_utf8(text).unwrap(), "x       n\na       1\nbcd  2345\n");
     }
 }

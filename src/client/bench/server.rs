@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::http::{self, Connection};
+use super::http::{self, Connection, Url};
 use super::shop::{self, Shop};
-use super::url::Url;
 use super::workload::{CREATE, DROP, Need, ROWS};
 use crate::client::failure::{Failure, Status};
 

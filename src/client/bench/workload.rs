@@ -4,9 +4,9 @@
 
 use serde_json::json;
 
+use super::hrana;
+use super::http::{self, Url};
 use super::shop::Action;
-use super::url::Url;
-use super::{hrana, http};
 use crate::client::failure::Failure;
 
 /// Rows in the table that queries read.

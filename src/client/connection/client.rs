@@ -9,23 +9,20 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ureq::http::Uri;
+use ureq::http::{self, Uri};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
-use ureq::{Agent, SendBody, Timeout, http};
+use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
-use super::answer::{Answer, TOO_MANY};
+use super::answer::{self, Answer, TOO_MANY};
 use super::lost::{self, Lost};
-use super::redirect;
 use super::settings::{Scheme, Settings};
 use super::wire::{Local, Watch, Wire};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::Doubt;
-use crate::duration;
-use crate::outbound;
-use crate::proxy;
-use crate::tls;
+use crate::streams;
+use crate::{duration, outbound, proxy, tls};
 
 /// The connect timeout.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -99,6 +96,20 @@ pub(in crate::client) struct Call<'a> {
     pub(in crate::client) patience: Patience,
 }
 
+impl<'a> Call<'a> {
+    pub(in crate::client) fn get(target: &'a str) -> Self {
+        Self { method: "GET", ..Self::post(target, Body::Empty, Effect::None) }
+    }
+
+    pub(in crate::client) fn post(target: &'a str, body: Body<'a>, effect: Effect) -> Self {
+        Self { method: "POST", target, headers: &[], body, effect, patience: Patience::Whole }
+    }
+
+    pub(in crate::client) fn waiting(self, patience: Patience) -> Self {
+        Self { patience, ..self }
+    }
+}
+
 /// An HTTP client that fails over between the nodes of a cluster.
 pub(in crate::client) struct Client {
     settings: Settings,
@@ -163,14 +174,7 @@ impl Client {
 
     /// Sends a GET request.
     pub(in crate::client) fn get(&mut self, target: &str) -> Result<Answer, Failure> {
-        self.send(Call {
-            method: "GET",
-            target,
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Whole,
-        })
+        self.send(Call::get(target))
     }
 
     /// Sends JSON.
@@ -180,8 +184,7 @@ impl Client {
         body: &[u8],
         effect: Effect,
     ) -> Result<Answer, Failure> {
-        let (body, patience) = (Body::Json(body), Patience::Whole);
-        self.send(Call { method: "POST", target, headers: &[], body, effect, patience })
+        self.send(Call::post(target, Body::Json(body), effect))
     }
 
     /// Sends a request to the current node and fails over if that is safe. Retries after status
@@ -291,7 +294,7 @@ impl Client {
             .map_err(|error| Lost::Here(Failure::usage(format!("{text} is no URL: {error}"))))?;
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.exchange(&url, user, call)?;
-            match redirect::next(&url, &answer) {
+            match answer::redirected(&url, &answer) {
                 None => return Ok(Answer { user: user.map(|(name, _)| name.clone()), ..answer }),
                 Some(Ok(next)) => url = next,
                 Some(Err(why)) => return Err(Lost::Unsent(format!("{}: {why}", place(&url)))),
@@ -310,7 +313,7 @@ impl Client {
         for (name, value) in call.headers {
             request = request.header(*name, value);
         }
-        // Credentials are also sent after a redirect, which normally names the leader. `redirect`
+        // Credentials are also sent after a redirect, which normally names the leader. `answer`
         // refuses a downgrade from https to http.
         if let Some((name, password)) = user {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
@@ -443,13 +446,8 @@ impl Read for Source<'_> {
             self.read += count as u64;
             return Ok(count);
         }
-        let count = self.inner.read(buffer).map_err(|error| {
-            let kind = error.kind();
-            if kind != io::ErrorKind::Interrupted {
-                self.failed = Some(error);
-            }
-            io::Error::from(kind)
-        })?;
+        let read = self.inner.read(buffer);
+        let count = read.map_err(|error| streams::set_aside(error, &mut self.failed))?;
         self.read += count as u64;
         self.is_whole |= self.length.map_or(count == 0, |length| self.read >= length);
         if self.is_whole && self.effect == Effect::Some {

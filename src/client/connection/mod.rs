@@ -9,7 +9,6 @@
 //! | client   | requests over `ureq`, with failover          |
 //! | answer   | responses and HTTP errors                    |
 //! | lost     | transport errors                             |
-//! | redirect | resolves redirects                           |
 //! | wire     | tracks whether a request was sent            |
 
 mod address;
@@ -17,7 +16,6 @@ mod answer;
 mod client;
 mod lost;
 mod password;
-mod redirect;
 mod settings;
 mod sources;
 #[cfg(test)]

@@ -80,6 +80,7 @@ impl Guard {
             milliseconds(grace),
         ];
         let mut guard = Command::new("/proc/self/exe");
+        // The server's program knows this name too, for it may be the installed client.
         guard.arg0("lock-guard").arg(GUARD).args(numbers.map(|number: i64| number.to_string()));
         let process = guard.args(words).envs(variables).process_group(0).spawn()?;
         let line = Arc::new(line);

@@ -113,10 +113,14 @@ impl Claim {
     }
 
     /// Returns the leader's clock, and how long ago its database was replaced.
-    pub(super) fn clock(&self, session: &mut Session) -> Result<(i64, Option<Duration>), Failure> {
+    pub(super) fn clock(
+        &self,
+        session: &mut Session,
+        time: Duration,
+    ) -> Result<(i64, Option<Duration>), Failure> {
         let body = json!([format!("SELECT {NOW}")]).to_string();
         let (target, body) = ("db/query?watch=1s", Body::Json(body.as_bytes()));
-        let (effect, patience) = (Effect::None, Patience::Within(self.lease / 8));
+        let (effect, patience) = (Effect::None, Patience::Within(time));
         let call = Call { method: "POST", target, headers: &[], body, effect, patience };
         let answer = session.client.send(call)?;
         let replaced = answer.header(REPLACED_HEADER).and_then(|text| text.parse().ok());

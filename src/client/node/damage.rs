@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::{fetch, read};
 use crate::backup;
-use crate::client::connection::{Answer, Body, Call, Effect, Patience};
-use crate::client::failure::{Failure, Status};
+use crate::client::connection::{Answer, Body, Call, Effect};
+use crate::client::failure::Failure;
 use crate::client::local::Local;
 use crate::client::past::{self, Origin};
 use crate::client::session::Session;
@@ -158,7 +158,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
         } else {
             "the others have changed since that backup, or it is a dump or was vacuumed: try another"
         };
-        return Err(Failure::new(Status::NotReady, format!("{healed}; {why}")));
+        return Err(Failure::not_ready(format!("{healed}; {why}")));
     }
     writeln!(session.output, "{healed}")?;
     session.output.flush()?;
@@ -181,23 +181,15 @@ fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
 }
 
 fn post<'a>(session: &mut Session, target: &'a str, body: Body<'a>) -> Result<Answer, Failure> {
-    let call = Call {
-        method: "POST",
-        target,
-        headers: &[],
-        body,
-        effect: Effect::Some,
-        patience: Patience::Whole,
-    };
+    let call = Call::post(target, body, Effect::Some);
     session.client.send(call)?.successful()
 }
 
 /// Fails if the database is damaged, so that scripts notice.
 fn damage(state: &Value) -> Result<(), Failure> {
     let damage = state["damage"].as_str();
-    damage.map_or(Ok(()), |what| {
-        Err(Failure::new(Status::NotReady, format!("the database is damaged: {what}")))
-    })
+    damage
+        .map_or(Ok(()), |what| Err(Failure::not_ready(format!("the database is damaged: {what}"))))
 }
 
 /// Fails if the nodes' databases differ. Without a majority, the correct one is unknown.
@@ -205,17 +197,13 @@ fn others(comparison: &Value) -> Result<(), Failure> {
     let names = comparison["nodes"].as_array().into_iter().flatten().map(text);
     let names = names.collect::<Vec<_>>().join(", ");
     match text(&comparison["result"]) {
-        "split" => Err(Failure::new(
-            Status::NotReady,
-            format!(
-                "no majority of the nodes holds the same ({names} were compared): do not repair any; \
+        "split" => Err(Failure::not_ready(format!(
+            "no majority of the nodes holds the same ({names} were compared): do not repair any; \
                  take a backup of each with noleader and compare them first"
-            ),
-        )),
-        "differ" => Err(Failure::new(
-            Status::NotReady,
-            format!("this node matches the majority, unlike {names}: run quorlite repair there"),
-        )),
+        ))),
+        "differ" => Err(Failure::not_ready(format!(
+            "this node matches the majority, unlike {names}: run quorlite repair there"
+        ))),
         _ => Ok(()),
     }
 }

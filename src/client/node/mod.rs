@@ -2,27 +2,18 @@
 //!
 //! | file   | commands                   |
 //! |--------|----------------------------|
-//! | status | status                     |
-//! | nodes  | nodes, leader              |
-//! | ready  | ready                      |
-//! | orders | remove, stepdown, snapshot |
+//! | reports | status, nodes, leader, ready |
+//! | orders | remove, stepdown, snapshot, takeover, rejoin |
 //! |        | promote, demote            |
 //! | damage | scrub, repair              |
-//! | takeover | takeover, rejoin         |
 
 mod damage;
-mod nodes;
 mod orders;
-mod ready;
-mod status;
-mod takeover;
+mod reports;
 
 pub(super) use damage::{Repair, Scrub};
-pub(super) use nodes::{Leader, Nodes};
-pub(super) use orders::{Assign, Remove, Snapshot, Stepdown};
-pub(super) use ready::Ready;
-pub(super) use status::Status;
-pub(super) use takeover::{Rejoin, Takeover};
+pub(super) use orders::{Assign, Rejoin, Remove, Snapshot, Stepdown, Takeover};
+pub(super) use reports::{Leader, Nodes, Ready, Status};
 
 use serde_json::Value;
 

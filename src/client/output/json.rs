@@ -70,7 +70,7 @@ fn keys(columns: &[String]) -> Vec<String> {
 pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let mut places: Vec<usize> = (0..rows.columns.len()).collect();
     // The stable sort keeps duplicate names in order.
-    places.sort_by(|a, b| rows.columns[*a].cmp(&rows.columns[*b]));
+    crate::sorting::by(&mut places, |a, b| rows.columns[*a].cmp(&rows.columns[*b]));
     let is_last = |at: &usize| {
         let next = places.get(at + 1);
         next.is_none_or(|next| rows.columns[*next] != rows.columns[places[*at]])

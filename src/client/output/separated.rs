@@ -13,10 +13,7 @@ use std::io::{self, Write};
 use super::Style;
 use super::cell::Cell;
 use crate::client::results::Rows;
-use crate::separated::{self, TSV_NULL, escaped, within_quotes};
-
-/// Spreadsheets treat text that starts with one of these as a formula.
-const FORMULA_SIGNS: [char; 7] = ['=', '+', '-', '@', '\t', '\r', '\n'];
+use crate::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
 pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
@@ -24,8 +21,7 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
     let needs_quotes = |text: &str| separated::needs_quotes(text, null);
     let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
     let plain = |text: Cow<'_, str>| -> String {
-        let is_formula = style.has_no_formulas && text.starts_with(FORMULA_SIGNS);
-        format!("{}{text}", if is_formula { "'" } else { "" })
+        format!("{}{text}", if style.has_no_formulas { formula_guard(&text) } else { "" })
     };
     let field = |cell: Cell<'_>| match cell {
         Cell::Null => null.to_owned(),

@@ -2,6 +2,8 @@
 //!
 //! Control characters are escaped so that each row stays on one line. The rqlite-compatible style
 //! leaves newlines raw, as rqlite's shell does.
+//!
+//! `name = value`, a line for each value and an empty line between rows.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -98,6 +100,23 @@ fn repeat(output: &mut dyn Write, many: &[u8], mut count: usize) -> io::Result<(
         let now = count.min(many.len());
         output.write_all(&many[..now])?;
         count -= now;
+    }
+    Ok(())
+}
+
+pub(super) fn write_lines(
+    output: &mut dyn Write,
+    style: &Style,
+    rows: &Rows<'_>,
+) -> io::Result<()> {
+    let longest = rows.columns.iter().map(|name| name.width()).max().unwrap_or(0);
+    let padded = |name: &String| format!("{}{name}", " ".repeat(longest - name.width()));
+    let names: Vec<String> = rows.columns.iter().map(padded).collect();
+    for (number, row) in rows.values.iter().enumerate() {
+        output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
+        for (name, raw) in names.iter().zip(row) {
+            writeln!(output, "{name} = {}", Cell::of(raw).text(style.null_or("NULL")))?;
+        }
     }
     Ok(())
 }

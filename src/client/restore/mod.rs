@@ -5,20 +5,12 @@
 //! | file     | purpose                                   |
 //! |----------|-------------------------------------------|
 //! | source   | the input file or stream                  |
-//! | upload   | sends it and interprets the response      |
-//! | delta    | sends only the pages that differ          |
-//! | live     | summarises the live database              |
-//! | compare  | compares the file with the live database  |
-//! | describe | the `--dry-run` report                    |
-//! | question | asks before data is overwritten           |
+//! | upload   | sends it, or only the pages that differ   |
+//! | describe | `--dry-run`: the file and the live database |
 //! | table    | `restore --table`                         |
 //! | undo     | the `undo` command                        |
 
-mod compare;
-mod delta;
 mod describe;
-mod live;
-pub(super) mod question;
 pub(super) mod source;
 mod table;
 mod undo;
@@ -37,9 +29,8 @@ use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
-use super::local::Local;
+use super::local::{self, Broken, Local};
 use super::past::Past;
-use super::reindex::{self, Broken};
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -137,15 +128,10 @@ struct Common {
     json: bool,
 }
 
-/// The upload endpoint and the verb for the summary.
-struct Way {
-    target: &'static str,
-    verb: &'static str,
-}
-
 /// A finished upload.
 struct Done {
-    way: Way,
+    /// The verb for the summary.
+    verb: &'static str,
     bytes: u64,
     /// The changes made by SQL text, as JSON. Null for a database.
     written: Value,
@@ -238,16 +224,15 @@ impl Restore {
         let source = source.replaced(mended.as_ref().map(Unfinished::path))?;
         let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
-        let way = Way { target: "db/load", verb: "restored" };
         let (client, terminal) = (&mut session.client, session.terminal);
         let sent = if self.delta {
-            delta::send(client, origin, &source, terminal)?
+            upload::send_delta(client, origin, &source, terminal)?
         } else {
-            upload::send(client, &ancestry::target(way.target, origin), &source, terminal)?
+            upload::send(client, &ancestry::target("db/load", origin), &source, terminal)?
         };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
-        let done = Done { way, bytes, written, kind, started };
+        let done = Done { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
 
@@ -269,14 +254,10 @@ impl Restore {
             Some(clear) => clear.sidecar.clone(),
             None => Sidecar::proven(&path, session.terminal)?,
         };
-        let found = reindex::check(&name, &path, self.broken(), session.terminal).map_err(hint)?;
+        let found =
+            local::check_reindexed(&name, &path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
-        let live = if self.offline { None } else { Some(live::ask(&mut session.client)) };
-        let (live, failure) = match live {
-            Some(Ok(live)) => (Some(live), None),
-            Some(Err(failure)) => (None, Some(failure)),
-            None => (None, None),
-        };
+        let live = (!self.offline).then(|| describe::ask(&mut session.client)).transpose();
         let description = Description {
             name: &name,
             found: &found,
@@ -284,7 +265,7 @@ impl Restore {
             sidecar: sidecar.as_ref(),
             modified,
             is_encrypted: source.clear().is_some(),
-            live: live.as_ref(),
+            live: live.as_ref().ok().and_then(Option::as_ref),
         };
         if self.common.json {
             writeln!(session.output, "{}", description.json())?;
@@ -292,7 +273,7 @@ impl Restore {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        failure.map_or(Ok(()), Err)
+        live.map(drop)
     }
 }
 
@@ -309,17 +290,14 @@ impl Boot {
         }
         let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
-        let way = Way { target: "boot", verb: "booted from" };
-        let target = ancestry::target(way.target, &ancestry::of(&self.file));
+        let target = ancestry::target("boot", &ancestry::of(&self.file));
         let Sent { answer, bytes } =
             upload::send(&mut session.client, &target, &source, session.terminal)?;
         let said = answer.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
-            return Err(Failure::refused(
-                "the answer is not what a server of this API gives; is the port right?",
-            ));
+            return Err(Failure::not_of_this_api());
         }
-        let done = Done { way, bytes, written: Value::Null, kind, started };
+        let done = Done { verb: "booted from", bytes, written: Value::Null, kind, started };
         self.common.report(&source, &done, session)
     }
 }
@@ -338,7 +316,9 @@ impl Common {
             return Ok(None);
         }
         Sidecar::proven(path, session.terminal)?;
-        reindex::check(&source.name(), path, broken, session.terminal).map(Some).map_err(hint)
+        local::check_reindexed(&source.name(), path, broken, session.terminal)
+            .map(Some)
+            .map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
@@ -349,7 +329,7 @@ impl Common {
         found: Option<Found>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if !is_stdin && !self.yes && question::has_listener()? {
+        if !is_stdin && !self.yes && super::session::has_listener()? {
             ask(source, found.as_ref(), session)?;
         }
         Ok(found.map(|found| found.kind))
@@ -372,7 +352,7 @@ impl Common {
             writeln!(session.output, "{object}")?;
             return Ok(());
         }
-        let (verb, bytes) = (done.way.verb, done.bytes);
+        let (verb, bytes) = (done.verb, done.bytes);
         let text = format!("{verb} {name} on {node}, {bytes} bytes in {seconds:.2}s");
         session.terminal.remark(text);
         Ok(())
@@ -381,10 +361,11 @@ impl Common {
 
 /// Describes what will be replaced and waits for a yes.
 fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
-    let sizes = |totals| format!(" ({})", live::sizes(totals));
-    let live = live::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
+    let sizes = |totals| format!(" ({})", describe::sizes(totals));
+    let live =
+        describe::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
     let held = match found {
-        Some(found) => sizes(live::totals(&found.elements()?)),
+        Some(found) => sizes(describe::totals(&found.elements()?)),
         None => String::new(),
     };
     let (name, node) = (source.name(), session.client.node());
@@ -398,7 +379,7 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
         // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
     };
-    question::ask(&what)
+    super::session::confirm(&what)
 }
 
 /// Parses the response and returns the changes made by SQL text.

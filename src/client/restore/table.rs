@@ -7,13 +7,13 @@
 use std::io::Write as _;
 
 use super::source::Source;
-use super::{question, upload};
+use super::upload;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::interrupt::Unfinished;
 use crate::client::local::Local;
 use crate::client::results::Received;
-use crate::client::session::Session;
+use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
 use crate::db::diff::{Change, Purpose};
@@ -59,7 +59,7 @@ pub(super) struct Tables<'a> {
 
 impl Tables<'_> {
     pub(super) fn restore(&self, file: &Local, session: &mut Session) -> Result<(), Failure> {
-        let asks = !self.dry_run && !self.yes && question::has_listener()?;
+        let asks = !self.dry_run && !self.yes && session::has_listener()?;
         let live = Local::live(session)?;
         let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
         let waiting = session.terminal.waiting("comparing");
@@ -103,7 +103,7 @@ impl Tables<'_> {
         let what = format!("{} from {}", self.names.join(", "), file.name);
         let node = session.client.node().to_owned();
         if asks {
-            question::ask(&format!("This restores {what} on {node}, with the changes above."))?;
+            session::confirm(&format!("This restores {what} on {node}, with the changes above."))?;
         }
         let source = Source::of(script.path())?;
         let sent = upload::send(&mut session.client, "db/load", &source, session.terminal)?;

@@ -2,6 +2,12 @@
 //!
 //! A server applies a whole file or nothing, so a partial upload changes nothing. If the response
 //! to a complete upload is lost, the outcome is reported as unknown and the file is not resent.
+//!
+//! `restore --delta`: sends only the pages that the live database lacks.
+//!
+//! The leader builds the file from its database and the delta. It refuses the result if a write has
+//! meanwhile changed a page that the delta relies on. Where a delta cannot work, a sentence says why
+//! and the whole file follows. Nothing follows a delta whose outcome is unknown.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
@@ -11,12 +17,32 @@ use std::time::Duration;
 use super::source::Source;
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Opened, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::interrupt::Unfinished;
 use crate::client::terminal::{Progress, Terminal, Waiting};
+use crate::client::{ancestry, inspect};
+use crate::db::delta::{self, Checksums};
+use crate::db::lineage::Lineage;
+use crate::db::upload::{GZIP, may_be_file};
 use crate::memory::Short;
+use crate::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
 pub(super) const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A second delta gets past a single write. Steady writes would spoil further ones too.
+const ATTEMPTS: u32 = 2;
+
+/// A node begins to send its checksums at once, so this only has to outlast a busy machine.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+/// Bytes used to detect the file type: the size of a database header.
+const START_BYTES: u64 = 100;
+
+/// The status of a delta that does not fit the database.
+const CONFLICT: u16 = 409;
+
+const NO_DELTAS: &str = "the server has no deltas";
 
 /// An upload that was answered.
 pub(in crate::client) struct Sent {
@@ -73,14 +99,10 @@ pub(in crate::client) fn transfer(
         };
         Ok::<Opened, io::Error>((Box::new(moving), length))
     };
-    let sent = client.send(Call {
-        method: "POST",
-        target,
-        headers: &[],
-        body: Body::Stream(&mut open),
-        effect: Effect::Some,
-        patience: Patience::Moving(WORK_MAX),
-    });
+    let sent = client.send(
+        Call::post(target, Body::Stream(&mut open), Effect::Some)
+            .waiting(Patience::Moving(WORK_MAX)),
+    );
     // A partial upload was not applied, whatever the response says.
     if let Some(error) = broken.take() {
         let what = format!("cannot read {}, nothing was changed", source.name());
@@ -97,16 +119,7 @@ pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
         Status::BadFile => format!("{}: {text}", source.name()),
         Status::Unreachable => format!("{text}; nothing was changed"),
         Status::Unknown => format!("{text}; compare it with \"quorlite restore --dry-run\""),
-        Status::Done
-        | Status::Refused
-        | Status::Usage
-        | Status::NotReady
-        | Status::Unauthorised
-        | Status::LocalFile
-        | Status::Interrupted
-        | Status::Unchanged
-        | Status::Locked
-        | Status::LockLost => text,
+        _ => text,
     };
     Failure::new(status, text)
 }
@@ -157,16 +170,8 @@ impl Read for Moving {
             }
             _ => Ok(count),
         });
-        let count = match read {
-            Ok(count) => count,
-            Err(error) => {
-                let kind = error.kind();
-                if kind != io::ErrorKind::Interrupted {
-                    *self.broken.borrow_mut() = Some(error);
-                }
-                return Err(kind.into());
-            }
-        };
+        let count =
+            read.map_err(|error| streams::set_aside(error, &mut self.broken.borrow_mut()))?;
         if let Some(progress) = &self.progress {
             progress.add(count as u64);
         }
@@ -178,4 +183,90 @@ impl Read for Moving {
         }
         Ok(count)
     }
+}
+
+/// Why no delta was loaded.
+enum Stop {
+    /// Nothing was changed, and the whole file may succeed.
+    Whole(String),
+    Failed(Failure),
+}
+
+/// Loads `source` by a delta, or else uploads all of it. Fails on an error status.
+pub(super) fn send_delta(
+    client: &mut Client,
+    origin: &Lineage,
+    source: &Source,
+    terminal: Terminal,
+) -> Result<Sent, Failure> {
+    match patch(client, &ancestry::target("db/patch", origin), source, terminal) {
+        Ok(sent) => accepted(sent, source),
+        Err(Stop::Whole(why)) => {
+            terminal.remark(format_args!("{why}, so the whole file is sent"));
+            send(client, &ancestry::target("db/load", origin), source, terminal)
+        }
+        Err(Stop::Failed(failure)) => Err(failure),
+    }
+}
+
+fn patch(
+    client: &mut Client,
+    target: &str,
+    source: &Source,
+    terminal: Terminal,
+) -> Result<Sent, Stop> {
+    let name = source.name();
+    if matches!(source, Source::Stream(_)) {
+        return Err(Stop::Whole(format!("{name} can be read only once")));
+    }
+    let unmade = |error| Stop::Whole(format!("cannot make a delta of {name} ({error})"));
+    let start = source.start(START_BYTES).map_err(unmade)?;
+    if !may_be_file(&start) || start.starts_with(&GZIP) {
+        return Err(Stop::Whole(format!("{name} is no plain SQLite file")));
+    }
+    for _ in 0..ATTEMPTS {
+        let waiting = terminal.waiting("comparing");
+        let Some(spooled) = spool(checksums(client, source)?, source).map_err(unmade)? else {
+            return Err(Stop::Whole(format!("{name} has nothing in common with the database")));
+        };
+        drop(waiting);
+        let delta = Source::at(spooled.path()).map_err(unmade)?;
+        let sent = transfer(client, target, &delta, b"", terminal);
+        let sent = sent.map_err(Stop::Failed)?;
+        if sent.answer.lacks_route() {
+            return Err(Stop::Whole(NO_DELTAS.to_owned()));
+        }
+        if sent.answer.status != CONFLICT {
+            return Ok(sent);
+        }
+    }
+    Err(Stop::Whole("the database changes while a delta is made".to_owned()))
+}
+
+/// Fetches the checksums of the live database.
+fn checksums(client: &mut Client, source: &Source) -> Result<Checksums, Stop> {
+    let answer = client.send(Call::get("db/checksums").waiting(Patience::Moving(ANSWER_MAX)));
+    let answer = answer.map_err(|failure| Stop::Failed(explain(failure, source)))?;
+    if answer.lacks_route() {
+        return Err(Stop::Whole(NO_DELTAS.to_owned()));
+    }
+    if answer.status == 401 {
+        return Err(Stop::Whole("a delta also needs the permission backup".to_owned()));
+    }
+    // A damaged database has no checksums, and needs a restore most of all.
+    let missing = |why| Stop::Whole(format!("the server sent no list of checksums ({why})"));
+    let mut answer = answer.successful().map_err(|failure| missing(failure.text))?;
+    Checksums::read(answer.reader()).map_err(|error| missing(error.to_string()))
+}
+
+/// Writes the delta to a temporary file. Returns `None` if it is no smaller than `source`.
+///
+/// A delta that was made during the upload could fall below the server's minimum rate.
+fn spool(live: Checksums, source: &Source) -> io::Result<Option<Unfinished>> {
+    let made = inspect::make_scratch(&inspect::scratch_folder());
+    let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;
+    let (new, length) = source.open()?;
+    let length = length.expect("only a stream has no length");
+    let bytes = io::copy(&mut delta::difference(live, new, length).take(length), &mut file)?;
+    Ok((bytes < length).then_some(spooled))
 }

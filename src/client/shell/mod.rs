@@ -17,37 +17,27 @@
 //! | `modes`      | the loop of each mode                         |
 //! | `commands`   | the table of dot-commands, and `.help`        |
 //! | `options`    | settings                                      |
-//! | `statement`  | runs SQL and prints results                   |
-//! | `transaction`| the session and its transaction               |
-//! | `node`       | commands about nodes and the cluster          |
-//! | `tree`       | JSON as indented text                         |
+//! | `statement`  | runs SQL and prints results; the session and its transaction |
+//! | `node`       | commands about nodes and the cluster; JSON as indented text |
 //! | `files`      | backup, restore and `.read`                   |
-//! | `script`     | splits input at semicolons                    |
-//! | `lines`      | splits input that may lack semicolons         |
-//! | `editor`     | the terminal session                          |
-//! | `completion` | tab completion                                |
-//! | `names`      | the cache of table and column names           |
-//! | `history`    | the history file                              |
+//! | `script`     | splits input at semicolons; splits input that may lack semicolons |
+//! | `editor`     | the terminal session; the history file |
+//! | `completion` | tab completion; the cache of table and column names |
 
 mod commands;
 mod completion;
 mod editor;
 mod files;
-mod history;
-mod lines;
 mod modes;
-mod names;
 mod node;
 mod options;
 mod script;
 mod statement;
-mod transaction;
-mod tree;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
 use self::options::Options;
-use super::connection::{Answer, Body, Call, Effect, Patience};
+use super::connection::{Answer, Body, Call, Effect};
 use super::failure::{Failure, Status};
 use super::screen;
 use super::session::Session;
@@ -205,8 +195,7 @@ impl<'s> Shell<'s> {
         json: &[u8],
     ) -> Result<Answer, Failure> {
         let body = if json.is_empty() { Body::Empty } else { Body::Json(json) };
-        let (effect, patience) = (Effect::Some, Patience::Whole);
-        self.session.client.send(Call { method, target, headers: &[], body, effect, patience })
+        self.session.client.send(Call { method, ..Call::post(target, body, Effect::Some) })
     }
 
     /// Prints a line on standard output.
@@ -230,16 +219,13 @@ fn explain(line: &str, text: &str) -> String {
 impl Trouble {
     /// Prefixes the message with a location.
     fn at(self, place: &str) -> Trouble {
+        let placed = |Failure { status, text }| Failure::new(status, format!("{place}: {text}"));
         match self {
-            Trouble::Sql(Failure { status, text }) => {
-                Trouble::Sql(Failure::new(status, format!("{place}: {text}")))
-            }
+            Trouble::Sql(failure) => Trouble::Sql(placed(failure)),
             Trouble::Unchecked => self,
             // A silent failure stays silent.
             Trouble::Other(failure) if failure.text.is_empty() => Trouble::Other(failure),
-            Trouble::Other(Failure { status, text }) => {
-                Trouble::Other(Failure::new(status, format!("{place}: {text}")))
-            }
+            Trouble::Other(failure) => Trouble::Other(placed(failure)),
         }
     }
 }
@@ -260,7 +246,7 @@ impl From<Trouble> for Failure {
     fn from(trouble: Trouble) -> Failure {
         match trouble {
             Trouble::Sql(failure) | Trouble::Other(failure) => failure,
-            Trouble::Unchecked => Failure::refused(format!("this {}", transaction::NO_SESSIONS)),
+            Trouble::Unchecked => Failure::refused(format!("this {}", statement::NO_SESSIONS)),
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::io::{self, BufReader, IsTerminal as _, Write as _};
 
-use super::lines::Lines;
-use super::{Manner, Shell, Trouble, editor, script};
+use super::script::{self, Lines};
+use super::{Manner, Shell, Trouble, editor};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::sql;

@@ -1,12 +1,17 @@
 //! Commands about nodes and the cluster.
+//!
+//! JSON as indented text: `key: value` lines, keys in order, arrays on one line.
+//!
+//! Arrays, and objects in them, look as rqlite's shell prints them, which is how Go does it.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use serde_json::json;
+use serde_json::value::RawValue;
 
-use super::tree::{self, Members};
 use super::{Outcome, Shell, Trouble, explain, usage};
 use crate::client::connection::{Audience, BadAddress, Client, Scheme, Settings, read_url};
 use crate::client::failure::{Failure, Status};
@@ -32,7 +37,7 @@ pub(super) fn nodes(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 fn print(shell: &mut Shell<'_>, target: &str) -> Outcome {
     let bytes = shell.get(target)?.bytes()?;
     let members: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
-    Ok(tree::write(&mut shell.session.output, &members)?)
+    Ok(write_tree(&mut shell.session.output, &members)?)
 }
 
 pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -45,7 +50,7 @@ pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
     if nodes.is_empty() {
         return Err(Failure::new(Status::NotReady, "no leader found").into());
     }
-    Ok(tree::write(&mut shell.session.output, &nodes)?)
+    Ok(write_tree(&mut shell.session.output, &nodes)?)
 }
 
 pub(super) fn ready(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -181,6 +186,67 @@ fn odd(_: serde_json::Error) -> Trouble {
     Failure::new(Status::Refused, text).into()
 }
 
+/// An object's members. Values stay raw to keep all digits.
+pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
+
+/// A JSON value, parsed one level deep.
+enum Value<'a> {
+    Null,
+    Object(Members<'a>),
+    Array(Vec<&'a RawValue>),
+    Text(String),
+    /// Numbers, true and false.
+    Plain(&'a str),
+}
+
+/// Writes one line per member and indents nested objects. Omits null members.
+fn write_tree(output: &mut dyn Write, members: &Members<'_>) -> io::Result<()> {
+    write_at(output, members, 0)
+}
+
+fn write_at(output: &mut dyn Write, members: &Members<'_>, depth: usize) -> io::Result<()> {
+    let indent = 2 * depth;
+    for (key, value) in members {
+        match read(value)? {
+            Value::Null => {}
+            Value::Object(inner) => {
+                writeln!(output, "{:indent$}{key}:", "")?;
+                write_at(output, &inner, depth + 1)?;
+            }
+            other => writeln!(output, "{:indent$}{key}: {}", "", flat(&other)?)?,
+        }
+    }
+    Ok(())
+}
+
+fn read(value: &RawValue) -> serde_json::Result<Value<'_>> {
+    let text = value.get();
+    Ok(match text.as_bytes().first() {
+        Some(b'{') => Value::Object(serde_json::from_str(text)?),
+        Some(b'[') => Value::Array(serde_json::from_str(text)?),
+        Some(b'"') => Value::Text(serde_json::from_str(text)?),
+        Some(b'n') => Value::Null,
+        Some(_) | None => Value::Plain(text),
+    })
+}
+
+fn flat(value: &Value<'_>) -> serde_json::Result<String> {
+    let inner = |raw: &&RawValue| read(raw).and_then(|value| flat(&value));
+    Ok(match value {
+        Value::Null => "<nil>".to_owned(),
+        Value::Text(text) => text.clone(),
+        Value::Plain(text) => (*text).to_owned(),
+        Value::Array(values) => {
+            format!("[{}]", values.iter().map(inner).collect::<Result<Vec<_>, _>>()?.join(" "))
+        }
+        Value::Object(members) => {
+            let pair = |(key, raw): (&String, &&RawValue)| Ok(format!("{key}:{}", inner(raw)?));
+            let pairs = members.iter().map(pair).collect::<serde_json::Result<Vec<_>>>()?;
+            format!("map[{}]", pairs.join(" "))
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -199,5 +265,16 @@ mod tests {
         let refused = place(https, "http://a:1").unwrap_err().to_string();
         assert!(refused.contains("not asked in clear"), "{refused}");
         assert!(place(https, "http://u:p@a:1").is_err() && place(http, "a:1").is_err());
+    }
+
+    #[test]
+    fn members_are_in_order_and_arrays_on_one_line() {
+        let json = r#"{"b": {"d": 1.50, "c": "x y", "e": {}}, "a": [], "n": null,
+            "f": [{"k": [1, null, true], "j": "v"}, "w"], "g": 9007199254740993}"#;
+        let mut found = Vec::new();
+        write_tree(&mut found, &serde_json::from_str(json).unwrap()).unwrap();
+        let wanted = "a: []\nb:\n  c: x y\n  d: 1.50\n  e:\nf: [map[j:v k:[1 <nil> true]] w]\n\
+                      g: 9007199254740993\n";
+        assert_eq!(String::from_utf8(found).unwrap(), wanted);
     }
 }

@@ -149,12 +149,8 @@ fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut Options) -> &mut bo
             let shown = on_off(*option);
             shell.say(shown)
         }
-        "on" => {
-            *option = true;
-            Ok(())
-        }
-        "off" => {
-            *option = false;
+        "on" | "off" => {
+            *option = argument == "on";
             Ok(())
         }
         other => Err(usage(format!("invalid option '{other}'. Use 'on' or 'off' (default)"))),

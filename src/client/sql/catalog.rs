@@ -4,8 +4,7 @@ use std::io::Write as _;
 
 use serde_json::Value;
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::results::{Outcome, Received};

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::once::Once;
+use super::batch::Once;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::query;
@@ -55,6 +55,7 @@ pub(in crate::client) struct Execute {
 
 impl Execute {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        self.once.check(self.sql.as_deref(), !self.parameters.is_empty())?;
         self.send(session).map_err(|failure| self.once.advise(failure))
     }
 

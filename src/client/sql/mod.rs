@@ -10,17 +10,13 @@
 //! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
-//! | batch      | builds request bodies                         |
-//! | once       | writes with a key                             |
-//! | levels     | read consistency options                      |
+//! | batch      | one request: statements, key and read level   |
 //! | printing   | output options                                |
 
 mod batch;
 mod catalog;
 mod execute;
 mod import;
-mod levels;
-mod once;
 mod parameters;
 mod printing;
 mod query;

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::source;

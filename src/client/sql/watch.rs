@@ -4,17 +4,17 @@
 //! take the next one.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::{query, source};
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::interrupt;
 use crate::client::output::{Printer, Style};
 use crate::client::results::{Outcome, Received, Results, Rows};
 use crate::client::session::Session;
@@ -190,12 +190,7 @@ impl Watch {
             session.output.write_all(if text.is_empty() { b"\n" } else { &text })?;
             return Ok(session.output.flush()?);
         };
-        let ran = Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::piped()).spawn();
-        let ran = ran.and_then(|mut child| {
-            // The command need not read it.
-            child.stdin.take().map(|mut input| input.write_all(&text).ok());
-            child.wait()
-        });
+        let ran = interrupt::run_command(Command::new("/bin/sh").args(["-c", command]), &text);
         let status = ran.map_err(|error| Failure::local("cannot run /bin/sh", &error))?;
         let failed = || Failure::refused(format!("the command of --exec has failed ({status})"));
         status.success().then_some(()).ok_or_else(failed)

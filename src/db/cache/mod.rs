@@ -15,12 +15,13 @@ mod file;
 mod slots;
 mod stored;
 
+use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
 use std::sync::{Arc, Mutex};
 
 use rpds::HashTrieMapSync;
 
-use super::files::resident::Padded;
+use super::files::resident::Shelf;
 use super::files::seal;
 use super::files::seal::PageId;
 use crate::os;
@@ -30,7 +31,21 @@ pub(in crate::db) use slots::{Page, Slots};
 pub(in crate::db) use stored::{OldReads, Stored};
 
 /// Cached pages by number. A clone shares them and costs nothing.
-pub(in crate::db) type Pages = HashTrieMapSync<u32, Arc<Page>>;
+pub(in crate::db) type Pages = HashTrieMapSync<u32, Arc<Page>, BuildHasherDefault<OwnNumber>>;
+
+/// A page's number is its hash. Numbers are dense, so they fill the map's nodes evenly.
+#[derive(Default)]
+pub(in crate::db) struct OwnNumber(u64);
+
+impl Hasher for OwnNumber {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().rfold(self.0, |hash, byte| hash << 8 | u64::from(*byte));
+    }
+}
 
 /// The database after one entry.
 #[derive(Clone)]
@@ -71,9 +86,9 @@ impl Version {
         }
     }
 
-    /// Returns a page that is in memory, without a copy.
-    fn fetch(&self, number: u32) -> Option<Padded> {
-        self.changed(number).map_or_else(|| self.stored.fetch(number), |page| page.in_memory())
+    /// Returns the address of a page in memory. It is valid as long as this version and the shelf.
+    fn fetch(&self, number: u32, shelf: Option<&Shelf>) -> Option<*const u8> {
+        self.changed(number).map_or_else(|| self.stored.fetch(number, shelf?), |it| it.address())
     }
 
     fn changed(&self, number: u32) -> Option<&Arc<Page>> {

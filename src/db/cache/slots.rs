@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::db::files::resident::{EXTRA_BYTES, Padded};
+use crate::db::files::resident::PADDING_BYTES;
 use crate::db::files::seal;
 use crate::os;
 use crate::stats::{self, Stat};
@@ -18,6 +18,9 @@ use crate::storage::durable;
 
 /// The memory that a page takes in a map, wherever its content is.
 const ENTRY_BYTES: usize = 192;
+
+/// The memory that a page in memory takes beside its content: its padding and malloc's header.
+const EXTRA_BYTES: usize = PADDING_BYTES + 32;
 
 /// The most memory that is set aside for the entries of pages in the file. It is enough for a full
 /// cache of pages of the usual size.
@@ -56,7 +59,8 @@ pub(in crate::db) struct Page {
 }
 
 enum Content {
-    Memory(Padded),
+    /// The page and its padding.
+    Memory(Box<[u8]>),
     /// The slot, and the page's checksum.
     File(Arc<File>, u32, u32),
 }
@@ -86,7 +90,8 @@ impl Slots {
     pub(in crate::db) fn keep(self: &Arc<Self>, bytes: &[u8]) -> Option<Page> {
         let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Relaxed));
         if left >= self.entries_bytes() + bytes.len() + EXTRA_BYTES + ENTRY_BYTES {
-            return Some(self.page(Content::Memory(Padded::of(bytes))));
+            let padded = [bytes, &[0; PADDING_BYTES]].concat();
+            return Some(self.page(Content::Memory(padded.into())));
         }
         if left < ENTRY_BYTES {
             return None;
@@ -140,21 +145,21 @@ impl Slots {
 impl Content {
     fn memory_bytes(&self) -> usize {
         match self {
-            Self::Memory(bytes) => ENTRY_BYTES + EXTRA_BYTES + bytes.page().len(),
+            Self::Memory(bytes) => ENTRY_BYTES + EXTRA_BYTES + bytes.len() - PADDING_BYTES,
             Self::File(..) => ENTRY_BYTES,
         }
     }
 }
 
 impl Page {
-    pub(super) fn in_memory(&self) -> Option<Padded> {
-        if let Content::Memory(bytes) = &self.content { Some(bytes.clone()) } else { None }
+    pub(super) fn address(&self) -> Option<*const u8> {
+        if let Content::Memory(bytes) = &self.content { Some(bytes.as_ptr()) } else { None }
     }
 
     pub(in crate::db) fn read(&self, into: &mut [u8]) -> io::Result<()> {
         match &self.content {
             Content::Memory(bytes) => {
-                into.copy_from_slice(bytes.page());
+                into.copy_from_slice(&bytes[..bytes.len() - PADDING_BYTES]);
                 Ok(())
             }
             Content::File(file, slot, sum) => {

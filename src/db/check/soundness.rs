@@ -14,7 +14,7 @@ use rusqlite::{Connection, ErrorCode, Params};
 use super::error::LoadError;
 use super::ownership;
 use super::scan::{self, Doubts};
-use super::watch::Watch;
+use super::untrusted::Watch;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::copies::dump::{Module, Rows};
 use crate::db::run::raw;

@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use super::error::{Conflict, LISTED_MAX, MendError};
 use super::later::{Entry, Later};
-use super::plan::Plan;
-use super::script::{Choices, Script};
+use super::script::{Choices, Plan, Script};
 use super::stage::Shape;
 use crate::db::check::load::immutable_uri;
 use crate::db::copies::dump::Rows;

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use super::derived::{Keeper, count_in};
+use super::error::{Obstacle, Way};
 use super::indexes::is_mirror;
-use super::obstacle::{Obstacle, Way};
 use super::tables::Restore;
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};

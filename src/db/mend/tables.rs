@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::obstacle::Obstacle;
-use super::plan::Plan;
-use super::script::Choices;
+use super::error::Obstacle;
+use super::script::{Choices, Plan};
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::schema::{Element, Migration, Partners, Table};

@@ -18,12 +18,12 @@ use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
 use super::trail::Trail;
 use super::{compile, raw, redefine};
-use crate::command::{Parameters, Statement};
+use crate::command::Statement;
 use crate::db::capture::Recorder;
 use crate::db::sql::class::Class;
 use crate::db::sql::redefinition::Redefinition;
+use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
-use crate::db::sql::{row, scan};
 
 /// Which statements return their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +137,7 @@ impl Run<'_> {
                     return (None, false);
                 }
                 sink.begin(true);
-                let result = self.compiled(compiled, sql, &mut values, sink);
+                let result = self.compiled(compiled, (sql, Class::of(sql)), &mut values, sink);
                 values.release(compiled);
                 (Some(result), true)
             });
@@ -152,21 +152,6 @@ impl Run<'_> {
             last = Some(self.piece(piece, &mut values, sink)?);
         }
         last.ok_or_else(|| Stop::Failed("incomplete input".to_owned()))
-    }
-
-    /// Rows that differ only in their literals are compiled once.
-    fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
-        let is_bare = matches!(parameters, Parameters::Positional(values) if values.is_empty());
-        let may_keep = self.keep_compiled || self.may_write_shadows;
-        let is_usual = self.access == Access::Write && !self.guard.is_legacy();
-        if !(is_bare && may_keep && is_usual && compile::is_short(sql)) {
-            return None;
-        }
-        row::with_parameters(sql, &|text| {
-            (self.before_each)();
-            let mut cast = self.connection.prepare_cached("SELECT CAST(?1 AS REAL)").ok()?;
-            cast.query_row([text], |row| row.get(0)).ok()
-        })
     }
 
     /// Runs one statement of a text.
@@ -188,14 +173,14 @@ impl Run<'_> {
             self.trail.inspect(|trail| trail.borrow_mut().note(sql, false, 0));
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         };
-        let result = self.compiled(&mut compiled, sql, values, sink)?;
+        let result = self.compiled(&mut compiled, (sql, Class::of(sql)), values, sink)?;
         if concern == Some(Concern::Layout) {
             self.lay_out_if_empty().map_err(|error| self.stop(&error))?;
         }
         Ok(result)
     }
 
-    fn prepare_to_compile(&self) -> Result<(), Stop> {
+    pub(super) fn prepare_to_compile(&self) -> Result<(), Stop> {
         (self.before_each)();
         if self.guard.is_reshaped() && self.access == Access::Write && !self.may_write_shadows {
             self.guard.follow_schema(self.connection).map_err(|error| self.stop(&error))?;
@@ -259,17 +244,16 @@ impl Run<'_> {
     }
 
     /// Binds and runs a statement.
-    fn compiled(
+    pub(super) fn compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        sql: &str,
+        (sql, class): (&str, Class),
         values: &mut Values<'_>,
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
         if self.access == Access::Read && !reads_only(compiled, sql) {
             return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
         }
-        let class = Class::of(sql);
         if self.access == Access::Write && matches!(class, Class::Drop | Class::Alter) {
             self.check_names()?;
         }

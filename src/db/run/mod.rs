@@ -14,6 +14,7 @@ pub mod fault;
 pub(crate) mod heap;
 pub mod instruction_limit;
 pub(super) mod kept;
+mod literals;
 pub mod meanwhile;
 pub mod outcome;
 mod random;

@@ -2,31 +2,28 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `table` | a table's columns and key |
-//! | `partners` | pairs rows without a key by their values and order |
+//! | `table` | a table's columns and key; pairs rows without a key by their values and order |
 //! | `migration` | whether a name still means the same column |
-//! | `trigger` | the parts of a trigger |
-//! | `step` | what a statement writes |
+//! | `step` | what a statement writes; the parts of a trigger |
 
 mod migration;
-mod partners;
 mod step;
 mod table;
-mod trigger;
 
 use std::collections::BTreeMap;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
-pub(in crate::db) use self::migration::Migration;
-pub(in crate::db) use self::partners::Partners;
-pub(in crate::db) use self::step::{Formula, Step, name_of};
-pub(in crate::db) use self::table::{KeyPart, Table};
-pub(in crate::db) use self::trigger::Trigger;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
+
+pub(in crate::db) use self::migration::Migration;
+pub(in crate::db) use self::step::Trigger;
+pub(in crate::db) use self::step::{Formula, Step, name_of};
+pub(in crate::db) use self::table::Partners;
+pub(in crate::db) use self::table::{KeyPart, Table};
 
 pub(in crate::db) struct Schema {
     pub(in crate::db) connection: Connection,

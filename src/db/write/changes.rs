@@ -83,6 +83,8 @@ pub(super) struct Encoder<W> {
     chain: Chain,
     last: u32,
     has_changes: bool,
+    /// Those of the last page. It is kept for its memory.
+    runs: Vec<(usize, usize)>,
 }
 
 impl<W: Write> Encoder<W> {
@@ -97,12 +99,13 @@ impl<W: Write> Encoder<W> {
         write_number(&mut into, u64::from(pages))?;
         into.write_all(&mark.to_le_bytes())?;
         chain.add(0, &mark.to_le_bytes(), &[]);
-        Ok(Self { into, chain, last: 0, has_changes: false })
+        Ok(Self { into, chain, last: 0, has_changes: false, runs: Vec::new() })
     }
 
     /// Adds a page if it has changed. Page numbers must ascend.
     pub(super) fn page(&mut self, number: u32, before: &[u8], after: &[u8]) -> io::Result<bool> {
-        let runs = runs(before, after);
+        let runs = &mut self.runs;
+        find_runs(before, after, runs);
         if runs.is_empty() {
             return Ok(false);
         }
@@ -112,7 +115,7 @@ impl<W: Write> Encoder<W> {
         self.last = number;
         write_number(&mut self.into, runs.len() as u64)?;
         let mut end = 0;
-        for (from, to) in runs {
+        for &(from, to) in &*runs {
             write_number(&mut self.into, (from - end) as u64)?;
             write_number(&mut self.into, (to - from) as u64)?;
             self.into.write_all(&after[from..to])?;
@@ -128,24 +131,30 @@ impl<W: Write> Encoder<W> {
     }
 }
 
-/// Returns the byte ranges in which two pages differ.
-fn runs(before: &[u8], after: &[u8]) -> Vec<(usize, usize)> {
-    let mut runs: Vec<(usize, usize)> = Vec::new();
-    let (old, _) = before.as_chunks::<8>();
-    let (new, _) = after.as_chunks::<8>();
-    for (place, (old, new)) in old.iter().zip(new).enumerate() {
-        if old == new {
+/// Finds the byte ranges in which two pages differ.
+fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
+    runs.clear();
+    let (old, new) = (before.as_chunks::<64>().0, after.as_chunks::<64>().0);
+    // Most of a page is unchanged, and the processor compares a whole line at once.
+    let differs =
+        |old: &[u8; 64], new: &[u8; 64]| old.iter().zip(new).fold(0, |all, (a, b)| all | (a ^ b));
+    for (line, (old, new)) in old.iter().zip(new).enumerate() {
+        if differs(old, new) == 0 {
             continue;
         }
-        let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
-        let from = place * 8 + changed.trailing_zeros() as usize / 8;
-        let to = place * 8 + 8 - changed.leading_zeros() as usize / 8;
-        match runs.last_mut() {
-            Some((_, end)) if from - *end <= GAP_MAX => *end = to,
-            _ => runs.push((from, to)),
+        for (word, (old, new)) in old.as_chunks().0.iter().zip(new.as_chunks().0).enumerate() {
+            let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
+            if changed == 0 {
+                continue;
+            }
+            let from = line * 64 + word * 8 + changed.trailing_zeros() as usize / 8;
+            let to = line * 64 + word * 8 + 8 - changed.leading_zeros() as usize / 8;
+            match runs.last_mut() {
+                Some((_, end)) if from - *end <= GAP_MAX => *end = to,
+                _ => runs.push((from, to)),
+            }
         }
     }
-    runs
 }
 
 /// Decodes the page changes of one step. Malformed input fails with `InvalidData`.

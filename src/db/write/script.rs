@@ -113,7 +113,7 @@ impl Applier {
                     } else if part == Part::Counters {
                         self.unguarded(add_counters).map_err(|error| stop(&error))?;
                     } else if let Some(written) =
-                        self.script_work(sql, number, &mut checks_keys_last)?
+                        self.script_work(sql, &mut statements, &mut number, &mut checks_keys_last)?
                     {
                         last = written;
                     }
@@ -135,29 +135,33 @@ impl Applier {
         Ok(last)
     }
 
-    /// Runs one statement. Returns its result if it changed rows.
+    /// Runs one statement, and the rows like it that follow. Returns the last result that changed rows.
     ///
     /// An export of Cloudflare D1 inserts rows before it creates the table of their parents. With
     /// foreign keys, SQLite cannot compile that. From there on, the keys of new rows are checked last.
     fn script_work(
         &self,
         sql: String,
-        number: u64,
+        statements: &mut Statements<'_>,
+        number: &mut u64,
         checks_keys_last: &mut bool,
     ) -> Result<Option<StatementResult>, Stop> {
         let statement = Statement::plain(sql);
-        let run = || self.script_statement(&statement, number);
+        let first = *number;
+        let mut run = |number: &mut u64| self.script_statement(&statement, statements, number);
         if Class::of(&statement.sql) != Class::Insert || self.writer().guard.is_legacy() {
-            return run();
+            return run(number);
         }
         if !*checks_keys_last {
-            match run() {
-                Err(Stop::Failed(why)) if LACKS_PARENT.iter().any(|it| why.starts_with(it)) => {}
+            let lacks_parent = |why: &str| LACKS_PARENT.iter().any(|it| why.starts_with(it));
+            match run(number) {
+                Err(Stop::Failed(why)) if *number == first && lacks_parent(&why) => {}
                 other => return other,
             }
             *checks_keys_last = true;
         }
-        without_foreign_keys(&self.writer().connection, run).map_err(|error| stop(&error))?
+        without_foreign_keys(&self.writer().connection, || run(number))
+            .map_err(|error| stop(&error))?
     }
 
     /// Fails if any row lacks its parent.
@@ -179,14 +183,18 @@ impl Applier {
     fn script_statement(
         &self,
         statement: &Statement,
-        number: u64,
+        statements: &mut Statements<'_>,
+        number: &mut u64,
     ) -> Result<Option<StatementResult>, Stop> {
         let run = Run {
             before_each: &|| self.writer().meter.start(0),
             may_write_shadows: true,
             ..self.run(RowsOf::Returning, true)
         };
-        match run.text(statement) {
+        let ran = run
+            .text(statement)
+            .and_then(|first| Ok(run.rows_like(statement, statements, number)?.unwrap_or(first)));
+        match ran {
             Ok(written @ StatementResult::Written { rows_affected: 1.., .. }) => Ok(Some(written)),
             Ok(_) => Ok(None),
             Err(Stop::Failed(message)) => {

@@ -15,7 +15,7 @@ use super::decide::{Action, decide};
 use super::files;
 use super::record::{Answers, Phase, Record, Stake};
 use crate::node::cluster::membership::is_address;
-use crate::node::directory::unused::EMPTY_BYTES_MAX;
+use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::handle::Handle;
 use crate::node::joining::Complaints;
 use crate::node::joining::calls::Request;

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::elapsed::elapsed;
+use super::elapsed;
 use crate::node::cluster::membership::Membership;
 use crate::os::lock;
 use crate::raft::{EntryId, Index, NodeId, Term};

@@ -3,15 +3,13 @@
 //! `consensus` and `writer` each hold what that one thread publishes. This file has what several
 //! threads publish, and the answers that need both parts.
 
-mod changes;
 mod consensus;
-mod elapsed;
 mod turnstile;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
@@ -339,6 +337,13 @@ impl Board {
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }
+}
+
+/// Returns milliseconds since the first call, plus 1 so that the result is never 0.
+fn elapsed() -> u64 {
+    static START: OnceLock<Instant> = OnceLock::new();
+    let since = os::since(*START.get_or_init(os::now));
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 //!
 //! `"joining":true` marks a learner that becomes a voter once it has caught up. `"pages":true`
 //! marks a node that supports page entries. `"since"` appears in a forced membership and in its
-//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `news`.
+//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `changes`.
 
 use std::collections::BTreeMap;
 

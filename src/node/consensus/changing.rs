@@ -1,6 +1,12 @@
 //! Carries out membership changes, one committed change at a time.
 //!
 //! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
+//!
+//! Tracks addresses that members have announced but that are not in the log yet.
+//!
+//! A node uses an announced address at once. Otherwise a majority that moved together could never
+//! elect a leader to record the new addresses. Nothing is persisted, because members keep
+//! announcing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -9,10 +15,8 @@ use std::time::Instant;
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use super::moves::Moves;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, ReapAfter};
 use crate::node::cluster::membership::{Member, Membership};
-use crate::node::cluster::news;
 use crate::node::joining::error::Setback;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
@@ -129,7 +133,7 @@ impl Consensus {
                 Ok(Change::Propose(members)) => {
                     let displaces =
                         is_join(&request) && displaces(self.memberships.latest(), &members);
-                    let why = news::reason(&request, &members, reply.is_some());
+                    let why = changes::reason(&request, &members, reply.is_some());
                     if self.propose_members(members, &why) {
                         stats::add(Stat::RemovedBeforeJoins, displaces.into());
                         let index = self.core.last().index;
@@ -225,7 +229,7 @@ impl Consensus {
 
     /// Proposes a membership. Returns false if the core does not allow it now.
     pub(super) fn propose_members(&mut self, members: Membership, why: &str) -> bool {
-        let body = news::body(&members, why);
+        let body = changes::body(&members, why);
         match self.core.reconfigure(members.configuration()) {
             Ok(id) => {
                 self.place(id, body, None);
@@ -244,7 +248,7 @@ impl Consensus {
     /// Begins the log of a new cluster.
     pub(super) fn found(&mut self, members: Membership, reply: &Sender<Result<(), Setback>>) {
         let why = "the cluster is founded";
-        let body = news::body(&members, why);
+        let body = changes::body(&members, why);
         let result = match self.core.found(members.configuration()) {
             Ok(id) => {
                 self.place(id, body, None);
@@ -269,7 +273,7 @@ impl Consensus {
                 && !new.is_own
                 && let Some(members) = Membership::decode(&new.entry.body)
             {
-                self.memberships.push(new.entry.id, members, &news::why(&new.entry.body));
+                self.memberships.push(new.entry.id, members, &changes::why(&new.entry.body));
             }
         }
         if self.memberships.index() != before {
@@ -416,6 +420,41 @@ fn is_known(silent: u32, waited: u32) -> bool {
     silent >= TICKS_PER_ELECTION || silent + IN_FLIGHT_TICKS <= waited
 }
 
+#[derive(Debug, Default)]
+pub(super) struct Moves(BTreeMap<NodeId, Move>);
+
+/// An address override. It is valid only while the membership still lists `from`.
+#[derive(Debug, PartialEq, Eq)]
+struct Move {
+    from: String,
+    to: String,
+}
+
+impl Moves {
+    /// Records a member's address, and returns whether it changed.
+    pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
+        self.0.retain(|id, known| {
+            let member = members.members.values().find(|member| member.node_id() == *id);
+            member.is_some_and(|member| member.raft_address == known.from)
+        });
+        let Some(member) = members.members.values().find(|member| member.node_id() == *id) else {
+            return false;
+        };
+        if self.address_of(member) == address {
+            return false;
+        }
+        let (from, to) = (member.raft_address.clone(), address.to_owned());
+        self.0.insert(id.clone(), Move { from, to });
+        true
+    }
+
+    /// Returns the address at which to contact `member`.
+    pub(super) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
+        let known = self.0.get(&member.node_id()).filter(|one| one.from == member.raft_address);
+        known.map_or(&member.raft_address, |known| &known.to)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -426,5 +465,30 @@ mod tests {
         let known_after = (0..).find(|silent| is_known(*silent, silent + 1));
         assert_eq!(known_after, Some(TICKS_PER_ELECTION));
         assert!(is_known(1, IN_FLIGHT_TICKS + 1), "a voter that keeps responding is alive");
+    }
+
+    #[test]
+    fn a_member_is_called_where_it_says_until_the_members_say_something_newer() {
+        let member = |address: &str| Member {
+            id: "b".to_owned(),
+            incarnation: "i".to_owned(),
+            raft_address: address.to_owned(),
+            http_address: "b:1".to_owned(),
+            is_voter: true,
+            is_joining: false,
+            writes_pages: true,
+        };
+        let members = |address| Membership::alone("c".to_owned(), member(address));
+        let mut moves = Moves::default();
+        assert_eq!(moves.address_of(&member("old:2")), "old:2");
+        assert!(!moves.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
+        let id = member("old:2").node_id();
+        assert!(!moves.note(&members("old:2"), &id, "old:2"), "it is there");
+        assert!(moves.note(&members("old:2"), &id, "new:2"));
+        assert!(!moves.note(&members("old:2"), &id, "new:2"), "again");
+        assert_eq!(moves.address_of(&member("old:2")), "new:2");
+        assert_eq!(moves.address_of(&member("newer:2")), "newer:2", "an entry is newer");
+        assert!(moves.note(&members("old:2"), &id, "old:2"), "it has gone back");
+        assert_eq!(moves.address_of(&member("old:2")), "old:2");
     }
 }

@@ -2,21 +2,17 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `changing` (membership), `transferring` and `yielding` (leadership) and `resting` (when
-//! ticks run).
+//! nodes), `changing` (membership), `handover` (leadership) and `resting` (when ticks run).
 
 mod changing;
 mod handing;
-mod harmless;
-mod memberships;
-mod moves;
+mod handover;
 mod peers;
 mod proposing;
 mod resting;
 mod succession;
-mod transferring;
+mod tracking;
 mod turns;
-mod yielding;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,11 +21,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::changing::Changes;
-use self::harmless::Harmless;
-use self::memberships::Memberships;
 use self::peers::Peers;
 use self::proposing::Placed;
 use self::succession::{Transfer, Yielding};
+use self::tracking::{Harmless, Memberships};
 use super::board::Board;
 use super::cluster::changes::ReapAfter;
 use super::cluster::membership::{Member, id_of};
@@ -67,12 +62,12 @@ pub(super) struct Consensus {
     changes: Changes,
     transfer: Transfer,
     yielding: Yielding,
-    state: State,
+    state: BetweenTurns,
 }
 
 /// Working state kept between turns.
 #[derive(Default)]
-struct State {
+struct BetweenTurns {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
     harmless: Harmless,
@@ -155,7 +150,7 @@ impl Consensus {
             wants_foreign_keys: settings.foreign_keys && !enforces,
             transfer: Transfer::default(),
             yielding: Yielding::default(),
-            state: State::default(),
+            state: BetweenTurns::default(),
         }
     }
 

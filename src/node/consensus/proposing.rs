@@ -240,10 +240,10 @@ mod tests {
     use crate::node::bodies::Claims;
     use crate::node::clocks::{self, Reading};
     use crate::node::cluster::membership::Membership;
-    use crate::node::consensus::State;
+    use crate::node::consensus::BetweenTurns;
     use crate::node::consensus::changing::Changes;
-    use crate::node::consensus::memberships::Memberships;
     use crate::node::consensus::peers::Peers;
+    use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
     use crate::node::messages::{Arrival, Event, Order};
     use crate::node::peer_requests::{Copies, Gate};
@@ -305,7 +305,7 @@ mod tests {
                 false,
                 "".into(),
             ),
-            state: State::default(),
+            state: BetweenTurns::default(),
         };
         for _ in 0..2 {
             consensus.core.tick();

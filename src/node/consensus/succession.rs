@@ -1,4 +1,4 @@
-//! The state of a change of the leader, for `transferring` and `yielding`.
+//! The state of a change of the leader, for `handover`.
 
 use crossbeam_channel::Sender;
 

@@ -3,13 +3,11 @@
 //! The order is lock, identity, database, log, so each part is checked against the earlier ones.
 //! Unexpected content fails the start with an error. Nothing is guessed or repaired silently.
 
-mod capture;
 pub(super) mod forget;
-mod mending;
+mod opening;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
-pub(super) mod unused;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -96,9 +94,9 @@ impl Directory {
         if !has_log && identity.is_none() && !directory.join("db").join(mark::NAME).exists() {
             Log::open(&folder, Options::default()).map_err(sentence)?;
         }
-        let mut machine = mending::open_database(settings, identity.as_ref())?;
+        let mut machine = opening::open_database(settings, identity.as_ref())?;
         let (mut log, recovered) =
-            mending::open_log(settings, identity.as_ref(), machine.standing())?;
+            opening::open_log(settings, identity.as_ref(), machine.standing())?;
         if let Some(cut) = &recovered.cut {
             log::warn!(
                 "{}: the data after byte {} was not written whole, as after a power cut, or is \
@@ -190,7 +188,7 @@ impl Directory {
     /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut off.
     fn doubt_if_garbled(&mut self, settings: &Settings) -> Result<(), StartError> {
         let members = self.membership().map(|(_, members)| members);
-        if self.log.was_garbled() && mending::has_peers(settings, &self.identity, members) {
+        if self.log.was_garbled() && opening::has_peers(settings, &self.identity, members) {
             self.hard_state = HardState::in_doubt(self.hard_state.term);
             self.log.set_hard_state(&self.hard_state);
             self.log.sync().map_err(sentence)?;

@@ -27,6 +27,7 @@ use crate::node::settings::Settings;
 use crate::node::status::BackupsStatus;
 use crate::os;
 use crate::raft::{EntryId, Index};
+use crate::streams::Holding;
 
 /// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;
@@ -83,18 +84,6 @@ impl Drop for Slot {
     }
 }
 
-/// A stream that occupies a slot until it is dropped.
-struct Slotted<R> {
-    source: R,
-    _slot: Slot,
-}
-
-impl<R: io::Read> io::Read for Slotted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.source.read(buffer)
-    }
-}
-
 impl Backups {
     pub(in crate::node) fn new(
         board: Arc<Board>,
@@ -123,7 +112,7 @@ impl Backups {
         // A dump has a job of its own, which includes the buffers.
         let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
         let slot = self.slot(if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
-        let Pinned { snapshot, standing } = self.pin(writer)?;
+        let Pinned { snapshot, standing } = pin(&self.readers, writer)?;
         let id = snapshot.at();
         let tag = self.tag(&standing, format, compress);
         let (length, source) = self.stream(snapshot, format).map_err(failed)?;
@@ -132,7 +121,7 @@ impl Backups {
         } else {
             (length, source)
         };
-        let source = Box::new(Slotted { source, _slot: slot });
+        let source = Box::new(Holding(source, slot));
         Ok((Backup { id, tag, length, source }, standing.chain))
     }
 
@@ -144,7 +133,7 @@ impl Backups {
         offset: u64,
     ) -> Result<Option<Backup>, BackupError> {
         let slot = self.slot(BUFFER_BYTES)?;
-        let Pinned { snapshot, standing } = self.pin(writer)?;
+        let Pinned { snapshot, standing } = pin(&self.readers, writer)?;
         if standing.is_legacy() {
             return Ok(None);
         }
@@ -155,7 +144,7 @@ impl Backups {
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
         let tag = self.tag(&standing, &format, false);
         let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
-        Ok(Some(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) }))
+        Ok(Some(Backup { id, tag, length, source: Box::new(Holding(source, slot)) }))
     }
 
     /// Pins a snapshot for a digest, either now or `at` an index with a deadline.
@@ -181,7 +170,7 @@ impl Backups {
         format: &Format,
         compress: bool,
     ) -> Result<BackupHead, BackupError> {
-        let Pinned { snapshot, standing } = self.pin(writer)?;
+        let Pinned { snapshot, standing } = pin(&self.readers, writer)?;
         let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
         Ok(BackupHead {
             id: snapshot.at(),
@@ -237,10 +226,6 @@ impl Backups {
         slot.memory =
             memory::reserve(bytes).map_err(|short| BackupError::Busy(short.to_string()))?;
         Ok(slot)
-    }
-
-    fn pin(&self, writer: &Sender<Order>) -> Result<Pinned, BackupError> {
-        Ok(pin(&self.readers, writer)?)
     }
 
     /// Returns the backup's length, if known in advance, and its stream.

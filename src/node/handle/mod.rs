@@ -5,16 +5,11 @@
 
 mod admission;
 pub(super) mod backups;
-pub(super) mod digest;
 mod entries;
-pub(super) mod liveness;
-mod mirrors;
 pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
-mod roles;
 mod sessions;
-mod watching;
 
 use std::io::Read;
 use std::sync::Arc;
@@ -142,16 +137,6 @@ impl Handle {
         self.execute_by(batch, payload, wait_max, Allowance::Usual, &Terms::default())
     }
 
-    /// Like `execute`, but admitted even when disk space is low. For requests that free space.
-    pub fn execute_from_reserve(
-        &self,
-        batch: Batch,
-        payload: &[u8],
-        wait_max: Duration,
-    ) -> Result<Answer, ProposeError> {
-        self.execute_by(batch, payload, wait_max, Allowance::Reserve, &Terms::default())
-    }
-
     /// Like `execute`. A write that `terms` drop fails with `NotReady`.
     pub(crate) fn execute_by(
         &self,
@@ -165,10 +150,8 @@ impl Handle {
         let Board { consensus, writer, .. } = &*self.inner.board;
         if allowance == Allowance::Reserve && consensus.is_leading() && writer.room().is_short {
             let (reply, opened) = bounded(1);
-            self.inner
-                .orders
-                .send(Order::OpenReserve { reply })
-                .map_err(|_| ProposeError::Stopped)?;
+            let order = Order::OpenReserve { reply };
+            self.inner.orders.send(order).map_err(|_| ProposeError::Stopped)?;
             opened.recv().map_err(|_| ProposeError::Stopped)?;
         }
         let _under_way = Arc::clone(&self.inner.board.writes);

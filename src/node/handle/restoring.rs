@@ -38,12 +38,8 @@ impl Handle {
         self.load_over(upload, accept, wait_max, (Replaces::Anything, origin))
     }
 
-    /// Loads `copy` if this node leads and the database is empty. Safe to retry after any error.
-    pub fn restore(&self, copy: &mut dyn Read, wait_max: Duration) -> Result<Restored, LoadError> {
-        self.restore_from(copy, wait_max, &Lineage::default())
-    }
-
-    /// Like [`Self::restore`], for a copy that descends from `origin`.
+    /// Loads `copy`, which descends from `origin`, if this node leads and the database is empty.
+    /// Safe to retry after any error.
     pub(crate) fn restore_from(
         &self,
         copy: &mut dyn Read,

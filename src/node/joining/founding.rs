@@ -243,7 +243,7 @@ impl Poll {
         if nodes.is_empty() {
             return Round::Waits(Setback::BoundElsewhere(doorstep.own().id.clone()));
         }
-        nodes.sort_by_key(|(info, _)| info.leader.is_none());
+        crate::sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
         Round::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -260,7 +260,7 @@ fn all_addresses(addresses: &[String], doorstep: &Doorstep) -> Vec<String> {
 
 /// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, Setback> {
-    found.sort_by(|one, other| one.id.cmp(&other.id));
+    crate::sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());

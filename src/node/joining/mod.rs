@@ -4,7 +4,7 @@
 //! |---|---|
 //! | no membership, `-join` | tries each address in turn, up to the attempt limit |
 //! | no membership, `-bootstrap-expect` | founds a cluster (see `founding`) or joins an existing one |
-//! | no membership, `-disco-mode` | the same through a service (see `finding` and `register`) |
+//! | no membership, `-disco-mode` | the same through a service (see `finding`) |
 //! | listed with other addresses | announces its addresses until they are updated |
 //! | no leader for a while | announces its addresses, in case the peers use old ones |
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
@@ -24,11 +24,8 @@ pub(super) mod calls;
 pub(super) mod error;
 pub(super) mod finding;
 mod founding;
-mod greeting;
 pub(super) mod info;
-mod inquiry;
 pub(super) mod neighbours;
-mod register;
 pub(super) mod survivors;
 #[cfg(test)]
 mod tests;

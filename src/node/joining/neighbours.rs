@@ -1,24 +1,40 @@
 //! Connects the logic in `calls`, `joining` and `founding` to the network and the running node.
+//!
+//! The call `greet`: the join of a member that restarts with `-join` and has not changed.
+//!
+//! rqlite counts such a restart as a join request that the leader ignores, and tools watch these
+//! counters. A real `join` could undo a removal that is under way, so this call changes nothing.
+//! Its request is that of `join`. Its response is `{}` or `{"leader":"host:port"}`.
+//!
+//! The call `rank`, with which a leader asks a voter whether it should lead; see `ranking`.
+//!
+//! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
+//! response is a `Report`. The call changes nothing.
+//!
+//! A member that starts sends `{"started":"2/9a3e..."}` to the others. The leader then asks anew.
 
 use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, thread};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use serde_json::Value;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
+use serde_json::{Value, json};
 
 use super::absence::Absence;
 use super::calls::{self, Door, Doorstep, Reach};
 use super::error::{LeaveError, Setback};
-use super::finding::Discovery;
+use super::finding::{self, Discovery};
 use super::info::{Info, Last};
-use super::{Caller, Joining, inquiry, register};
+use super::{Caller, Joining, Known};
 use crate::node::belonging::files;
 use crate::node::belonging::record::{Answers, Stake, ask_all};
 use crate::node::belonging::running::Lookout;
+use crate::node::board::Inquiry;
 use crate::node::clocks::{self, Reading};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::node::cluster::ranking::Report;
 use crate::node::handle::Handle;
 use crate::node::messages::Event;
 use crate::node::requests::MemberError;
@@ -26,7 +42,8 @@ use crate::node::scrub::{self, Digests};
 use crate::node::settings::ClusterSettings;
 use crate::os;
 use crate::raft::Index;
-use crate::transport::{self, Way};
+use crate::stats::{self, Stat};
+use crate::transport::{self, CallError, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -37,6 +54,9 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 /// How often a member's old address is asked before the member counts as moved. Each announcement
 /// waits for that if the machine is off, so it takes well below `POLL_SILENCE_MAX`.
 const OLD_ADDRESS_TRIES: usize = 2;
+
+/// The status with which a release refuses a call that it does not know.
+const UNKNOWN_CALL: u16 = 409;
 
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
@@ -63,10 +83,9 @@ impl Neighbours {
     /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
         let answer = match name {
-            "greet" => Ok(super::greeting::answer(question, self.doorstep(), self)),
+            "greet" => Ok(answer(question, self.doorstep(), self)),
             "rank" => {
-                return inquiry::answer(question, &self.handle, self)
-                    .map_err(|why| why.to_string());
+                return answer_rank(question, &self.handle, self).map_err(|why| why.to_string());
             }
             "digest" => self.digests.answer(&self.handle, question),
             "page" => scrub::pages::answer(&self.handle, question),
@@ -113,24 +132,24 @@ impl Neighbours {
     pub(in crate::node) fn start_joining(
         self: &Arc<Self>,
         mut settings: ClusterSettings,
-    ) -> std::io::Result<Sender<()>> {
+    ) -> io::Result<Sender<()>> {
         if self.membership().members.is_empty() {
             settings.join.extend(self.doorstep().recalled());
         }
         // All nodes may share one `-join` list, so skip this node's address.
         settings.join.retain(|address| *address != self.doorstep().own().raft_address);
         let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
-        super::greeting::start(self, self.doorstep(), &settings.join)?;
+        start(self, self.doorstep(), &settings.join)?;
         let (neighbours, stops) = (Arc::clone(self), stop.clone());
         os::spawn("clocks", move || neighbours.compare_clocks(&stops))?;
         let node = Arc::clone(self);
-        os::spawn("started", move || inquiry::announce(node.doorstep().own(), &*node))?;
+        os::spawn("started", move || announce(node.doorstep().own(), &*node))?;
         let (node, stops) = (Arc::clone(self), stop.clone());
-        os::spawn("ranking", move || inquiry::keep_asking(&node.handle, &*node, &stops))?;
+        os::spawn("ranking", move || keep_asking(&node.handle, &*node, &stops))?;
         if let Some(Discovery::Register(key)) = settings.discovery.clone() {
             let (node, stop) = (Arc::clone(self), stop.clone());
             os::spawn("discovery", move || {
-                register::keep(&*key, node.doorstep().own(), &*node, &stop);
+                finding::keep_registered(&*key, node.doorstep().own(), &*node, &stop);
             })?;
         }
         if let Some(address) = files::rejoins_at(self.handle.folder())? {
@@ -313,4 +332,91 @@ impl Caller for ClusterSettings {
         let way = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
         Info::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
     }
+}
+
+/// Greets the leader once, on a thread of its own, because a dead address must delay nothing.
+pub(super) fn start(
+    node: &Arc<impl Door + Caller + Send + 'static>,
+    doorstep: &Doorstep,
+    addresses: &[String],
+) -> io::Result<()> {
+    if addresses.is_empty() || Known::of(doorstep.own(), &node.membership()) != Known::AsItIs {
+        return Ok(());
+    }
+    let (node, question, addresses) =
+        (Arc::clone(node), doorstep.introduction(), addresses.to_vec());
+    let greet = move || {
+        let call = |address: &str| node.call(address, "greet", &question).ok();
+        let answer = addresses.iter().find_map(|address| call(address))?;
+        call(answer["leader"].as_str()?)
+    };
+    os::spawn("greeting", greet).map(drop)
+}
+
+/// Counts the greeting if this node leads the caller's cluster. A follower names the leader.
+pub(super) fn answer(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Value {
+    let membership = door.membership();
+    let is_listed = membership.members.keys().any(|id| question["member"]["id"] == *id);
+    let leader = door.leader().filter(|_| is_listed && question["cluster"] == membership.cluster);
+    match leader.and_then(|id| membership.members.get(&id)) {
+        Some(leader) if leader.id == doorstep.own().id => stats::add(Stat::IgnoredJoins, 1),
+        Some(leader) => return json!({ "leader": leader.raft_address }),
+        None => {}
+    }
+    json!({})
+}
+
+/// Tells all other members at once that this node has started.
+pub(super) fn announce(own: &Member, node: &(impl Door + Caller)) {
+    let (question, members) = (json!({ "started": own.node_id() }), node.membership().members);
+    thread::scope(|scope| {
+        for member in members.values().filter(|member| member.id != own.id) {
+            // A leader that misses the call also misses a reply to its heartbeats.
+            scope.spawn(|| node.call(&member.raft_address, "rank", &question).ok());
+        }
+    });
+}
+
+/// Makes the calls that the consensus thread wants, until the node stops.
+fn keep_asking(handle: &Handle, caller: &dyn Caller, stop: &Receiver<()>) {
+    loop {
+        let inquiry = select! {
+            recv(handle.inner.board.inquiries.1) -> inquiry => inquiry.ok(),
+            recv(stop) -> _ => None,
+        };
+        let Some(Inquiry { id, address, reached }) = inquiry else { return };
+        let report = match caller.call(&address, "rank", &json!({ "reached": reached })) {
+            Ok(answer) => serde_json::from_value(answer).ok(),
+            Err(Setback::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
+                Some(Report::OF_OLDER_RELEASE)
+            }
+            Err(_) => None,
+        };
+        drop(handle.inner.events.send(Event::Reported { from: id, report }));
+    }
+}
+
+fn answer_rank(
+    question: &Value,
+    handle: &Handle,
+    door: &(impl Door + Sync),
+) -> Result<Value, Setback> {
+    if let Some(id) = question["started"].as_str() {
+        let event = Event::Restarted { id: id.to_owned() };
+        return handle.inner.events.send(event).map(|()| json!({})).map_err(|_| Setback::Stopping);
+    }
+    let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let members = door.membership().members;
+    let answers = |member: &Member| {
+        door.info_at(&member.raft_address).is_some_and(|there| there.member.id == member.id)
+    };
+    let reaches_all = thread::scope(|scope| {
+        let named = members.values().filter(|member| ids.iter().any(|id| *id == member.id));
+        let asked: Vec<_> = named.map(|member| scope.spawn(move || answers(member))).collect();
+        asked.into_iter().all(|asked| asked.join().unwrap_or(false))
+    });
+    let (reply, report) = bounded(1);
+    handle.inner.events.send(Event::Report { reply }).map_err(|_| Setback::Stopping)?;
+    let report = report.recv().map_err(|_| Setback::Stopping)?;
+    Ok(json!(Report { reaches_all, ..report }))
 }

@@ -17,7 +17,7 @@ use super::error::{Declined, NoDigest};
 use crate::db::dump::TEXT_VERSION;
 use crate::node::board::Board;
 use crate::node::handle::Handle;
-use crate::node::handle::digest::Digest;
+use crate::node::handle::report::Digest;
 use crate::node::joining::error::Setback;
 use crate::node::requests::DigestError;
 use crate::os::{self, lock};

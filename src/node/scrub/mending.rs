@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::doubts::{self, Doubts};
-use super::{Scrub, Tally, damage, pages};
+use super::damage::{self, Doubts};
+use super::{Scrub, Tally, pages};
 use crate::db::scrub::Finding;
 use crate::node::cluster::membership::Member;
 use crate::raft::Index;
@@ -52,7 +52,7 @@ impl Scrub {
         let doubts = damage::doubts(&self.directory, &self.database_name(), &what);
         let is_of_pages = doubts == Doubts { pages: doubts.pages.clone(), ..Doubts::default() };
         // The record holds only the first pages, and after a restart nothing else does.
-        let is_complete = (1..doubts::PAGES_MAX).contains(&doubts.pages.len());
+        let is_complete = (1..damage::PAGES_MAX).contains(&doubts.pages.len());
         let are_healed = !doubts.pages.is_empty() && self.has_old_pages(&doubts);
         if is_of_pages && is_complete && are_healed && self.lift(&what, "the pages are healed") {
             return;

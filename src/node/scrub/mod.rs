@@ -12,8 +12,7 @@
 //! | `state` | the thread's status, and the calls that give it tasks |
 //! | `compare` | comparing digests across nodes |
 //! | `verdict` | declaring the database damaged, and sound again |
-//! | `damage` | persisting known damage across restarts |
-//! | `doubts` | what a later scrub must show to lift the verdict |
+//! | `damage` | persisting known damage across restarts; what a later scrub must show to lift the verdict |
 //! | `error` | why a scrub, a repair or a request of a peer fails |
 //! | `pages` | single pages for the peers |
 //! | `mending` | what the node does by itself about damage that stays |
@@ -21,7 +20,6 @@
 
 mod compare;
 mod damage;
-mod doubts;
 pub(super) mod error;
 mod mending;
 pub(super) mod pages;
@@ -37,9 +35,9 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use self::doubts::Doubts;
+use self::damage::Doubts;
 use self::error::ScrubError;
-use self::state::State;
+use self::state::Published;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
 use super::joining::neighbours::Neighbours;
@@ -175,7 +173,7 @@ impl Scrub {
         }
     }
 
-    pub(in crate::node) fn show<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(in crate::node) fn show<T>(&self, change: impl FnOnce(&mut Published) -> T) -> T {
         change(&mut lock(&self.handle.inner.scrub.state))
     }
 

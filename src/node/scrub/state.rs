@@ -79,11 +79,11 @@ pub struct ScrubReport {
 /// The scrub thread's task queue and published state.
 pub(in crate::node) struct ScrubHandle {
     pub(in crate::node) tasks: Sender<Task>,
-    pub(in crate::node) state: Arc<Mutex<State>>,
+    pub(in crate::node) state: Arc<Mutex<Published>>,
 }
 
 #[derive(Default)]
-pub(in crate::node) struct State {
+pub(in crate::node) struct Published {
     pub(super) status: ScrubStatus,
     pub(super) due: Option<Instant>,
 }

@@ -1,8 +1,8 @@
 //! Declares the database damaged, and sound again.
 
+use super::Scrub;
 use super::compare::Comparison;
-use super::doubts::{self, Doubts};
-use super::{Scrub, damage};
+use super::damage::{self, Doubts};
 use crate::db::scrub::{Finding, Slice};
 
 impl Scrub {
@@ -53,7 +53,7 @@ impl Scrub {
         let has_all = |slice: &Slice| {
             doubts.pages.iter().try_fold(true, |all, (&page, &sum)| {
                 let is_sound = slice.read(page, 1)?.findings.is_empty();
-                Ok(is_sound && all && (sum == doubts::ANY_SUM || slice.has_sum(page, sum)?))
+                Ok(is_sound && all && (sum == damage::ANY_SUM || slice.has_sum(page, sum)?))
             })
         };
         self.with_slice(has_all).unwrap_or(false)

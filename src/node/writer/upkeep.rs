@@ -21,8 +21,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Longest sleep of an idle writer.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// WAL size at which reads that block a checkpoint are cancelled.
-const WAL_BYTES_BEFORE_READS_END: u64 = 512 << 20;
+/// Reads that block a checkpoint are cancelled once the WAL has this many times its due size.
+const DUES_BEFORE_READS_END: u64 = 8;
 
 /// Free memory goes back to the OS this often during writes. That takes a few milliseconds.
 const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(2);
@@ -172,7 +172,9 @@ impl Writer {
         self.machine.end_costly_backups(bytes);
         let bytes = bytes + self.machine.spilled_bytes();
         // Cancelling reads is pointless while a copy for a member also pins the WAL.
-        if bytes > WAL_BYTES_BEFORE_READS_END && !self.machine.pins().has_member_copy() {
+        if bytes > DUES_BEFORE_READS_END * self.wal_bytes_due()
+            && !self.machine.pins().has_member_copy()
+        {
             self.machine.readers().expel(READ_AGE_MIN);
         }
     }

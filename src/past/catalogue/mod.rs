@@ -211,7 +211,7 @@ impl Catalogue {
     }
 
     fn of(sequence: u64, mut entries: Vec<Entry>) -> Self {
-        entries.sort_by_key(|entry| entry.sequence);
+        crate::sorting::by_key(&mut entries, |entry| entry.sequence);
         let highest = entries.last().map_or(0, |entry| entry.sequence);
         Self { sequence: sequence.max(highest), entries, ..Self::default() }
     }
@@ -228,7 +228,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.entries[..], &self.others].concat();
-        copies.sort_by_key(|entry| entry.sequence);
+        crate::sorting::by_key(&mut copies, |entry| entry.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(Stored { version: VERSION, sequence, copies, place });
         // Only a copy of an archive has this key.

@@ -165,7 +165,8 @@ impl<'s> History<'s> {
     /// Groups states into histories.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s Stored>) -> Vec<Self> {
         let mut states: Vec<&Stored> = states.into_iter().collect();
-        states.sort_by_key(
+        crate::sorting::by_key(
+            &mut states,
             |Stored { position: Position { changed, .. }, copy, target, .. }| {
                 Reverse((*changed, copy.index, Reverse(*target), copy.sequence))
             },
@@ -177,7 +178,7 @@ impl<'s> History<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        all.sort_by_key(|history| Reverse(history.head().copy.taken_at));
+        crate::sorting::by_key(&mut all, |history| Reverse(history.head().copy.taken_at));
         all
     }
 

@@ -14,6 +14,7 @@ use crate::fields::ConfigError;
 use crate::os::{self, Worker};
 use crate::places::Purpose;
 use crate::stop::Stop;
+use crate::streams;
 use crate::{outbound, proxy, tls};
 
 /// Timeout for resolving a host, and for connecting to it.
@@ -219,9 +220,7 @@ impl Answer {
 
     /// Reads the body, truncated to `bytes_max`.
     pub(in crate::places) fn bytes(self, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        self.body.into_reader().take(bytes_max).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        streams::start(self.body.into_reader(), bytes_max)
     }
 
     /// Reads the body as text, truncated to `ANSWER_BYTES_MAX`.

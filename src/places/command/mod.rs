@@ -5,15 +5,11 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `program` | starting a command; its errors |
-//! | `input`, `output`, `stderr` | its three streams |
-//! | `shell` | the shell for a command that is one string |
+//! | `program` | starting a command; its errors; the shell for a command that is one string |
+//! | `pipes` | its three streams |
 
-mod input;
-mod output;
+mod pipes;
 mod program;
-mod shell;
-mod stderr;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -21,14 +17,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-pub(crate) use self::program::CommandError;
 use self::program::{Cause, Program, Variables};
-use super::error::{PlaceError, optional};
 use super::place::{
-    Content, Guarded, LOG, Listed, Metadata, Place, PlaceKind, Purpose, Put, Reader, VERSIONS,
+    Content, Guarded, LOG, Listed, Metadata, Place, PlaceError, PlaceKind, Purpose, Put, Reader,
+    VERSIONS, optional,
 };
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
+
+pub(crate) use self::program::CommandError;
 
 /// The default name of copies.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
@@ -220,7 +217,7 @@ impl Place for Commands {
 }
 
 fn read_from(program: &Program, variables: Variables<'_>) -> Result<Reader, PlaceError> {
-    let started = output::start(program, variables);
+    let started = pipes::start(program, variables);
     Ok(Box::new(started.map_err(|error| failed(program, &Cause::NotStarted(error).into()))?))
 }
 
@@ -229,7 +226,7 @@ fn write_to(
     variables: Variables<'_>,
     source: &mut dyn Read,
 ) -> Result<(), PlaceError> {
-    input::feed(program, variables, source).map_err(|error| failed(program, &error))
+    pipes::feed(program, variables, source).map_err(|error| failed(program, &error))
 }
 
 fn failed(program: &Program, error: &CommandError) -> PlaceError {
@@ -241,7 +238,7 @@ pub(crate) fn parse(name: &str, value: Option<Value>) -> Result<Option<Vec<Strin
     let wrong = || ConfigError::wrong(name, "in sub", "a non-empty string or array of strings");
     let words: Vec<String> = match value {
         None => return Ok(None),
-        Some(Value::String(text)) if !text.trim().is_empty() => shell::words(&text),
+        Some(Value::String(text)) if !text.trim().is_empty() => program::shell_words(&text),
         Some(Value::Array(words)) => {
             let words = words.iter().map(|word| word.as_str().map(str::to_owned));
             words.collect::<Option<_>>().ok_or_else(wrong)?
@@ -261,7 +258,7 @@ pub(crate) fn feed(
     timeout: Duration,
     stop: &Stop,
 ) -> Result<(), CommandError> {
-    input::feed(&Program { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
+    pipes::feed(&Program { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
 }
 
 #[cfg(test)]

@@ -23,10 +23,9 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use self::disk::Disk;
-use super::error::{PlaceError, optional};
 use super::place::{
-    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceKind, Purpose, Put, Reader, Seen,
-    VERSIONS,
+    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceError, PlaceKind, Purpose, Put,
+    Reader, Seen, VERSIONS, optional,
 };
 use super::{Listed, throttle};
 use crate::fields::{ConfigError, Fields};

@@ -5,8 +5,7 @@ use std::io::Read;
 use rusty_s3::Method;
 
 use super::client::{Call, Client};
-use super::copy::COPY_BYTES_MAX;
-use super::upload::{Object, Upload};
+use super::upload::{COPY_BYTES_MAX, Object, Upload};
 use crate::places::bucket::{
     Answer, Failure, Kind, Page, Rest, download, list, read_whole, whole_document,
 };
@@ -22,7 +21,7 @@ impl Place for Client {
     }
 
     fn part_bytes(&self) -> u64 {
-        super::parts::PART_BYTES_MIN
+        super::upload::PART_BYTES_MIN
     }
 
     fn name(&self) -> &str {

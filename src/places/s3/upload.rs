@@ -2,6 +2,20 @@
 //!
 //! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
 //! before the next multipart upload, if the credentials allow it.
+//!
+//! Chooses the part sizes of a multipart upload.
+//!
+//! One part at a time is buffered for retries. Services accept 10,000 parts of 5 MiB to 5 GiB, and
+//! some (Cloudflare R2) require all but the last to be equal. If the length is known, parts are
+//! equal and as small as possible. Otherwise, as with compression, they grow after the first 39
+//! GiB.
+//!
+//! Keeps an upload from replacing an object of another writer.
+//!
+//! Services differ. Ceph and DigitalOcean Spaces match an ETag only without its quotes. Others
+//! refuse conditions, or ignore them when they join parts. So the client also looks by itself.
+//!
+//! Copies an object inside its bucket. The bytes do not pass through the node.
 
 use std::io::Read;
 use std::time::Instant;
@@ -9,17 +23,39 @@ use std::time::Instant;
 use quick_xml::escape::escape;
 use rusty_s3::Method;
 
-use super::client::{Call, Client};
-use super::condition::{Condition, Found};
-use super::failure::CONFLICT;
-use super::parts::{PART_BYTES_MIN, part_bytes};
+use super::client::{CONFLICT, Call, Client};
 use super::xml::Element;
 use crate::os;
 use crate::places::Seen;
-use crate::places::bucket::{ATTEMPTS_MAX, Failure, JOIN_MAX, Kind, check_total, fill, reserve};
+use crate::places::bucket::{
+    ATTEMPTS_MAX, Answer, Failure, JOIN_MAX, Kind, check_total, fill, reserve,
+};
 
 /// The metadata that tells the object of one upload from all others.
-pub(super) const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
+const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
+
+/// The smallest part size. A smaller copy is sent in a single PUT.
+pub(super) const PART_BYTES_MIN: u64 = 8 << 20;
+
+/// The largest part that services accept.
+const PART_BYTES_MAX: u64 = 5 << 30;
+
+/// Maximum number of parts in an upload.
+const PARTS_MAX: u64 = 10_000;
+
+/// The largest object of most services.
+const OBJECT_BYTES_MAX: u64 = 5 << 40;
+
+/// Number of equal parts at the start of an upload of unknown length.
+const EQUAL_PARTS: u64 = 5_000;
+
+/// Number of later parts between doublings of the size. This fits 6 TiB into `PARTS_MAX` parts.
+const PARTS_A_SIZE: u64 = 500;
+
+pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
+
+/// The most bytes that one request copies. Amazon allows 5 GB, but a request is silent meanwhile.
+pub(super) const COPY_BYTES_MAX: u64 = 1 << 30;
 
 /// Describes the object to create.
 pub(super) struct Object<'a> {
@@ -234,5 +270,166 @@ impl<'a> Upload<'a> {
             .map_err(|why| Failure::of_ours(format!("{}: {why}", self.asked)))?;
         debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
         fill(part, source, bytes)
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a copy of more than 5 TiB cannot be one object")]
+pub(super) struct TooLarge;
+
+/// The size of part `number`, counted from 1. Fails if the copy is too large for one object.
+pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, TooLarge> {
+    match total {
+        Some(total) if total > OBJECT_BYTES_MAX => Err(TooLarge),
+        Some(total) => Ok(PART_BYTES_MIN.max(total.div_ceil(PARTS_MAX))),
+        None if number > PARTS_MAX => Err(TooLarge),
+        None if number <= EQUAL_PARTS => Ok(PART_BYTES_MIN),
+        None => {
+            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
+            Ok((PART_BYTES_MIN << doubled).min(PART_BYTES_MAX))
+        }
+    }
+}
+
+/// A precondition header.
+pub(super) type Condition<'a> = Option<(&'a str, &'a str)>;
+
+/// What the name of an upload holds now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// The object of this upload. An attempt has succeeded although its response was lost.
+    Ours,
+    /// What was seen before the upload.
+    Same,
+    Other,
+    Unknown,
+}
+
+impl Upload<'_> {
+    /// Calls `send`, which makes the object appear, with a condition that the service understands.
+    pub(super) fn commit(
+        &self,
+        send: impl Fn(Condition<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut condition = match self.object.seen {
+            Seen::Unknown => None,
+            Seen::Absent => Some(("if-none-match", "*")),
+            Seen::Marked(tag) => Some(("if-match", tag.as_str())),
+        };
+        loop {
+            let Err(failure) = send(condition) else { return Ok(()) };
+            // Keys that may not overwrite get a 403. `If-Match` gets a 404 if the object is gone.
+            let may_be_taken = matches!(
+                failure.kind,
+                Kind::Changed | Kind::Denied | Kind::Missing | Kind::Unsupported
+            );
+            let Some((name, value)) = condition.filter(|_| may_be_taken) else {
+                return Err(failure);
+            };
+            condition = match (self.look(), failure.kind) {
+                (Found::Ours, _) => return Ok(()),
+                (Found::Other, _) => return Err(Failure { kind: Kind::Changed, ..failure }),
+                // Only after a look, because a strict service might ignore a bare ETag.
+                (Found::Same, Kind::Changed) if value.starts_with('"') => {
+                    Some((name, value.trim_matches('"')))
+                }
+                (Found::Same | Found::Unknown, Kind::Unsupported) => None,
+                (Found::Same | Found::Unknown, _) => return Err(failure),
+            };
+            log::debug!("{}; trying with the condition {condition:?}", failure.text);
+        }
+    }
+
+    /// Fails if the name is known to hold something else than what was seen.
+    fn check_unchanged(&self) -> Result<(), Failure> {
+        if *self.object.seen == Seen::Unknown || self.look() != Found::Other {
+            return Ok(());
+        }
+        let text = format!("{}: another writer has changed it meanwhile", self.asked);
+        Err(Failure { kind: Kind::Changed, ..Failure::of_ours(text) })
+    }
+
+    pub(super) fn look(&self) -> Found {
+        let now = match self.client.head(self.object.key) {
+            Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => return Found::Ours,
+            Ok(answer) => Seen::Marked(answer.header("etag").unwrap_or_default().to_owned()),
+            Err(failure) if failure.kind == Kind::Missing => Seen::Absent,
+            Err(_) => return Found::Unknown,
+        };
+        if now == *self.object.seen { Found::Same } else { Found::Other }
+    }
+}
+
+impl Client {
+    /// Copies the object `from` to `to`, in parts if it has more than `bytes_max`.
+    pub(super) fn copy(&self, from: &str, to: &str, bytes_max: u64) -> Result<(), Failure> {
+        let asked = &self.settings.keys.asked("keep a copy of", from);
+        let source = &self.settings.copy_source(from);
+        let call = Call { patience: JOIN_MAX, ..Call::new(asked, Method::Put, Some(to)) };
+        let original = self.head(from)?;
+        let Some(bytes) = original.length().filter(|&bytes| bytes > bytes_max) else {
+            let call = Call { headers: &[(SOURCE_HEADER, source)], ..call };
+            return self.copy_piece(&call).map(drop);
+        };
+        let object = Object { key: to, headers: &notes(&original), seen: &Seen::Unknown };
+        let step = bytes_max.max(bytes.div_ceil(PARTS_MAX));
+        Upload::new(self, object, asked).in_parts(|id| {
+            let tags = (0..bytes.div_ceil(step)).map(|at| {
+                let range = format!("bytes={}-{}", at * step, bytes.min((at + 1) * step) - 1);
+                let number = (at + 1).to_string();
+                let query = &[("partNumber", number.as_str()), ("uploadId", id)];
+                let headers = &[(SOURCE_HEADER, &**source), ("x-amz-copy-source-range", &range)];
+                let done = self.copy_piece(&Call { query, headers, ..call.clone() })?;
+                let tag = done.value("ETag").map(str::to_owned);
+                tag.ok_or_else(|| Failure::of_ours(format!("{asked}: no ETag for part {number}")))
+            });
+            let tags = tags.collect::<Result<_, _>>()?;
+            // The parts must be of one object, and not every service takes a condition for them.
+            if self.head(from)?.header("etag") != original.header("etag") {
+                let text = format!("{asked}: another writer has changed it meanwhile");
+                return Err(Failure { kind: Kind::Changed, ..Failure::of_ours(text) });
+            }
+            Ok(tags)
+        })
+    }
+
+    fn copy_piece(&self, call: &Call<'_>) -> Result<Element, Failure> {
+        self.wire.retry(|| self.ask_once(call))
+    }
+}
+
+/// The type and metadata of an object. A copy in parts does not inherit them.
+fn notes(object: &Answer) -> Vec<(&str, &str)> {
+    let names = object.headers.keys().map(ureq::http::HeaderName::as_str);
+    let is_note = |name: &&str| *name == "content-type" || name.starts_with("x-amz-meta-");
+    let names = names.filter(is_note).filter(|name| *name != TOKEN_HEADER);
+    names.filter_map(|name| Some((name, object.header(name)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_copy_up_to_the_largest_object_fits_into_the_parts() {
+        let whole = |total: Option<u64>| {
+            let sizes = (1..=PARTS_MAX).map(|number| part_bytes(number, total).unwrap());
+            let (mut sum, mut needed) = (0, 0);
+            for size in sizes {
+                assert!(size <= PART_BYTES_MAX, "{total:?}: {size}");
+                needed += u64::from(sum < total.unwrap_or(OBJECT_BYTES_MAX));
+                sum += size;
+            }
+            (sum, needed)
+        };
+        for total in [1, PART_BYTES_MIN, 100 << 30, OBJECT_BYTES_MAX] {
+            let (sum, needed) = whole(Some(total));
+            assert!(sum >= total && needed <= PARTS_MAX, "{total}: {sum} {needed}");
+        }
+        assert_eq!(part_bytes(1, Some(100 << 30)).unwrap(), 10_737_419);
+        assert!(whole(None).0 >= OBJECT_BYTES_MAX, "{}", whole(None).0);
+        assert_eq!(part_bytes(EQUAL_PARTS, None), Ok(PART_BYTES_MIN));
+        assert_eq!(part_bytes(EQUAL_PARTS + 1, None), Ok(2 * PART_BYTES_MIN));
+        assert!(part_bytes(1, Some(OBJECT_BYTES_MAX + 1)).is_err());
     }
 }

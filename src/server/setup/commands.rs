@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
+use super::calls::{self, Secret, Token, digest};
 use super::contents::{self, Contents, holder};
 use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Grant};
-use super::token::{self, Secret, Token, digest};
 use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
-    SECRET, SETUP, SHARED, Setup, SetupError, USERS, calls,
+    SECRET, SETUP, SHARED, Setup, SetupError, USERS,
 };
 use crate::config::{Config, Parsed, remembered};
 use crate::server::lan;
@@ -164,7 +164,7 @@ fn read_token(word: &OsStr) -> Result<Token, SetupError> {
         Ok(file) => Box::new(file),
         Err(error) => {
             let text = word.to_string_lossy();
-            let is_path = text.contains('/') && !text.starts_with(token::NAME);
+            let is_path = text.contains('/') && !text.starts_with(calls::TOKEN_NAME);
             return if is_path { Err(SetupError::TokenFile(error)) } else { Token::parse(&text) };
         }
     };

@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
-use super::token::{Secret, digest};
+use super::calls::{Secret, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, Setup, SetupError};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
-use crate::server::files::Watched;
 use crate::server::nodes::text;
+use crate::server::services::Watched;
 use crate::{hex, os};
 
 pub(super) const ASK_AUTHORITY: &str = "/setup/ca";

@@ -7,6 +7,7 @@ use std::io::{Chain, Cursor, Read};
 
 use encoding_rs::UTF_8;
 
+use super::array::Array;
 use super::csv::{Bad, Form, Reader, Record};
 use super::lines::Lines;
 use super::options::Import;
@@ -51,7 +52,8 @@ pub(super) struct Sample {
 /// A file whose format is known.
 pub(super) enum Opened {
     Csv(Reader<Text>, Sample),
-    JsonLines(Text),
+    /// JSON Lines, unless there is an array.
+    Json(Text, Option<Array>),
 }
 
 /// Detects the format and the dialect. Fails if the separator is ambiguous.
@@ -70,19 +72,14 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
     }
     if import.separator.is_none() && !import.tsv {
         let signs = first_signs(&bytes, &import.skipped());
-        match &signs[..] {
-            b"{\"" | b"{}" => return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text))),
-            b"" if name.ends_with(".jsonl") => {
-                return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text)));
-            }
-            b"[{" => {
-                let way = "write JSON Lines with \"query --format jsonl --stored\" or jq -c '.[]'";
-                return Err(Failure::new(
-                    Status::BadFile,
-                    format!("{name} is a JSON array: {way}"),
-                ));
-            }
-            _ => {}
+        let is_json = match &signs[..] {
+            b"{\"" | b"{}" | b"[{" | b"[]" => true,
+            [b'[', ..] => name.ends_with(".json"),
+            signs => signs.is_empty() && name.ends_with(".jsonl"),
+        };
+        if is_json {
+            let array = signs.starts_with(b"[").then(Array::default);
+            return Ok(Opened::Json(Cursor::new(bytes).chain(text), array));
         }
     }
     let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;

@@ -1,4 +1,4 @@
-//! `import` inserts the rows of a CSV or JSON Lines file into a table atomically.
+//! `import` inserts the rows of a CSV or JSON file into a table atomically.
 //!
 //! Each row becomes an INSERT with literal values. A small file is one `/db/execute` transaction,
 //! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
@@ -15,10 +15,12 @@
 //! | layout  | recognises titles and totals                 |
 //! | lines   | parses `--skip-lines`                        |
 //! | sheet   | turns CSV records into INSERT statements     |
+//! | array   | cuts a JSON array into its objects           |
 //! | jsonl   | turns JSON objects into INSERT statements    |
 //! | rows    | gathers the statements of either format      |
 //! | stream  | streams a large file                         |
 
+mod array;
 mod columns;
 mod csv;
 mod form;

@@ -21,8 +21,10 @@ Files of spreadsheets are read as they are saved, also in UTF-16, with semicolon
 decimal commas where the column holds numbers. What could be read in two ways is refused, with the
 option that decides. So is text in a column of numbers, a title above the header, and a total.
 
-A file that begins with a JSON object is JSON Lines: one object per line, whose keys name columns.
-Values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
+JSON is an array of objects, or JSON Lines with one object per line. The keys name columns, and
+values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
+
+A name finds its column in any case and with blanks, - or _: \"Sold On\" goes into sold_on.
 ";
 
 #[derive(Debug, clap::Args)]
@@ -40,7 +42,7 @@ pub(in crate::client) struct Import {
     /// The first line is data; without --columns, fields follow the table's column order
     #[arg(long)]
     pub(super) no_header: bool,
-    /// Create the table, if it does not exist; its columns are TEXT, or without a type for JSON Lines
+    /// Create the table, if it does not exist; its columns are TEXT, or without a type for JSON
     #[arg(long)]
     pub(super) create: bool,
     /// The field separator; tab or \t for a tab [default: detected, else a comma]

@@ -64,8 +64,8 @@ impl Rows {
                 (Box::new(sheet), start, " TEXT")
             }
             // JSON values have types, which only a column without a type keeps.
-            Opened::JsonLines(text) => {
-                let (objects, start) = Objects::open(import, session, &name, text)?;
+            Opened::Json(text, array) => {
+                let (objects, start) = Objects::open(import, session, &name, text, array)?;
                 (Box::new(objects), start, "")
             }
         };

@@ -91,8 +91,8 @@ impl Sheet {
             let text = "--create needs the names of the columns: a header line, or --columns";
             return Err(Failure::usage(text));
         }
+        sheet.names = sheet.types.choose(&sheet.names);
         sheet.head = rows::head(&import.table, &sheet.names);
-        sheet.types.choose(&sheet.names);
         let names = usize::from(!import.no_header);
         // A write-only user cannot read the column types. Fail only if numbers need conversion.
         let is_foreign =

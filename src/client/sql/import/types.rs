@@ -12,6 +12,7 @@ use std::rc::Rc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::columns;
 use super::csv::Record;
 use super::numbers::{BadNumber, Numbers};
 use super::options::Misfits;
@@ -140,8 +141,17 @@ impl Types {
         self.table.iter().map(|column| column.name.as_str()).collect()
     }
 
-    /// Assigns the fields to the named columns, or to all if `names` is empty.
-    pub(super) fn choose(&mut self, names: &[String]) {
+    /// Assigns the fields to the named columns, or to all if `names` is empty. Returns the names
+    /// as SQL needs them.
+    pub(super) fn choose(&mut self, names: &[String]) -> Vec<String> {
+        let (mut names, all) = (names.to_vec(), self.names());
+        for place in 0..names.len() {
+            // SQLite would silently use only one of two fields for a column.
+            let is_free = |column: &&str| !names.iter().any(|it| it.eq_ignore_ascii_case(column));
+            if let Some(column) = columns::meant(&names[place], &all).filter(is_free) {
+                column.clone_into(&mut names[place]);
+            }
+        }
         let column = |name: &String| {
             let found = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
             found.cloned().unwrap_or_else(|| Column { name: name.clone(), kind: Kind::Other })
@@ -151,6 +161,7 @@ impl Types {
         } else {
             names.iter().map(column).collect()
         };
+        names
     }
 
     fn kind(&self, place: usize) -> Option<Kind> {

@@ -5,9 +5,8 @@
 
 mod sending;
 
+use super::batch::{Levels, Once};
 use super::complain;
-use super::levels::Levels;
-use super::once::Once;
 use super::printing::Printing;
 use super::source::{self, Shown, Source};
 use crate::client::failure::{Failure, Status};

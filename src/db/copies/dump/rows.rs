@@ -8,13 +8,13 @@ use std::io;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::column::{Column, Rule, has_option};
+use super::column::{self, Column, Rule, has_option};
 use super::literal::{
     is_lost_in_utf16, is_plain, push_digits, push_doubled, push_encoded, push_name, push_value,
     quote_name,
 };
 use super::plan::Element;
-use super::{Writer, at, loose};
+use super::{Writer, at};
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -112,7 +112,7 @@ impl Form {
 
 impl Writer<'_> {
     /// Writes all rows of a table. From the first value that the table would not take as it is, the
-    /// rows are written under a [`loose`] definition.
+    /// rows are written under a loose definition.
     pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
@@ -147,8 +147,11 @@ impl Writer<'_> {
                 let is_kept = rule.keeps(value)
                     && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
                 if !is_kept && !is_loose {
-                    let sql = loose::definition(connection, name, &table.sql).map_err(failed)?;
-                    self.sink.chunk().splice(start..start, loose::change(name, &sql).into_bytes());
+                    let sql =
+                        column::loose_definition(connection, name, &table.sql).map_err(failed)?;
+                    self.sink
+                        .chunk()
+                        .splice(start..start, column::loosening(name, &sql).into_bytes());
                     is_loose = true;
                 }
                 self.value(value)?;
@@ -157,7 +160,7 @@ impl Writer<'_> {
             self.sink.turn(self.may_go_on)?;
         }
         if is_loose {
-            self.sink.chunk().extend_from_slice(loose::change(name, &table.sql).as_bytes());
+            self.sink.chunk().extend_from_slice(column::loosening(name, &table.sql).as_bytes());
         }
         Ok(())
     }

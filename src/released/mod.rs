@@ -1,0 +1,14 @@
+//! Adapters for released Rust items that the programs no longer use.
+//!
+//! Each is public under its released path. Nothing else in the crate may call one, so the types
+//! behind them can change.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `archive` | reading an archive, with the error of four variants |
+//! | `methods` | methods that have a newer form or name |
+//! | `targets` | the traits for targets and sources of backups |
+
+pub(crate) mod archive;
+mod methods;
+pub(crate) mod targets;
