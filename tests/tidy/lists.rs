@@ -176,7 +176,9 @@ pub(super) const NEVER: [(&str, &[&str]); 1] = [(
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[
     "db/cache/file.rs",
+    "db/cache/slots.rs",
     "db/capture/hooks.rs",
+    "db/files/mapping.rs",
     "db/files/resident.rs",
     "db/run/vfs.rs",
     "db/run/checked.rs",
@@ -222,7 +224,6 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "regex-lite",
     "ring",
     "rpassword",
-    "rpds",
     "rusqlite",
     "rustix",
     "rustls",

@@ -7,19 +7,18 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `page_map` | finds a cached page by its number |
 //! | `slots` | where cached pages are kept: in memory, or beyond the budget in a temporary file |
 //! | `stored` | the pages in the main file and the WAL, as of one commit |
 //! | `file` | the VFS through which a read connection sees a version |
 
 mod file;
+mod page_map;
 mod slots;
 mod stored;
 
-use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
 use std::sync::{Arc, Mutex};
-
-use rpds::HashTrieMapSync;
 
 use super::files::resident::Shelf;
 use super::files::seal;
@@ -31,21 +30,7 @@ pub(in crate::db) use slots::{Page, Slots};
 pub(in crate::db) use stored::{OldReads, Stored};
 
 /// Cached pages by number. A clone shares them and costs nothing.
-pub(in crate::db) type Pages = HashTrieMapSync<u32, Arc<Page>, BuildHasherDefault<OwnNumber>>;
-
-/// A page's number is its hash. Numbers are dense, so they fill the map's nodes evenly.
-#[derive(Default)]
-pub(in crate::db) struct OwnNumber(u64);
-
-impl Hasher for OwnNumber {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().rfold(self.0, |hash, byte| hash << 8 | u64::from(*byte));
-    }
-}
+pub(in crate::db) type Pages = page_map::PageMap<Arc<Page>>;
 
 /// The database after one entry.
 #[derive(Clone)]
@@ -92,14 +77,13 @@ impl Version {
     }
 
     fn changed(&self, number: u32) -> Option<&Arc<Page>> {
-        let find = |pages| Some(pages).filter(|it: &&Pages| !it.is_empty())?.get(&number);
-        find(&self.newer).or_else(|| find(&self.older))
+        self.newer.get(number).or_else(|| self.older.get(number))
     }
 
     /// Returns a version of a page, if the cache or the files have it intact.
     pub(in crate::db) fn find(&self, id: PageId) -> Option<Vec<u8>> {
         let mut bytes = vec![0; self.page_bytes()];
-        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(&id.page));
+        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(id.page));
         let is_found = cached
             .any(|page| page.read(&mut bytes).is_ok() && seal::sum(&bytes) == id.sum)
             || self.stored.find(id, &mut bytes);

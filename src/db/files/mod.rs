@@ -4,6 +4,7 @@ pub mod checkpoint;
 pub(super) mod header;
 pub(super) mod healing;
 pub(crate) mod lineage;
+pub(super) mod mapping;
 pub mod mark;
 pub(super) mod page_check;
 pub(super) mod page_sums;

@@ -9,25 +9,17 @@
 
 #![allow(unsafe_code, reason = "readers share one mapping, as they would share a mapped file")]
 
-use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
-use rustix::mm::{self, MapFlags, ProtFlags};
-
+use super::mapping::{Mapping, PADDING_BYTES};
 use super::seal::PageId;
-
-/// SQLite may read a few bytes beyond a page that is malformed (os_unix.c, `unixFetch`).
-pub(in crate::db) const PADDING_BYTES: usize = 64;
 
 /// Entries of the index for each slot, so that few pages share an entry.
 const ENTRIES_PER_SLOT: usize = 4;
 
 /// A shelf makes way after this many refusals for each slot. Filling the next costs less than they.
 const REFUSALS_PER_SLOT: usize = 4;
-
-/// Pages beyond these bytes lie in huge pages of memory, which spare the processor's TLB.
-const SMALL_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(in crate::db) struct Resident {
@@ -47,9 +39,12 @@ struct Shelves {
 }
 
 /// One mapping: the index, and then the slots. A slot has a page, and its checksum in the padding.
+///
+/// The index is atomic. A slot is filled before the index names it, and changes afterwards only
+/// while no read wants its page.
 #[derive(Debug)]
 pub(in crate::db) struct Shelf {
-    start: NonNull<u8>,
+    mapping: Mapping,
     page_bytes: usize,
     slots: usize,
     taken: AtomicUsize,
@@ -59,12 +54,6 @@ pub(in crate::db) struct Shelf {
     /// Writes no longer come here, so it has no pages.
     is_closed: AtomicBool,
 }
-
-// SAFETY: the index is atomic. A slot is filled before the index names it, and changes afterwards
-// only while no read wants its page.
-unsafe impl Send for Shelf {}
-// SAFETY: as for `Send`.
-unsafe impl Sync for Shelf {}
 
 /// An entry of the index has a page's number, and its slot from 1 on. 0 says that it was read once.
 const fn entry(page: u32, slot: usize) -> u64 {
@@ -81,27 +70,16 @@ impl Shelf {
     }
 
     fn new(page_bytes: usize, slots: usize) -> Option<Self> {
-        let (bytes, access) = (slots * Self::bytes_per_slot(page_bytes), ProtFlags::READ);
-        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: the kernel chooses the address.
-        let start =
-            unsafe { mm::mmap_anonymous(ptr::null_mut(), bytes, access | ProtFlags::WRITE, flags) };
+        let index_bytes = slots * ENTRIES_PER_SLOT * size_of::<u64>();
+        let mapping = Mapping::new(slots * Self::bytes_per_slot(page_bytes), index_bytes)?;
         let (taken, refused, highest, is_closed) = Default::default();
-        let start = NonNull::new(start.ok()?.cast())?;
-        let shelf = Self { start, page_bytes, slots, taken, refused, highest, is_closed };
-        let small = (size_of_val(shelf.index()) + SMALL_BYTES).next_multiple_of(SMALL_BYTES);
-        if let Some(huge) = bytes.checked_sub(small) {
-            let advice = mm::Advice::LinuxHugepage;
-            // SAFETY: the range is in the mapping. A kernel without huge pages refuses.
-            unsafe { mm::madvise(start.add(small).as_ptr().cast(), huge, advice).ok() };
-        }
-        Some(shelf)
+        Some(Self { mapping, page_bytes, slots, taken, refused, highest, is_closed })
     }
 
     fn index(&self) -> &[AtomicU64] {
         let entries = self.slots * ENTRIES_PER_SLOT;
         // SAFETY: the mapping is aligned and zeroed, and begins with this many entries.
-        unsafe { std::slice::from_raw_parts(self.start.as_ptr().cast(), entries) }
+        unsafe { std::slice::from_raw_parts(self.mapping.at(0, 0).cast(), entries) }
     }
 
     fn entry_of(&self, page: u32) -> &AtomicU64 {
@@ -111,7 +89,7 @@ impl Shelf {
 
     fn address(&self, slot: usize) -> *mut u8 {
         let at = size_of_val(self.index()) + (slot - 1) * (self.page_bytes + PADDING_BYTES);
-        self.start.as_ptr().wrapping_add(at)
+        self.mapping.at(at, self.page_bytes + PADDING_BYTES)
     }
 
     /// The address of a page and its padding. It is valid as long as the shelf.
@@ -151,14 +129,6 @@ impl Shelf {
             return self.refused.fetch_add(1, Ordering::Relaxed) == REFUSALS_PER_SLOT * self.slots;
         }
         false
-    }
-}
-
-impl Drop for Shelf {
-    fn drop(&mut self) {
-        let bytes = self.slots * Self::bytes_per_slot(self.page_bytes);
-        // SAFETY: this is the whole mapping, and nobody holds it any more.
-        unsafe { mm::munmap(self.start.as_ptr().cast(), bytes).ok() };
     }
 }
 

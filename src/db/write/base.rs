@@ -249,7 +249,7 @@ impl Base {
         })?;
         (self.pages, self.has_stale_count) = (pages, false);
         let (old, _flushed) = self.cache.publish(|version| {
-            if version.newer.is_empty() {
+            if version.newer.size() == 0 {
                 version.pages = pages;
             }
             let older = std::mem::take(&mut version.older);

@@ -2,11 +2,11 @@
 
 pub mod apply;
 pub(super) mod base;
+pub(super) mod caching;
 pub(crate) mod calls;
 pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
-pub(super) mod holding;
 pub(crate) mod mirror;
 pub(crate) mod once;
 mod pausing;

@@ -15,7 +15,7 @@ use super::run::fault::Fault;
 use super::run::slices::Slices;
 use super::state_machine::StateMachine;
 use super::write::base::Changed;
-use super::write::holding::Flush;
+use super::write::caching::Flush;
 use crate::os::{self, Aside, Assistant};
 use crate::storage::durable;
 

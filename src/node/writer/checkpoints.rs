@@ -258,11 +258,15 @@ impl Writer {
         }
     }
 
+    fn has_paused(&mut self) -> bool {
+        self.idle.time(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
+    }
+
     fn flush_if_due(&mut self) {
         if self.machine.cached_bytes() == 0 {
             self.checkpoints.flushed_at = os::now();
         } else if self.machine.is_cache_full()
-            || self.idle.time(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
+            || self.has_paused()
             || os::since(self.checkpoints.flushed_at) >= FLUSH_EVERY
         {
             self.begin_flush();
@@ -301,7 +305,9 @@ impl Writer {
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
         let is_unreadable = self.saver().log.reader().unreadable().is_some();
         let is_overdue = self.has_old_uncovered_change() || is_unreadable;
-        let (log_bytes, due) = (self.saver().bytes(), self.wal_bytes_due());
+        // A pause flushes the cache, and pages in the WAL are slow to read.
+        let due = if self.has_paused() { WAL_BYTES_DUE_MIN } else { self.wal_bytes_due() };
+        let log_bytes = self.saver().bytes();
         let state = &mut self.checkpoints;
         let entries = self.machine.applied().index - state.last.index;
         if is_recent(state.tried_at) {

@@ -50,9 +50,7 @@ impl Base {
         if count > 0 {
             self.cache.publish(|version| {
                 version.pages = pages;
-                staged
-                    .into_iter()
-                    .for_each(|(number, page)| version.newer.insert_mut(number, page));
+                staged.into_iter().for_each(|(number, page)| version.newer.insert(number, page));
             });
         }
         Some(count)
@@ -119,14 +117,15 @@ impl Base {
         self.begin().map_err(|error| Fault::of(&error))?;
         let (older, pages) = self.cache.publish(|version| {
             let newer = std::mem::take(&mut version.newer);
-            if version.older.is_empty() {
+            if version.older.size() == 0 {
                 version.older = newer;
             } else {
-                newer.iter().for_each(|(at, page)| version.older.insert_mut(*at, Arc::clone(page)));
+                newer.for_each(|at, page| version.older.insert(at, Arc::clone(page)));
             }
             (version.older.clone(), version.pages)
         });
-        let mut left: Vec<u32> = older.keys().copied().collect();
+        let mut left = Vec::with_capacity(older.size());
+        older.for_each(|number, _| left.push(number));
         // Page 1 comes last, for the reason that `write_held` gives.
         left.sort_unstable_by_key(|number| (*number != 1, Reverse(*number)));
         Ok(Some(Flush { older, left, pages }))
@@ -142,13 +141,14 @@ impl Base {
         let numbers = flush.left.split_off(flush.left.len().saturating_sub(count));
         let mut bytes = vec![0; self.page_bytes()];
         let written = numbers.into_iter().rev().try_for_each(|number| {
-            flush.older[&number].read(&mut bytes).map_err(|error| Fault::unreadable(&error))?;
+            let page = flush.older.get(number).expect("the numbers are those of this map");
+            page.read(&mut bytes).map_err(|error| Fault::unreadable(&error))?;
             self.insert(number, &bytes).map_err(|error| Fault::of(&error))
         });
         if written.is_ok() && !flush.left.is_empty() {
             return Ok(false);
         }
-        let ending = Ending { pages: flush.pages, has_first: flush.older.contains_key(&1) };
+        let ending = Ending { pages: flush.pages, has_first: flush.older.get(1).is_some() };
         // These pages are applied. Even if no checkpoint fits now, a backup and the mark need them.
         self.end(written.map(|()| ending), &|_| Ok(())).map(|()| true)
     }
