@@ -267,7 +267,7 @@ impl Text {
                 Err(_) => {}
             }
         }
-        let nul = bytes.iter().position(|byte| *byte == 0);
+        let nul = memchr::memchr(0, bytes);
         let good = match std::str::from_utf8(&bytes[..nul.unwrap_or(bytes.len())]) {
             Ok(text) => text.len(),
             Err(error) if error.error_len().is_some() => return self.refuse(error.valid_up_to()),

@@ -62,6 +62,9 @@ const WRITER_CACHE_KIB: u32 = 4_096;
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;
 
+/// Page cache in KiB while a dump builds an index. Less would not make the sorts shorter.
+const SORTER_CACHE_KIB: u32 = 1_000;
+
 /// The least page cache in KiB. It holds the upper levels of a few tables.
 const CACHE_KIB_MIN: u32 = 128;
 
@@ -132,6 +135,23 @@ pub(in crate::db) struct Writer {
     pub(in crate::db) counters: Arc<Counters>,
     pub(in crate::db) guard: Arc<Guard>,
     pub(in crate::db) meter: Arc<Meter>,
+}
+
+impl Writer {
+    /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and builds
+    /// an index a third faster if that fits the processor's cache.
+    pub(in crate::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
+        let set = |kib| {
+            self.meter.start(0);
+            let size = -i64::from(cache_kib(kib));
+            self.guard.trusting(|| self.connection.pragma_update(None, "cache_size", size))
+        };
+        set(SORTER_CACHE_KIB)?;
+        let result = work();
+        // If `work` has failed, this may fail too, and must not hide why.
+        set(WRITER_CACHE_KIB).ok();
+        Ok(result)
+    }
 }
 
 impl Drop for Writer {

@@ -149,8 +149,16 @@ impl Applier {
         let statement = Statement::plain(sql);
         let first = *number;
         let mut run = |number: &mut u64| self.script_statement(&statement, statements, number);
-        if Class::of(&statement.sql) != Class::Insert || self.writer().guard.is_legacy() {
-            return run(number);
+        match Class::of(&statement.sql) {
+            _ if self.writer().guard.is_legacy() => return run(number),
+            Class::Create => {
+                return self
+                    .writer()
+                    .with_short_sorts(|| run(number))
+                    .map_err(|error| stop(&error))?;
+            }
+            Class::Insert => {}
+            _ => return run(number),
         }
         if !*checks_keys_last {
             let lacks_parent = |why: &str| LACKS_PARENT.iter().any(|it| why.starts_with(it));
