@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use rusqlite::types::ValueRef;
 use serde_json::Value;
 
-use super::hooks::{Change, Operation, Side};
+use super::hooks::{Change, Operation, Side, Step};
 use crate::db::write::draft::Scratch;
 use crate::os;
 
@@ -101,27 +101,27 @@ impl Journal {
         self.transaction.is_some()
     }
 
-    pub(super) fn begin(&mut self) {
-        self.transaction = self.transaction.or(Some(self.end()));
-    }
-
-    pub(super) fn commit(&mut self) {
-        self.transaction = None;
-        self.savepoints.clear();
-    }
-
-    pub(super) fn roll_back(&mut self) {
-        self.roll_back_to(None);
-        self.commit();
-    }
-
-    pub(super) fn savepoint(&mut self, number: usize) {
-        self.savepoints.truncate(number);
-        self.savepoints.resize(number + 1, self.end());
+    pub(super) fn follow(&mut self, step: Step) {
+        match step {
+            Step::Begin => self.transaction = self.transaction.or(Some(self.end())),
+            Step::Commit => {
+                self.transaction = None;
+                self.savepoints.clear();
+            }
+            Step::Rollback => {
+                self.roll_back_to(None);
+                self.follow(Step::Commit);
+            }
+            Step::Savepoint(number) => {
+                self.savepoints.truncate(number);
+                self.savepoints.resize(number + 1, self.end());
+            }
+            Step::RollbackTo(number) => self.roll_back_to(number),
+        }
     }
 
     /// Drops the events since a savepoint. `None` is the savepoint that began the transaction.
-    pub(super) fn roll_back_to(&mut self, number: Option<usize>) {
+    fn roll_back_to(&mut self, number: Option<usize>) {
         let start = number.map_or(self.transaction, |number| self.savepoints.get(number).copied());
         if let Some(start) = start {
             self.truncate(start);

@@ -74,7 +74,7 @@ impl Recorder {
         let survey = || Survey::take(connection, sql, |name| self.describe(connection, name));
         let before = (!is_of_rows && may_change(sql)).then(survey);
         if is_alone {
-            lock(&self.journal).begin();
+            lock(&self.journal).follow(Step::Begin);
         } else if (is_on || before.is_some()) && !lock(&self.journal).is_in_transaction() {
             counters.keep_changes(connection.changes());
             connection.prepare_cached(hooks::JOIN)?.execute([])?;
@@ -93,7 +93,7 @@ impl Recorder {
             }
         }
         if is_alone {
-            lock(&self.journal).commit();
+            lock(&self.journal).follow(Step::Commit);
         }
         if is_of_rows {
             counters.forget_changes();
@@ -166,15 +166,9 @@ impl Observer for Recorder {
 
     fn transaction(&self, step: Step) {
         let mut journal = lock(&self.journal);
-        match step {
-            Step::Begin => journal.begin(),
-            Step::Commit => journal.commit(),
-            Step::Savepoint(number) => journal.savepoint(number),
-            Step::RollbackTo(number) => journal.roll_back_to(number),
-            Step::Rollback => {
-                journal.roll_back();
-                lock(&self.tables).clear();
-            }
+        journal.follow(step);
+        if matches!(step, Step::Rollback) {
+            lock(&self.tables).clear();
         }
     }
 }

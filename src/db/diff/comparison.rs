@@ -50,6 +50,12 @@ pub(in crate::db) struct Pairing {
     pub(in crate::db) obstacle: Option<String>,
 }
 
+/// An element in the first and in the second file.
+type Sides<'s> = [Option<&'s Element>; 2];
+
+/// The same for a table that was read.
+type Pair<'s> = (Option<Table<'s>>, Option<Table<'s>>);
+
 /// What the SQL of a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -154,8 +160,7 @@ impl Comparison {
         crate::sorting::by_key(&mut elements, |one| (&one.owner, one.kind != "table", &one.name));
         let mut differences = Vec::new();
         for element in elements {
-            let sides = [&self.old, &self.new]
-                .map(|schema| schema.find(&element.kind, &element.name).filter(is_selected));
+            let sides = self.sides(&element.kind, &element.name).map(|it| it.filter(is_selected));
             let found = self.compare(element, sides);
             differences.extend(found.map_err(|error| error.at(&element.name))?);
         }
@@ -165,7 +170,7 @@ impl Comparison {
     fn compare(
         &self,
         element: &Element,
-        [old, new]: [Option<&Element>; 2],
+        [old, new]: Sides<'_>,
     ) -> Result<Option<Difference>, DiffError> {
         let mut counter = Number::default();
         if new.is_some_and(|new| new.has_word("autoincrement")) {
@@ -176,7 +181,7 @@ impl Comparison {
             counter.new = counter.new.max(counter.old);
         }
         let [old_sql, new_sql] = [old, new].map(|side| side.map(|side| side.sql.clone()));
-        let rows = self.count(old, new)?;
+        let rows = self.count([old, new])?;
         let differs = old_sql != new_sql
             || counter.old != counter.new
             || rows.as_ref().is_some_and(|rows| *rows != Counts::default())
@@ -185,12 +190,8 @@ impl Comparison {
         Ok(differs.then_some(Difference { kind, name, old_sql, new_sql, rows, counter }))
     }
 
-    pub(in crate::db) fn count(
-        &self,
-        old: Option<&Element>,
-        new: Option<&Element>,
-    ) -> Result<Option<Counts>, DiffError> {
-        match self.read_pair(old, new)? {
+    pub(in crate::db) fn count(&self, sides: Sides<'_>) -> Result<Option<Counts>, DiffError> {
+        match self.read_pair(sides)? {
             (None, None) => Ok(None),
             (old, new) => rows::count(old.as_ref(), new.as_ref()).map(Some),
         }
@@ -199,7 +200,7 @@ impl Comparison {
     /// A full-text index without content can be compared only as it is stored.
     pub(in crate::db) fn shadows_differ(&self, index: &Element) -> Result<bool, DiffError> {
         for shadow in index.shadows() {
-            if self.count(Some(&shadow), Some(&shadow))? != Some(Counts::default()) {
+            if self.count([Some(&shadow); 2])? != Some(Counts::default()) {
                 return Ok(true);
             }
         }
@@ -216,11 +217,7 @@ impl Comparison {
     }
 
     /// Reads both sides of a table, set up to be paired.
-    pub(in crate::db) fn read_pair(
-        &self,
-        old: Option<&Element>,
-        new: Option<&Element>,
-    ) -> Result<(Option<Table<'_>>, Option<Table<'_>>), DiffError> {
+    fn read_pair(&self, [old, new]: Sides<'_>) -> Result<Pair<'_>, DiffError> {
         let read = |schema, side: Option<&Element>, is_second| -> Result<_, DiffError> {
             let Some(side) = side.filter(|side| side.rows() == Rows::Own) else { return Ok(None) };
             let mut table = Table::read(schema, side)?;
@@ -234,11 +231,12 @@ impl Comparison {
     }
 
     /// Like [`Self::read_pair`], for the table with this name.
-    pub(in crate::db) fn pair(
-        &self,
-        name: &str,
-    ) -> Result<(Option<Table<'_>>, Option<Table<'_>>), DiffError> {
-        self.read_pair(self.old.find("table", name), self.new.find("table", name))
+    pub(in crate::db) fn pair(&self, name: &str) -> Result<Pair<'_>, DiffError> {
+        self.read_pair(self.sides("table", name))
+    }
+
+    pub(in crate::db) fn sides(&self, kind: &str, name: &str) -> Sides<'_> {
+        [self.old.find(kind, name), self.new.find(kind, name)]
     }
 
     /// The tables that differ.
@@ -248,8 +246,7 @@ impl Comparison {
 
     /// Whether a difference is in `table`, or in one of its indexes or triggers.
     pub(in crate::db) fn owns(&self, table: &str, difference: &Difference) -> bool {
-        let sides =
-            [&self.old, &self.new].map(|side| side.find(&difference.kind, &difference.name));
+        let sides = self.sides(&difference.kind, &difference.name);
         sides.into_iter().flatten().any(|element| element.owner == table)
     }
 
@@ -267,44 +264,7 @@ impl Comparison {
     pub(in crate::db) fn counts(&self, table: &str) -> Counts {
         self.find("table", table).and_then(|one| one.rows.clone()).unwrap_or_default()
     }
-}
 
-const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables cannot be compared: \
-                        restore a whole file, or correct what quorlite schema shows with U+FFFD";
-
-/// Opens a file that must not change meanwhile.
-pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
-    let opened = load::open_untrusted(path);
-    match Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
-        Err(rusqlite::Error::Utf8Error(..)) => Err(DiffError::Unreadable(NOT_UTF8.to_owned())),
-        read => Ok(read?),
-    }
-}
-
-impl Change {
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Added => "added",
-            Self::Removed => "removed",
-            Self::Redefined => "redefined",
-            Self::Changed => "changed",
-        }
-    }
-}
-
-impl Difference {
-    /// How it differs.
-    pub fn change(&self) -> Change {
-        match (&self.old_sql, &self.new_sql) {
-            (None, _) => Change::Added,
-            (_, None) => Change::Removed,
-            (old, new) if old == new => Change::Changed,
-            _ => Change::Redefined,
-        }
-    }
-}
-
-impl Comparison {
     /// Writes the SQL that turns the first file into the second. After an error, the output has
     /// no COMMIT.
     pub(in crate::db) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -360,7 +320,7 @@ impl Comparison {
         let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
         match new.rows() {
             Rows::Own => {
-                if let (old, Some(new)) = self.read_pair(kept, Some(new))? {
+                if let (old, Some(new)) = self.read_pair([kept, Some(new)])? {
                     rows::write(old.as_ref(), &new, out)?;
                 }
             }
@@ -395,5 +355,40 @@ impl Comparison {
             "view" => !self.differences.is_empty(),
             _ => false,
         })
+    }
+}
+
+const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables cannot be compared: \
+                        restore a whole file, or correct what quorlite schema shows with U+FFFD";
+
+/// Opens a file that must not change meanwhile.
+pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
+    let opened = load::open_untrusted(path);
+    match Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
+        Err(rusqlite::Error::Utf8Error(..)) => Err(DiffError::Unreadable(NOT_UTF8.to_owned())),
+        read => Ok(read?),
+    }
+}
+
+impl Change {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Added => "added",
+            Self::Removed => "removed",
+            Self::Redefined => "redefined",
+            Self::Changed => "changed",
+        }
+    }
+}
+
+impl Difference {
+    /// How it differs.
+    pub fn change(&self) -> Change {
+        match (&self.old_sql, &self.new_sql) {
+            (None, _) => Change::Added,
+            (_, None) => Change::Removed,
+            (old, new) if old == new => Change::Changed,
+            _ => Change::Redefined,
+        }
     }
 }

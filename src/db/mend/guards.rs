@@ -1,13 +1,9 @@
 //! Checks that the script breaks no foreign key, view or trigger.
 //!
-//! Checks that no row loses its parent.
+//! A database may have rows without their parent. Only one that neither the live database nor the
+//! wanted state has is a reason to refuse.
 //!
-//! A database may have such rows. Only one that neither the live database nor the wanted state has
-//! is a reason to refuse.
-//!
-//! Finds the views and triggers that the script breaks.
-//!
-//! SQLite checks their names only when it compiles a statement that uses them.
+//! SQLite checks the names in views and triggers only when it compiles a statement that uses them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -22,7 +18,7 @@ use super::stage::{Shape, copy_rows, listed};
 use crate::db::copies::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Counts, DiffError, Tally};
 use crate::db::run::{extensions, fault};
-use crate::db::schema::{Element, Schema, Trigger};
+use crate::db::schema::{Element, Schema, Trigger, quoted_names};
 
 /// Finds a table in one version of the schema.
 type Finder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s Schema, &'s Element)>;
@@ -41,11 +37,8 @@ impl Script<'_> {
             // A file may hold only some tables of a database.
             let has_parents =
                 before.links(&child.name)?.iter().all(|it| find(&it.parent).is_some());
-            for query in self
-                .orphans(before, child, &find)?
-                .into_iter()
-                .filter(|_| has_parents || self.entry.is_some())
-            {
+            let queries = self.orphans(before, child, &find)?;
+            for query in queries.into_iter().filter(|_| has_parents || self.entry.is_some()) {
                 copy_rows(before, &query, "quorlite_orphans", out)?;
             }
         }
@@ -122,15 +115,7 @@ impl Script<'_> {
                 || table.rows.iter().any(|rows| rows.changed.rows + tally(rows).rows > 0)
         })
     }
-}
 
-/// A table or view in lower case, and the kind of statement.
-type Use = (String, &'static str);
-
-/// What must compile afterwards, with the names of the views and triggers that it runs.
-pub(super) struct Uses(BTreeMap<Use, Vec<String>>);
-
-impl Script<'_> {
     /// Lists the uses of views and triggers, without those that fail already.
     pub(super) fn uses(&self) -> Uses {
         let mut all = Uses::of(self.result().map(|(_, element)| element));
@@ -148,6 +133,12 @@ impl Script<'_> {
         all
     }
 }
+
+/// A table or view in lower case, and the kind of statement.
+type Use = (String, &'static str);
+
+/// What must compile afterwards, with the names of the views and triggers that it runs.
+pub(super) struct Uses(BTreeMap<Use, Vec<String>>);
 
 impl Uses {
     fn of<'e>(elements: impl Iterator<Item = &'e Element>) -> Self {
@@ -183,9 +174,9 @@ fn compile(connection: &Connection, (owner, verb): &Use) -> rusqlite::Result<()>
     let sql = match *verb {
         "INSERT" => format!("INSERT INTO {table} DEFAULT VALUES"),
         "UPDATE" => {
-            let mut columns = connection.prepare("SELECT name FROM pragma_table_info(?1)")?;
-            let set = |row: &rusqlite::Row<'_>| Ok(quote_name(&row.get::<_, String>(0)?) + "=NULL");
-            let sets: Vec<String> = columns.query_map([owner], set)?.collect::<Result<_, _>>()?;
+            let columns =
+                quoted_names(connection, "SELECT name FROM pragma_table_info(?1)", owner)?;
+            let sets: Vec<String> = columns.into_iter().map(|column| column + "=NULL").collect();
             format!("UPDATE {table} SET {}", sets.join(","))
         }
         "DELETE" => format!("DELETE FROM {table}"),

@@ -76,8 +76,7 @@ impl<'s> Table<'s> {
         let names = |filter: &str| -> Result<Vec<String>> {
             let sql =
                 format!("SELECT name FROM pragma_table_xinfo(?1) WHERE {filter} ORDER BY cid");
-            let name = |row: &rusqlite::Row<'_>| Ok(quote_name(&row.get::<_, String>(0)?));
-            connection.prepare(&sql)?.query_map([&element.name], name)?.collect()
+            super::quoted_names(connection, &sql, &element.name)
         };
         let all = names("1")?;
         let is_free =
