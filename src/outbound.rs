@@ -19,7 +19,7 @@ use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport,
 };
-use ureq::{Agent, Error, Timeout};
+use ureq::{Agent, Error, RequestBuilder, Timeout};
 
 use crate::auth::Credentials;
 use crate::os::{self, Eager};
@@ -65,13 +65,14 @@ pub(crate) fn web_url(text: &str) -> Option<Uri> {
     text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))
 }
 
-/// Builds the header for a URL with a user. ureq would not decode `%40` in a password.
-pub(crate) fn login(url: &Uri) -> Option<String> {
-    let (user, _) = url.authority()?.as_str().rsplit_once('@')?;
+/// Adds the header for a URL with a user. ureq would not decode `%40` in a password.
+pub(crate) fn log_in<B>(request: RequestBuilder<B>, url: &Uri) -> RequestBuilder<B> {
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    let Some((user, _)) = authority.rsplit_once('@') else { return request };
     let (name, password) = user.split_once(':').unwrap_or((user, ""));
     let [name, password] =
         [name, password].map(|text| percent_decode_str(text).decode_utf8_lossy());
-    Some(Credentials::header(&name, &password))
+    request.header("Authorization", Credentials::header(&name, &password))
 }
 
 /// Connects directly or through a proxy.
@@ -130,15 +131,8 @@ pub(crate) struct Socket {
 impl Socket {
     pub(crate) fn new(stream: TcpStream, config: &Config) -> Self {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        let stream = Arc::new(stream);
-        Self {
-            stream,
-            buffers,
-            unsent: Vec::new(),
-            read_timeout: None,
-            write_timeout: None,
-            eager: Eager::default(),
-        }
+        let (stream, unsent, eager) = (Arc::new(stream), Vec::new(), Eager::default());
+        Self { stream, buffers, unsent, read_timeout: None, write_timeout: None, eager }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -223,7 +217,9 @@ mod tests {
 
     #[test]
     fn a_password_in_the_url_is_decoded() {
-        assert_eq!(login(&Uri::from_static("http://u:p%40x@host/")).unwrap(), "Basic dTpwQHg=");
+        let url = Uri::from_static("http://u:p%40x@host/");
+        let request = log_in(ureq::get(&url), &url);
+        assert_eq!(request.headers_ref().unwrap()["Authorization"], "Basic dTpwQHg=");
     }
 
     #[test]

@@ -79,8 +79,8 @@ impl Shown {
 
     /// Takes the next look at the clock. Returns the times that it will show again.
     pub(super) fn follow(&mut self, now: Self) -> Option<Setback> {
-        let passed = i64::try_from(now.at.saturating_duration_since(self.at).as_millis());
-        let expected = self.last.saturating_add(passed.unwrap_or(i64::MAX));
+        let passed = os::milliseconds(now.at.saturating_duration_since(self.at));
+        let expected = self.last.saturating_add(passed);
         let before = std::mem::replace(self, now);
         if expected.abs_diff(now.last) <= SETBACK_MIN_MS.unsigned_abs() {
             self.first = before.first;

@@ -19,6 +19,7 @@ mod writer;
 
 pub use cluster::Peers;
 pub(crate) use cluster::{NotLeading, Progress, confirm_lead, is_on_duty};
+pub(crate) use drain::Archiving;
 pub(crate) use expiry::prune;
 pub(crate) use status::{Settings, SharedStatus, Status};
-pub(crate) use thread::{Archiving, start};
+pub(crate) use thread::start;

@@ -28,7 +28,7 @@ const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet
 
 pub(super) struct Presence {
     /// Identifies the target without showing its settings.
-    key: String,
+    pub(super) key: String,
     memory: Memory,
     /// Commands see names without the archive's folder.
     is_flat: bool,
@@ -43,10 +43,6 @@ impl Presence {
         let key = hex::encode(&Sha256::digest(address.to_string()));
         let is_flat = settings.address.kind == "exec";
         Self { memory: Memory::new(folder, key.clone()), key, is_flat, missed_since: None }
-    }
-
-    pub(super) fn key(&self) -> &str {
-        &self.key
     }
 
     pub(super) fn remember(&mut self, timeline: &str) {

@@ -102,16 +102,17 @@ pub(super) struct Writer {
     store: Store,
     node: Handle,
     stop: Stop,
-    term: u64,
+    pub(super) term: u64,
     opened_at: Instant,
     /// The writer's age and last entry when it last read the index back.
     checked: (Duration, u64),
-    is_orphaned: bool,
-    index: Index,
+    /// It must give way to a new writer, which continues from the target's index.
+    pub(super) is_orphaned: bool,
+    pub(super) index: Index,
     /// The index as the target has it.
-    saved: Index,
+    pub(super) saved: Index,
     /// The last entry that the target has, or that a recorded gap covers.
-    archived: u64,
+    pub(super) archived: u64,
     /// The last entry whose time was looked at, and that time.
     timed: (u64, i64),
     /// The entries of the last run's pieces.
@@ -175,27 +176,6 @@ impl Writer {
         }
         presence.remember(&writer.index.timeline);
         Ok(writer)
-    }
-
-    pub(super) fn index(&self) -> &Index {
-        &self.index
-    }
-
-    pub(super) fn saved(&self) -> &Index {
-        &self.saved
-    }
-
-    pub(super) fn archived(&self) -> u64 {
-        self.archived
-    }
-
-    pub(super) fn term(&self) -> u64 {
-        self.term
-    }
-
-    /// Whether this writer must give way to a new one, which continues from the target's index.
-    pub(super) fn is_orphaned(&self) -> bool {
-        self.is_orphaned
     }
 
     /// Fails if the target has another index, with which readers may not find this run. A former
@@ -306,7 +286,7 @@ impl Writer {
 
     /// Removes the pieces of the last merged file. A failure must not hold up the log.
     pub(super) fn remove_pieces(&mut self) {
-        if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes() {
+        if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes {
             return;
         }
         let is_merged = |run: &&Run| !run.files.is_empty() && run.pieces_of(0).is_some();
@@ -418,7 +398,7 @@ impl Writer {
             return Ok(());
         }
         // Where others remove the files, each step would only cost a version of the index.
-        let most = if self.store.removes() { REMOVED_AT_ONCE } else { usize::MAX };
+        let most = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
         if expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most {
             self.cleared = expired;
         }
@@ -468,11 +448,8 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
     }
     let archived = last.as_ref().map_or(index.expired, |file| file.last);
     let newest = index.bases.last().map_or(0, Base::entry).max(archived);
-    let own = node
-        .applied_entries(archived, 0)
-        .map_err(WriteError::Node)?
-        .into_iter()
-        .find(|own| own.id.index == archived);
+    let own = node.applied_entries(archived, 0).map_err(WriteError::Node)?;
+    let own = own.into_iter().find(|own| own.id.index == archived);
     let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.
     let lineage = node.lineage().1.stretches;

@@ -4,10 +4,9 @@
 //! the other nodes. A changed command counts as a new target and starts a new catalogue. Of
 //! several commands, each has a file of its own.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -78,7 +77,7 @@ pub(super) struct Replicated {
     own: Keeper,
     /// Identifies the command that stores the copies.
     place: String,
-    peers: Option<Arc<dyn Peers>>,
+    pub(super) peers: Option<Arc<dyn Peers>>,
     /// Whether there are other commands beside this one.
     pub(super) is_apart: bool,
 }
@@ -87,10 +86,6 @@ impl Replicated {
     pub(super) fn new(own: Keeper, name: &str, command: &Value) -> Self {
         let place = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
         Self { own, place, peers: None, is_apart: false }
-    }
-
-    pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
-        self.peers = Some(peers);
     }
 
     /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
@@ -144,12 +139,9 @@ impl Replicated {
 
     fn ask_each(&self, question: &Value) -> Vec<Value> {
         let Some(peers) = &self.peers else { return Vec::new() };
-        let others = peers.others();
         std::thread::scope(|scope| {
-            let asked: Vec<_> = others
-                .iter()
-                .map(|address| scope.spawn(move || peers.ask(address, question)))
-                .collect();
+            let ask = |address: String| scope.spawn(move || peers.ask(&address, question));
+            let asked: Vec<_> = peers.others().into_iter().map(ask).collect();
             asked.into_iter().filter_map(|asked| asked.join().ok()?.ok()).collect()
         })
     }

@@ -3,8 +3,9 @@
 //! Decides whether the newest copy at a target still serves.
 
 use super::error::BackupError;
-use super::run::{Runner, may_replace, now, stamp};
+use super::run::{Runner, may_replace, stamp};
 use super::target::Found;
+use crate::os;
 use crate::past::catalogue::{Catalogue, Entry, Unreadable};
 use crate::stats::{self, Stat};
 
@@ -28,7 +29,7 @@ impl Runner {
             Err(Unreadable::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
-            Err(Unreadable::Damaged(why)) => self.replace_damaged(&why),
+            Err(Unreadable::Damaged(why)) => self.replace_damaged(why),
         }
     }
 
@@ -37,7 +38,7 @@ impl Runner {
     fn without_catalogue(&mut self) -> Result<Catalogue, BackupError> {
         let Some(known) = self.known.clone() else { return Ok(Catalogue::default()) };
         let is_there = match known.newest() {
-            _ if self.target.hides_catalogue() => true,
+            _ if self.target.hides_catalogue => true,
             Some(newest) => self.is_stored(newest)?,
             None => false,
         };
@@ -45,20 +46,16 @@ impl Runner {
     }
 
     /// Sets a damaged catalogue aside. The copies that it lists are never overwritten or removed.
-    fn replace_damaged(&mut self, why: &str) -> Result<Catalogue, BackupError> {
+    fn replace_damaged(&mut self, why: String) -> Result<Catalogue, BackupError> {
         let place = self.target.describe();
         let name = self.target.catalogue_name();
-        let kept_as = format!("{name}.damaged-{}", stamp(now()));
+        let kept_as = format!("{name}.damaged-{}", stamp(os::unix_milliseconds()));
         match self.target.place.set_aside(&name, &kept_as) {
             Ok(()) => log::warn!(
                 "the catalogue at {place} is damaged ({why}): it is kept as {kept_as}, and a new one begins"
             ),
             Err(error) if self.target.is_shared() => {
-                return Err(BackupError::DamagedCatalogue {
-                    target: place,
-                    why: why.to_owned(),
-                    error,
-                });
+                return Err(BackupError::DamagedCatalogue { target: place, why, error });
             }
             Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {why}"),
         }
@@ -102,12 +99,10 @@ impl Runner {
         let begun: Vec<Entry> =
             catalogue.entries.iter().filter(|entry| !entry.is_taken).cloned().collect();
         for entry in begun {
-            let mut cleared = self.target.place.discard(&entry.name);
+            let name = &entry.name;
+            let mut cleared = self.target.place.discard(name);
             if let Some(taken) = self.found_whole(&catalogue, &entry)? {
-                log::info!(
-                    "found a complete backup from before a crash at {place}: {}",
-                    entry.name
-                );
+                log::info!("found a complete backup from before a crash at {place}: {name}");
                 self.update(&mut catalogue, |now| now.finish(taken))?;
                 continue;
             }
@@ -117,7 +112,6 @@ impl Runner {
                 cleared = cleared.and(self.target.place.remove(&entry.name));
             }
             // A cleanup can fail for ever, and must not end all later backups.
-            let name = &entry.name;
             match cleared {
                 Ok(()) => {
                     log::info!("removed the leftovers of an unfinished backup at {place}: {name}");
@@ -129,7 +123,8 @@ impl Runner {
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
         self.known = Some(catalogue.clone());
-        self.board.follows(self.origin.replaced());
+        let replaced = self.origin.replaced();
+        self.board.with(|it| it.replaced = replaced);
         self.board.read(&catalogue);
         Ok(catalogue)
     }
@@ -161,9 +156,7 @@ impl Runner {
             log::warn!("the newest backup has a wrong time in the catalogue: {why}");
         }
     }
-}
 
-impl Runner {
     /// Fails if the target has a copy of a cluster that has taken over from this one.
     pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
         catalogue.successor_of(&self.origin.cluster_name()).map_or(Ok(()), |copy| {
@@ -177,20 +170,10 @@ impl Runner {
         Ok(self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?)
     }
 
-    /// Whether the newest copy is current, still stored, and verified if the plan requires it.
-    pub(super) fn is_unchanged(
-        &mut self,
-        catalogue: &Catalogue,
-        tag: &str,
-    ) -> Result<bool, BackupError> {
-        match catalogue.newest().filter(|newest| newest.tag == tag) {
-            Some(newest) => self.is_good(newest),
-            None => Ok(false),
-        }
-    }
-
+    /// Whether a copy suits the plan, is still stored, and is verified if the plan requires it.
     pub(super) fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        let may_expire = self.plan.is_append_only && now().saturating_sub(copy.taken_at) > RENEW_MS;
+        let may_expire = self.plan.is_append_only
+            && os::unix_milliseconds().saturating_sub(copy.taken_at) > RENEW_MS;
         let suits = copy.encrypted_to == self.plan.keys.short_names() && !may_expire;
         // Another cluster has set it aside, and the configured name holds that cluster's data.
         let is_aside = !self.plan.timestamp && copy.name != self.target.name();

@@ -75,6 +75,7 @@ pub use crate::stop::Stop;
 
 use crate::archive::{self, Progress};
 use crate::node::Handle;
+use crate::places::{PART_BYTES, PlaceKind};
 use board::TargetBoard;
 use config::Plan;
 use run::Runner;
@@ -91,7 +92,7 @@ impl Configured {
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
         let targets = config::read(path, folder).map_err(|error| error.to_string())?;
         let boards = targets.iter().map(|(plan, target)| TargetBoard::new(target.describe(), plan));
-        Ok(Self { board: Board::new(boards.collect()), targets })
+        Ok(Self { board: Board(boards.collect()), targets })
     }
 
     /// The status that the backup threads will update.
@@ -105,7 +106,8 @@ impl Configured {
 
     /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        self.targets.iter().map(|(_, target)| target.place.part_bytes()).sum()
+        let buckets = self.targets.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Bucket);
+        buckets.count() as u64 * PART_BYTES
     }
 
     /// Makes the node keep its whole log until the archives know which part they need.
@@ -119,7 +121,7 @@ impl Configured {
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) = (Progress::new(self.archives()), Thread(Vec::new()));
-        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets()) {
+        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.0.iter()) {
             target.attach(Arc::clone(&peers));
             if let Err(why) = target.place.probe() {
                 log::warn!("automatic backups have nowhere to go yet: {why}");

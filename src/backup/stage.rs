@@ -23,6 +23,8 @@ use crate::encrypt::{CHUNK_BYTES, Keys};
 use crate::node::{Content, Handle};
 use crate::os;
 use crate::past::Position;
+use crate::past::catalogue::Entry;
+use crate::places::Reader;
 use crate::places::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -40,21 +42,8 @@ static COPYING: Mutex<()> = Mutex::new(());
 /// A copy that is ready to be sent.
 pub(super) struct Staged {
     database: Database,
-    /// The content tag of the database.
-    pub(super) tag: String,
-    pub(super) lineage: Lineage,
-    /// Index of the last log entry in the copy.
-    pub(super) index: u64,
-    pub(super) term: u64,
-    /// Milliseconds since 1970.
-    pub(super) taken_at: i64,
-    /// Bytes of the database.
-    pub(super) bytes: u64,
-    /// SHA-256 of the database, where that is known.
-    pub(super) sha256: Option<String>,
-    pub(super) is_verified: bool,
-    /// Rows of each table, if it was verified.
-    pub(super) tables: BTreeMap<String, u64>,
+    /// Its entry in the catalogue, as far as that is known before the upload.
+    pub(super) copy: Entry,
     /// Where the log continues the copy, if the log is archived.
     pub(super) start: Option<Start>,
 }
@@ -68,7 +57,7 @@ enum Database {
 }
 
 /// A stream, and its length where that is known.
-type Source = (Box<dyn Read + Send>, Option<u64>);
+type Source = (Reader, Option<u64>);
 
 impl Staged {
     /// Whether it can be sent more than once.
@@ -81,12 +70,12 @@ impl Staged {
         match &mut self.database {
             Database::File(file) => {
                 file.rewind()?;
-                pack(file.try_clone()?, self.bytes, packed)
+                pack(file.try_clone()?, self.copy.bytes, packed)
             }
             Database::Pinned(pages) => {
                 let pages =
                     pages.take().ok_or_else(|| io::Error::other("the copy was sent before"))?;
-                pack(pages, self.bytes, packed)
+                pack(pages, self.copy.bytes, packed)
             }
         }
     }
@@ -109,42 +98,39 @@ pub(super) fn stage(
     stop: &Stop,
 ) -> Result<Staged, BackupError> {
     let Content { snapshot, tag } = content;
-    let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
-    let taken_at = os::unix_milliseconds();
-    let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
-    let staged = Staged {
-        database: Database::Pinned(None),
+    let mut copy = Entry {
         tag,
         lineage: snapshot.standing().lineage(),
-        index,
-        term,
-        taken_at,
-        bytes,
-        sha256: None,
-        is_verified: false,
-        tables: BTreeMap::new(),
-        start: start.transpose()?,
+        index: snapshot.at().index,
+        term: snapshot.at().term,
+        taken_at: os::unix_milliseconds(),
+        bytes: snapshot.bytes(),
+        packed: plan.pack.name().to_owned(),
+        encrypted_to: plan.keys.short_names(),
+        ..Entry::default()
     };
+    let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &stop.goes_on())).transpose()?;
     if !plan.verify && !plan.vacuum {
         let database = Database::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
-        return Ok(Staged { database, ..staged });
+        return Ok(Staged { database, copy, start });
     }
     let turn = os::lock(&COPYING);
     check_room(&snapshot, plan, folder)?;
-    let scratch = copy(snapshot, plan, folder, stop)?;
+    let scratch = write(snapshot, plan, folder, stop)?;
     drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
-    let (is_verified, tables) = (verified.is_some(), verified.unwrap_or_default());
+    copy.is_verified = verified.is_some();
+    copy.tables = verified.filter(|_| copy.encrypted_to.is_empty()).unwrap_or_default();
     let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
-    let (bytes, sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
-    Ok(Staged { database: Database::File(file), bytes, sha256, is_verified, tables, ..staged })
+    (copy.bytes, copy.sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
+    Ok(Staged { database: Database::File(file), copy, start })
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
+fn write(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
     let scratch = temporary(folder, "auto-backup", plan)?;
-    copy::copy(&snapshot, &scratch, goes_on(stop))?;
+    copy::copy(&snapshot, &scratch, stop.goes_on())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
     count(&scratch)?;
@@ -152,7 +138,7 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Resu
         return Ok(scratch);
     }
     let vacuumed = temporary(folder, "auto-vacuum", plan)?;
-    copy::vacuum_into(&scratch, &vacuumed, goes_on(stop))?;
+    copy::vacuum_into(&scratch, &vacuumed, stop.goes_on())?;
     count(&vacuumed)?;
     Ok(vacuumed)
 }
@@ -160,7 +146,7 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Resu
 /// Checks the copy and returns the row count of each table. Returns `None` if an index is broken.
 /// Such a copy is worth keeping, because it has all rows.
 fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, BackupError> {
-    let verdict = load::examine(path, goes_on(stop)).map_err(BackupError::Unsound)?;
+    let verdict = load::examine(path, stop.goes_on()).map_err(BackupError::Unsound)?;
     if let Some(how) = verdict.index_damage {
         log::error!("the automatic backup is kept, but not verified: {}", load::broken_live(&how));
         return Ok(None);
@@ -171,11 +157,6 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     let elements = inventory::elements(path).map_err(BackupError::Unsound)?;
     let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
     Ok(Some(rows.collect()))
-}
-
-fn goes_on(stop: &Stop) -> impl FnMut() -> bool + Send + 'static {
-    let stop = stop.clone();
-    move || !stop.is_set()
 }
 
 /// Adds the file's size to the counter of bytes written for backups.
@@ -199,18 +180,12 @@ fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> io::Resul
     Ok(match pack {
         Pack::None => (Box::new(source), Some(bytes)),
         Pack::Gzip => (Box::new(compress::compress(source)?), None),
-        Pack::Zstd => {
-            let packed = zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?;
-            (Box::new(packed), None)
-        }
+        Pack::Zstd => (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None),
     })
 }
 
 /// Encrypts on a thread of its own, beside the upload.
-pub(super) fn encrypt(
-    mut source: Box<dyn Read + Send>,
-    keys: &Keys,
-) -> io::Result<Box<dyn Read + Send>> {
+pub(super) fn encrypt(mut source: Reader, keys: &Keys) -> io::Result<Reader> {
     let Some(recipients) = keys.recipients.clone() else { return Ok(source) };
     Ok(Box::new(Pipe::start("encrypt", move |sink| {
         let mut writer = recipients.encrypt_into(sink)?;
@@ -246,8 +221,7 @@ pub(super) trait Origin: Send {
 
     /// Identifies the data.
     fn position(&self) -> Position {
-        let tag = self.content_tag();
-        Position::of(&tag, &self.lineage()).unwrap_or_default()
+        Position::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
     }
 
     /// Whether the database has no tables or other schema objects.
@@ -300,9 +274,7 @@ impl Origin for Handle {
     }
 
     fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
-        archive
-            .and_then(|archive| self.take_loaded_for(archive))
-            .map_or_else(|| Self::pin(self), Ok)
-            .map_err(BackupError::Node)
+        let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
+        loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
     }
 }

@@ -4,7 +4,7 @@
 //! After a jump forward, one backup makes up for all missed ones. After a jump back, the next time
 //! is recomputed. A schedule starts at most about one backup per minute.
 //!
-//! Cron schedules: five fields, in UTC.
+//! A schedule has the five fields of cron, in UTC.
 
 use std::time::Duration;
 
@@ -168,7 +168,7 @@ impl Timetable {
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {
     pattern: Box<Cron>,
-    text: String,
+    pub(super) text: String,
 }
 
 impl Schedule {
@@ -185,14 +185,7 @@ impl Schedule {
         };
         let pattern = parser.parse(text).map_err(|error| wrong(error.to_string()))?;
         let schedule = Self { pattern: Box::new(pattern), text: text.to_owned() };
-        match schedule.next(0) {
-            Some(_) => Ok(schedule),
-            None => Err(wrong("there is no such day".to_owned())),
-        }
-    }
-
-    pub(super) fn text(&self) -> &str {
-        &self.text
+        schedule.next(0).map(|_| schedule).ok_or_else(|| wrong("there is no such day".to_owned()))
     }
 
     /// The first occurrence after `now`. Both are in milliseconds since 1970.

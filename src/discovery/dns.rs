@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
-use super::{PLACE, filled, variable};
+use super::{PLACE, variable};
 use crate::config::Address;
 use crate::fields::{ConfigError, Fields};
 use crate::node::List;
@@ -42,20 +42,19 @@ impl Hosts {
         own_port: u16,
         status: &mut Value,
     ) -> Result<Self, ConfigError> {
-        let name = filled(fields, "name")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let port =
             fields.count("port")?.filter(|port| *port > 0).map_or(Ok(own_port), u16::try_from);
         let port = port.map_err(|_| ConfigError::wrong("port", PLACE, "at most 65535"))?;
         status["name"] = json!(name);
         status["port"] = json!(port);
         let Some(list) = variable(OVERRIDE) else { return Ok(Self::Named(name, port)) };
-        let addresses = list.split(',').map(|text| match text.trim().parse::<Address>() {
-            Ok(address) => Ok(address.to_string()),
-            Err(why) => Err(ConfigError::rule(format!(
-                "{OVERRIDE} holds the invalid address {text:?}: {why}"
-            ))),
-        });
-        addresses.collect::<Result<_, _>>().map(Self::Given)
+        let address = |text: &str| {
+            let invalid = |why| format!("{OVERRIDE} holds the invalid address {text:?}: {why}");
+            text.trim().parse::<Address>().map(|address| address.to_string()).map_err(invalid)
+        };
+        let addresses: Result<_, _> = list.split(',').map(address).collect();
+        addresses.map(Self::Given).map_err(ConfigError::Rule)
     }
 }
 
@@ -75,8 +74,8 @@ pub(super) struct Services(String);
 
 impl Services {
     pub(super) fn new(fields: &mut Fields, status: &mut Value) -> Result<Self, ConfigError> {
-        let name = filled(fields, "name")?.unwrap_or_else(|| DEFAULT.to_owned());
-        let service = filled(fields, "service")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let service = fields.filled("service")?.unwrap_or_else(|| DEFAULT.to_owned());
         status["name"] = json!(name);
         status["service"] = json!(service);
         Ok(Self(format!("_{service}._tcp.{name}")))

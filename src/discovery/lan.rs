@@ -13,7 +13,8 @@
 //! A node presents the secret to every address that it calls. So the address comes from inside the
 //! seal and never from the packet's header, and an answer counts only for its own question.
 
-use std::io::{self, ErrorKind};
+use std::io;
+use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, ToSocketAddrs as _, UdpSocket};
 use std::time::{Duration, Instant};
 
@@ -25,9 +26,9 @@ use simple_dns::rdata::{RData, TXT};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
 use socket2::{Domain, Socket, Type};
 
-use super::{StartError, filled};
+use super::StartError;
 use crate::config::{Also, Config};
-use crate::fields::{ConfigError, Fields};
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::node::List;
 use crate::{hex, os};
 
@@ -68,11 +69,8 @@ impl Lan {
         name: &str,
         config: &Config,
     ) -> Result<Self, StartError> {
-        let secret = config
-            .cluster
-            .secret
-            .as_ref()
-            .ok_or_else(|| ConfigError::rule("lan requires -cluster-secret"))?;
+        let secret = config.cluster.secret.as_ref();
+        let secret = secret.ok_or_else(|| ConfigError::rule("lan requires -cluster-secret"))?;
         let interface = interface(fields, config)?.ok_or(StartError::NoIpv4)?;
         if interface.is_loopback() {
             log::warn!(
@@ -80,10 +78,8 @@ impl Lan {
             );
         }
         let address = config.raft_advertised.to_string();
-        if address.len() > ADDRESS_BYTES_MAX {
-            let rule = format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes");
-            return Err(ConfigError::rule(rule).into());
-        }
+        let rule = format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes");
+        forbid(address.len() > ADDRESS_BYTES_MAX, &rule)?;
         let mut keys = vec![Key::new(secret.bytes(), name)];
         if let Some(Also::Other(bytes)) = secret.also() {
             keys.push(Key::new(bytes, name));
@@ -108,11 +104,7 @@ impl Lan {
                         let address = self.key.address(&query, &buffer[..length]);
                         found.extend(address.filter(|address| !found.contains(address)));
                     }
-                    Err(error)
-                        if matches!(
-                            error.kind(),
-                            ErrorKind::WouldBlock | ErrorKind::Interrupted
-                        ) => {}
+                    Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -170,7 +162,7 @@ pub(super) fn interface(
             IpAddr::V6(_) => None,
         })
     };
-    if let Some(name) = filled(fields, "interface")? {
+    if let Some(name) = fields.filled("interface")? {
         return Ok(first(&|one| one.name == name));
     }
     if config.raft_address.is_loopback() {

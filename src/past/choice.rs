@@ -221,7 +221,7 @@ impl Archive {
                 continue;
             }
             warn(format!("{why}; {} is tried instead", spare.place()));
-            empty(scratch).map_err(|error| ArchiveError::Local(error.to_string()))?;
+            empty(scratch)?;
             let spare = Self { reserve: self.reserve, reindexes: self.reindexes, ..spare.clone() };
             built = spare.build(point.entry, scratch, tell);
         }

@@ -4,15 +4,13 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
-
 use super::store::ArchiveError;
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{Identities, OpenError};
-use crate::hex;
 use crate::places::Reader;
-use crate::stats::{self, Stat};
+use crate::places::throttle::Metered;
+use crate::stats::Stat;
 use crate::stop::Stop;
 use crate::storage::durable;
 use crate::streams;
@@ -63,15 +61,15 @@ pub(crate) fn download(
     identities: &Identities,
     stop: &Stop,
 ) -> Result<u64, Unfit> {
-    let mut counted = Counted { stream, stop: stop.clone(), digest: Sha256::new() };
+    let mut counted = Metered::new(stream, None, stop.clone());
+    counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),
         // A changed bit in the header looks like another key. The checksum tells them apart.
         Err(why @ OpenError::WrongIdentity) if sha256.is_some() => Err(why),
         Err(why) => return Err(why.into()),
     };
-    io::copy(&mut counted, &mut io::sink()).map_err(LoadError::from)?;
-    let found = hex::encode(&counted.digest.finalize());
+    let found = counted.drain().map_err(LoadError::from)?;
     if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
         let why = format!(
             "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
@@ -125,24 +123,5 @@ impl From<LoadError> for Unfit {
             _ => Fault::Content,
         };
         Self { why: error.to_string(), fault }
-    }
-}
-
-/// A reader that counts and hashes the download, and fails on shutdown.
-struct Counted {
-    stream: Reader,
-    stop: Stop,
-    digest: Sha256,
-}
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.stop.is_set() {
-            return Err(io::Error::other("the node is stopping"));
-        }
-        let count = self.stream.read(buffer)?;
-        self.digest.update(&buffer[..count]);
-        stats::add(Stat::DownloadBytes, count as u64);
-        Ok(count)
     }
 }

@@ -192,10 +192,10 @@ impl Copies {
     /// Unpacks the chosen copy into `path` and checks it. Returns the bytes of the database.
     fn check(&self, stream: Reader, path: &Path) -> Result<u64, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
-        let (identities, stop) = (self.shelves[target].location.identities()?, self.stop.clone());
+        let identities = self.shelves[target].location.identities()?;
         let check = || -> Result<u64, Unfit> {
-            let bytes = download(stream, path, self.sha256(), &identities, &stop)?;
-            for warning in load::check(path, move || !stop.is_set())? {
+            let bytes = download(stream, path, self.sha256(), &identities, &self.stop)?;
+            for warning in load::check(path, self.stop.goes_on())? {
                 log::warn!("the database to restore is intact, but: {warning}");
             }
             Ok(bytes)
@@ -295,13 +295,8 @@ pub(crate) fn verify(
             let archive =
                 Choice::open(locations, wish, &stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
             let (copy, end, proven_from) = archive.verify(scratch)?;
-            return Ok(Verified {
-                copy,
-                time: Some(end.time),
-                end: Some(end),
-                proven_from,
-                question: None,
-            });
+            let (time, end) = (Some(end.time), Some(end));
+            return Ok(Verified { copy, time, end, proven_from, question: None });
         }
         let copy = Copies::of(locations, wish, &stop)?.newest(&scratch.join("copy"))?.copy;
         let time = Some(copy.taken_at).filter(|time| *time > 0);

@@ -8,7 +8,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::catalogue::{Catalogue, Entry, Log, moment};
-use super::index::{Base, Proof};
+use super::index::Base;
 use super::location::Location;
 use super::log_file::{command_of, time_of};
 use super::moment::Point;
@@ -81,7 +81,8 @@ pub(crate) fn inventory(
         }
         let has_log = |it: &Stored| it.target == target && it.copy.log.is_some();
         if survey.archives[target].is_empty() && survey.states.iter().any(has_log) {
-            error = error.or(timelines(&shelf.location, None, stop).err().map(String::from));
+            error =
+                error.or(timelines(&shelf.location, None, stop).err().map(|why| why.to_string()));
         }
         error = error.or_else(|| histories.is_empty().then(|| NOTHING.to_owned()));
         let (label, place) = (&shelf.location.label, shelf.place.locate(shelf.place.name()));
@@ -95,9 +96,7 @@ fn describe(state: &Stored, archives: &[Archive], shelf: &Shelf) -> Value {
     let size = (!state.is_missing).then(|| shelf.size(&copy.name)).flatten();
     let is_changed =
         size.zip(known(copy.stored_bytes)).is_some_and(|(found, stored)| found != stored);
-    let mut bases = archives.iter().flat_map(|archive| &archive.index.bases);
-    let is_blamed = bases
-        .any(|base| matches!(&base.proof, Proof::Failed(why) if Flaw::blames(why, &copy.name)));
+    let is_blamed = archives.iter().any(|archive| Flaw::is_blamed(&archive.index, &copy.name));
     let health = match () {
         () if state.is_missing => "missing",
         () if copy.is_broken || is_changed || is_blamed => "broken",
@@ -131,12 +130,8 @@ fn spans(end: &Stored, survey: &Survey) -> Result<Vec<Value>, ArchiveError> {
             "first_entry": first.entry, "last_entry": last.entry,
         })
     };
-    Ok(spans
-        .into_iter()
-        .rev()
-        .filter(|[first, last]| first != last || last.entry == end.copy.index)
-        .map(describe)
-        .collect())
+    let counts = |[first, last]: &[Point; 2]| first != last || last.entry == end.copy.index;
+    Ok(spans.into_iter().rev().filter(counts).map(describe).collect())
 }
 
 impl Archive {

@@ -60,6 +60,5 @@ pub(crate) use plan::Position;
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use shelf::Shelf;
-pub(crate) use store::ArchiveError;
-pub(crate) use store::Store;
+pub(crate) use store::{ArchiveError, Store};
 pub(crate) use survey::{Wish, may_outrun, origin};

@@ -190,12 +190,9 @@ impl Archive {
         let repeats = |it: &&Setback| it.entry > first.entry && (it.to..it.from).contains(&at);
         for setback in self.index.setbacks.iter().filter(repeats) {
             // A clock that has jumped into the future never showed the times in between.
+            let next = || self.walk(moment, start..setback.entry).ok()?.1;
             let has_jumped = (start == 0 && is_future(first.time))
-                || (is_future(setback.from)
-                    && matches!(
-                        self.walk(moment, start..setback.entry),
-                        Ok((_, Some(Next::Future(_))))
-                    ));
+                || (is_future(setback.from) && matches!(next(), Some(Next::Future(_))));
             if !has_jumped {
                 return Err(occurred_twice(at, setback));
             }
@@ -245,10 +242,9 @@ impl Archive {
             for entry in entries {
                 let time = time_of(&entry);
                 if !is_within(entry.id.index, time) {
-                    if matches!(moment, Moment::At(_)) && time.is_some_and(is_future) {
-                        return Ok((reached, Some(Next::Future(entry.id.index))));
-                    }
-                    return Ok((reached, Some(Next::Later)));
+                    let is_wrong = matches!(moment, Moment::At(_)) && time.is_some_and(is_future);
+                    let next = if is_wrong { Next::Future(entry.id.index) } else { Next::Later };
+                    return Ok((reached, Some(next)));
                 }
                 reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
             }
@@ -272,17 +268,21 @@ impl Archive {
 
     /// Returns a cursor over the entries behind `entry`.
     pub(super) fn after(&self, entry: u64) -> Result<Cursor<'_>, ArchiveError> {
-        let (mut low, mut high) = (0, self.index.file_count());
-        while high - low > 1 {
-            let middle = low.midpoint(high);
-            match self.store.summary(&self.index, middle)? {
-                Ok(file) if file.first <= entry + 1 => low = middle,
-                // An unreadable file counts as too late. The cursor then starts earlier than it
-                // must, and skips the entries up to `entry`.
-                Ok(_) | Err(_) => high = middle,
-            }
+        // An unreadable file counts as too late. The cursor then starts earlier than it must, and
+        // skips the entries up to `entry`.
+        let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
+        Ok(Cursor { archive: self, position, last: entry, flaw: None })
+    }
+
+    /// Narrows the files down to the last that `is_early`, given its first entry if it can be read.
+    fn bisect(&self, is_early: &dyn Fn(Option<u64>) -> bool) -> Result<Range<usize>, ArchiveError> {
+        let mut files = 0..self.index.file_count();
+        while files.len() > 1 {
+            let middle = files.start.midpoint(files.end);
+            let first = self.store.summary(&self.index, middle)?.ok().map(|file| file.first);
+            files = if is_early(first) { middle..files.end } else { files.start..middle };
         }
-        Ok(Cursor { archive: self, position: low, last: entry, flaw: None })
+        Ok(files)
     }
 
     /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
@@ -292,18 +292,12 @@ impl Archive {
         last: Option<u64>,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
     ) -> Result<(), ArchiveError> {
-        let (mut low, mut end) = (0, self.index.file_count());
-        while let Some(last) = last
-            && end - low > 1
-        {
-            let middle = low.midpoint(end);
-            match self.store.summary(&self.index, middle)? {
-                Ok(file) if file.first > last => end = middle,
-                // An unreadable file counts as early enough. The loop below then starts later than
-                // it must, and skips the entries after `last`.
-                Ok(_) | Err(_) => low = middle,
-            }
-        }
+        let end = match last {
+            // An unreadable file counts as early enough. The loop below then starts later than it
+            // must, and skips the entries after `last`.
+            Some(last) => self.bisect(&|first| first.is_none_or(|first| first <= last))?.end,
+            None => self.index.file_count(),
+        };
         let mut before = last.map(|last| last.saturating_add(1));
         for position in (0..end).rev() {
             let entries = match self.store.entries(&self.index, position) {
@@ -431,9 +425,7 @@ impl Cursor<'_> {
     pub(super) fn next(&mut self) -> Result<Option<Found<Vec<Entry>>>, ArchiveError> {
         let Archive { store, index, stop, .. } = self.archive;
         while self.position < index.file_count() {
-            if stop.is_set() {
-                return Err(ArchiveError::Local("the node is stopping".to_owned()));
-            }
+            stop.check()?;
             self.position += 1;
             let is_behind = || {
                 let file = store.summary(index, self.position - 1);

@@ -17,8 +17,7 @@ use super::error::FetchError;
 use super::location::Location;
 use super::plan::{Position, Stored};
 use super::reader::Archive;
-use super::store::{ArchiveError, Store};
-use crate::encrypt::Keys;
+use super::store::ArchiveError;
 use crate::fields::ConfigError;
 use crate::os;
 use crate::places::{
@@ -66,9 +65,9 @@ impl Shelf {
 
     /// Opens a target whose `command`, if it has one, stores files and must not be run.
     pub(crate) fn of(location: &Location, stop: &Stop) -> Result<Self, ArchiveError> {
-        Store::new(&location.address, Keys::default(), stop)
-            .and_then(|_| Self::new(location.clone(), SILENCE_MAX, stop))
-            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+        let readable = location.address.open(Purpose::Archive, stop);
+        let shelf = readable.and_then(|_| Self::new(location.clone(), SILENCE_MAX, stop));
+        shelf.map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
     }
 
     pub(super) fn open(&self, name: &str) -> Result<Option<Reader>, FetchError> {

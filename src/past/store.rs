@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue::Catalogue;
-use super::index::{Index, MERGED, PIECES_MAX, Run, is_name};
+use super::index::{Index, MERGED, PIECES_MAX, Proof, Run, is_name};
 use super::log_file::{self, BYTES_MAX, Defect, Sealed, Summary};
 use crate::encrypt::{Keys, OpenError};
 use crate::fields::ConfigError;
@@ -18,6 +18,7 @@ use crate::places::{
 };
 use crate::stop::Stop;
 use crate::storage::Entry;
+use crate::streams;
 
 /// The file that lists the timelines. It is plain text, so that an operator can mend it.
 pub(crate) const TIMELINES: &str = "timelines";
@@ -69,6 +70,9 @@ pub(crate) enum Flaw {
 
 pub(crate) type Found<T> = Result<T, Flaw>;
 
+/// The outer error ends the work. The inner one concerns only what was looked for.
+pub(crate) type Lookup<T> = Result<Found<T>, ArchiveError>;
+
 /// The archive's folder at a target.
 #[derive(Clone)]
 pub(crate) struct Store {
@@ -76,7 +80,7 @@ pub(crate) struct Store {
     pub(crate) keys: Keys,
     pub(crate) is_append_only: bool,
     /// Otherwise a removal is only counted.
-    removes: bool,
+    pub(crate) removes: bool,
     removals: Arc<AtomicUsize>,
 }
 
@@ -85,14 +89,6 @@ impl Store {
         let place: Arc<dyn Place> = address.open(Purpose::Archive, stop)?.into();
         let (is_append_only, removes) = (address.is_append_only, place.can_remove());
         Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
-    }
-
-    pub(crate) fn without_removing(self) -> Self {
-        Self { removes: false, ..self }
-    }
-
-    pub(crate) const fn removes(&self) -> bool {
-        self.removes
     }
 
     /// How often [`Self::remove`] has succeeded.
@@ -126,18 +122,12 @@ impl Store {
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
-        let (path, mut bytes) = (self.path(name), Vec::new());
-        let Some(file) = self.open(&path)? else { return Ok(None) };
-        let read = file.take(BYTES_MAX).read_to_end(&mut bytes);
-        read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))?;
-        Ok(Some(bytes))
+        let path = self.path(name);
+        let read = self.open(&path)?.map(|file| streams::start(file, BYTES_MAX)).transpose();
+        read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))
     }
 
-    fn parse<T>(
-        &self,
-        name: &str,
-        parse: impl FnOnce(Sealed<'_>) -> Option<T>,
-    ) -> Result<Found<T>, ArchiveError> {
+    fn parse<T>(&self, name: &str, parse: impl FnOnce(Sealed<'_>) -> Option<T>) -> Lookup<T> {
         let bytes = self.read(name)?;
         let content =
             bytes.as_deref().map_or(Err(Defect::Missing), |it| log_file::unseal(name, it));
@@ -153,7 +143,7 @@ impl Store {
     }
 
     /// Reads an index as it is stored.
-    pub(crate) fn stored_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    pub(crate) fn stored_index(&self, timeline: &str) -> Lookup<Index> {
         self.parse(&index_name(timeline), |content| match content {
             Sealed::Clear(bytes) => Index::parse(timeline, bytes),
             Sealed::Encrypted(..) => None,
@@ -161,15 +151,11 @@ impl Store {
     }
 
     /// Reads an index, and adds the files that were written after it.
-    pub(crate) fn index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    pub(crate) fn index(&self, timeline: &str) -> Lookup<Index> {
         self.index_among(timeline, &self.listing()?)
     }
 
-    pub(super) fn index_among(
-        &self,
-        timeline: &str,
-        files: &Listing,
-    ) -> Result<Found<Index>, ArchiveError> {
+    pub(super) fn index_among(&self, timeline: &str, files: &Listing) -> Lookup<Index> {
         let mut index = self.probed_index(timeline)?;
         index.iter_mut().try_for_each(|index| files.extend(index, self))?;
         Ok(index)
@@ -177,17 +163,18 @@ impl Store {
 
     /// Lists the archive's files, if the target allows that.
     pub(crate) fn listing(&self) -> Result<Listing, ArchiveError> {
-        let mut names = Vec::new();
+        let mut listing = Listing::default();
         for folder in [self.path(""), versions::folder(&*self.place)] {
             let files = match self.place.list(&folder) {
                 Err(error @ PlaceError::Temporary(_)) => return Err(error.into()),
                 files => files.ok().flatten().unwrap_or_default(),
             };
-            names.extend(
-                files.iter().filter_map(|it| it.name.strip_prefix(&folder)).map(str::to_owned),
-            );
+            files
+                .iter()
+                .filter_map(|it| it.name.strip_prefix(&folder))
+                .for_each(|it| listing.add(it));
         }
-        Ok(Listing::of(names.into_iter()))
+        Ok(listing)
     }
 
     /// Whether the target shows for sure that the archive has no index. A bare mount point has no
@@ -206,7 +193,7 @@ impl Store {
     }
 
     /// Finds the newest pieces by trying their names. That works at every target.
-    fn probed_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    fn probed_index(&self, timeline: &str) -> Lookup<Index> {
         let mut index = self.stored_index(timeline)?;
         for _ in 0..INDEX_ATTEMPTS {
             let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
@@ -239,11 +226,7 @@ impl Store {
 
     /// Reads the log file at this position. It has at least one entry. For a piece that has been
     /// merged since the index was read, it returns the entries around it too.
-    pub(crate) fn entries(
-        &self,
-        index: &Index,
-        position: usize,
-    ) -> Result<Found<Vec<Entry>>, ArchiveError> {
+    pub(crate) fn entries(&self, index: &Index, position: usize) -> Lookup<Vec<Entry>> {
         let (run, number) = index.find(position).expect("callers count the files");
         let found = self.entries_in(&run.file(number))?;
         if let Err(Flaw::File(_, Defect::Missing)) = found
@@ -254,17 +237,14 @@ impl Store {
         Ok(found)
     }
 
-    fn entries_in(&self, name: &str) -> Result<Found<Vec<Entry>>, ArchiveError> {
+    fn entries_in(&self, name: &str) -> Lookup<Vec<Entry>> {
         let mut locked = None;
         let entries = self.parse(name, |content| match content {
             Sealed::Clear(packed) => log_file::entries(packed),
-            Sealed::Encrypted(_, bytes) => match self.keys.identities.open(bytes) {
-                Ok(packed) => log_file::entries(packed),
-                Err(why) => {
-                    locked = Some(why);
-                    None
-                }
-            },
+            Sealed::Encrypted(_, bytes) => {
+                let packed = self.keys.identities.open(bytes).map_err(|why| locked = Some(why));
+                log_file::entries(packed.ok()?)
+            }
         })?;
         match locked {
             Some(why @ (OpenError::NoIdentity | OpenError::WrongIdentity)) => {
@@ -275,11 +255,7 @@ impl Store {
     }
 
     /// Describes the log file at this position. That needs no key.
-    pub(crate) fn summary(
-        &self,
-        index: &Index,
-        position: usize,
-    ) -> Result<Found<Summary>, ArchiveError> {
+    pub(crate) fn summary(&self, index: &Index, position: usize) -> Lookup<Summary> {
         let name = index.file(position).expect("callers count the files");
         self.parse(&name, |content| match content {
             Sealed::Encrypted(summary, _) => Some(summary),
@@ -301,15 +277,14 @@ impl Store {
         let Some(recipients) = &self.keys.recipients else {
             return self.put(name, &Sealed::Clear(packed));
         };
-        let mut bytes = Vec::new();
-        recipients.encrypt(packed).and_then(|mut it| it.read_to_end(&mut bytes)).map_err(local)?;
+        let bytes = streams::start(recipients.encrypt(packed)?, u64::MAX)?;
         self.put(name, &Sealed::Encrypted(summary.clone(), &bytes))
     }
 
     /// Stores a detached body, encrypted if there are recipients.
     pub(crate) fn put_body(&self, path: &str, mut packed: impl Read) -> Result<(), ArchiveError> {
         match &self.keys.recipients {
-            Some(recipients) => self.upload(path, &mut recipients.encrypt(packed).map_err(local)?),
+            Some(recipients) => self.upload(path, &mut recipients.encrypt(packed)?),
             None => self.upload(path, &mut packed),
         }
     }
@@ -352,9 +327,10 @@ fn index_name(timeline: &str) -> String {
     format!("{timeline}.index")
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn local(error: io::Error) -> ArchiveError {
-    ArchiveError::Local(error.to_string())
+impl From<io::Error> for ArchiveError {
+    fn from(error: io::Error) -> Self {
+        Self::Local(error.to_string())
+    }
 }
 
 impl ArchiveError {
@@ -371,20 +347,17 @@ impl From<PlaceError> for ArchiveError {
 
 impl Flaw {
     /// Whether a proof has failed because this copy is damaged. An index stores only the sentence.
-    pub(crate) fn blames(sentence: &str, copy: &str) -> bool {
-        sentence
-            .starts_with(&Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string())
+    pub(crate) fn is_blamed(index: &Index, copy: &str) -> bool {
+        let start = Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string();
+        index
+            .bases
+            .iter()
+            .any(|it| matches!(&it.proof, Proof::Failed(why) if why.starts_with(&start)))
     }
 
     /// The error for a caller that cannot do without the missing part.
     pub(crate) fn fatal(self) -> ArchiveError {
         ArchiveError::Damaged(self.to_string())
-    }
-}
-
-impl From<ArchiveError> for String {
-    fn from(error: ArchiveError) -> Self {
-        error.to_string()
     }
 }
 
@@ -398,19 +371,15 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// `names` have no folder.
-    pub(super) fn of(names: impl Iterator<Item = String>) -> Self {
-        let mut listing = Self::default();
-        for name in names {
-            if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
-                listing.timelines.insert(timeline.to_owned());
-            } else if let Some((run, number)) = name.rsplit_once('-').filter(|_| is_name(&name))
-                && let Ok(number) = number.parse()
-            {
-                listing.runs.entry(run.to_owned()).or_default().insert(number);
-            }
+    /// The `name` has no folder.
+    fn add(&mut self, name: &str) {
+        if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
+            self.timelines.insert(timeline.to_owned());
+        } else if let Some((run, number)) = name.rsplit_once('-').filter(|_| is_name(name))
+            && let Ok(number) = number.parse()
+        {
+            self.runs.entry(run.to_owned()).or_default().insert(number);
         }
-        listing
     }
 
     /// Whether it shows that a file is missing.

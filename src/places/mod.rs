@@ -24,38 +24,18 @@ mod s3;
 pub(crate) mod throttle;
 pub(crate) mod versions;
 
-pub(crate) use bucket::SILENCE_MAX;
+pub(crate) use bucket::{PART_BYTES, SILENCE_MAX};
 #[cfg(test)]
 pub(crate) use place::Metadata;
 pub(crate) use place::{
-    CATALOGUE, Content, Guarded, LOG, Listed, MayReplace, Place, PlaceKind, Purpose, Put, Reader,
+    CATALOGUE, Content, Guarded, LOG, Listed, MayReplace, Place, PlaceError, PlaceKind, Purpose,
+    Put, Reader, optional,
 };
 pub use place::{Copy, Seen};
-pub(crate) use place::{PlaceError, optional};
 
 use self::versions::Versioned;
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
-
-/// Builds the place that the fields `type` and `sub` name, without connecting to it.
-pub(crate) fn open(
-    kind: &str,
-    sub: Fields,
-    purpose: Purpose,
-    stop: &Stop,
-) -> Result<Box<dyn Place>, ConfigError> {
-    Ok(match kind {
-        "file" => Box::new(folder::Folder::new(sub, purpose, stop)?),
-        "exec" => Box::new(command::Commands::new(sub, purpose, stop)?),
-        "s3" => Box::new(s3::Client::new(sub, &purpose, stop)?),
-        "gcs" => Box::new(gcs::Client::new(sub, &purpose, stop)?),
-        _ => {
-            return Err(ConfigError::Rule(format!(
-                "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
-            )));
-        }
-    })
-}
 
 /// Each thread opens a place for itself, so that it has connections of its own.
 #[derive(Clone)]
@@ -79,17 +59,25 @@ impl Address {
         Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
     }
 
-    pub(crate) fn open(
-        &self,
-        purpose: Purpose,
-        stop: &Stop,
-    ) -> Result<Box<dyn Place>, ConfigError> {
-        let place = open(&self.kind, self.sub.clone(), purpose, stop)?;
+    /// Builds the place, without connecting to it.
+    pub(crate) fn open(&self, why: Purpose, stop: &Stop) -> Result<Box<dyn Place>, ConfigError> {
+        let sub = self.sub.clone();
+        let place: Box<dyn Place> = match self.kind.as_str() {
+            "file" => Box::new(folder::Folder::new(sub, why, stop)?),
+            "exec" => Box::new(command::Commands::new(sub, why, stop)?),
+            "s3" => Box::new(s3::Client::new(sub, &why, stop)?),
+            "gcs" => Box::new(gcs::Client::new(sub, &why, stop)?),
+            kind => {
+                return Err(ConfigError::Rule(format!(
+                    "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
+                )));
+            }
+        };
         Ok(Box::new(Versioned::new(place, self.is_append_only, self.as_of)))
     }
 
     /// Whether the place has a way to list its files.
     pub(crate) fn can_list(&self) -> bool {
-        self.kind != "exec" || self.sub.clone().take("list").is_some()
+        self.kind != "exec" || self.sub.peek("list").is_some()
     }
 }

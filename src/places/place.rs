@@ -1,6 +1,4 @@
-//! The interface of all places.
-//!
-//! The errors of all places.
+//! The interface of all places, and its errors.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -38,11 +36,6 @@ pub(crate) trait Place: Send + Sync {
         None
     }
 
-    /// The memory that an upload holds at once.
-    fn part_bytes(&self) -> u64 {
-        0
-    }
-
     /// Creates and checks the place at startup. A service that is down must not delay it.
     fn probe(&self) -> Result<(), PlaceError> {
         Ok(())
@@ -70,9 +63,7 @@ pub(crate) trait Place: Send + Sync {
 
     /// Reads a small file whole, as for a catalogue.
     fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
-        let mut bytes = Vec::new();
-        self.get(name)?.read_to_end(&mut bytes)?;
-        Ok(bytes)
+        Ok(crate::streams::start(self.get(name)?, u64::MAX)?)
     }
 
     /// Lists the files whose names begin with `prefix` and have no `/` behind it, in any order.
@@ -164,6 +155,17 @@ pub(crate) enum Content<'a> {
     /// A file in a subfolder, like `Log`. The write fails with [`PlaceError::Changed`] if the name
     /// is taken, as far as the place can tell.
     Appended,
+}
+
+impl<'a> Content<'a> {
+    /// What the name must still hold when the file takes it.
+    pub(super) fn seen(self) -> &'a Seen {
+        match self {
+            Self::Copy(_, seen) => seen,
+            Self::Appended => &Seen::Absent,
+            Self::Catalogue | Self::Log => &Seen::Unknown,
+        }
+    }
 }
 
 /// Describes a copy to store.

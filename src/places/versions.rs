@@ -158,10 +158,6 @@ impl Place for Versioned {
         self.place.free_bytes()
     }
 
-    fn part_bytes(&self) -> u64 {
-        self.place.part_bytes()
-    }
-
     fn probe(&self) -> Result<(), PlaceError> {
         self.place.probe()
     }

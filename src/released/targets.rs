@@ -221,7 +221,7 @@ impl Target for Adapter<target::Target> {
     }
 
     fn hides_catalogue(&self) -> bool {
-        self.0.hides_catalogue()
+        self.0.hides_catalogue
     }
 
     fn is_shared(&self) -> bool {

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Restore, USED};
-use crate::backup::config::{self, FileError};
-use crate::encrypt::{Identities, Keys};
+use crate::backup::config;
+use crate::encrypt::Identities;
 use crate::fields::expand::Lookup;
-use crate::fields::{ConfigError, Fields};
-use crate::past::{Location, Moment, Shelf, Store, TimeError};
-use crate::places::command;
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::past::{Location, Moment, Shelf, TimeError};
+use crate::places::{Purpose, command};
 use crate::stop::Stop;
 
 /// Default idle timeout of a source.
@@ -40,11 +40,6 @@ pub(super) enum Wanted {
     Moment(Vec<Location>, Result<Moment, TimeError>),
 }
 
-/// Reads the file and expands variables from the process environment.
-pub(super) fn read(path: &Path, stop: &Stop) -> Result<Plan, FileError> {
-    config::read_file("auto-restore", path, |text, lookup| parse(text, lookup, stop))
-}
-
 pub(in crate::backup) fn parse(
     text: &str,
     lookup: Lookup<'_>,
@@ -55,18 +50,14 @@ pub(in crate::backup) fn parse(
     let timeline = targets.iter().find_map(|target| target.timeline.clone());
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
     moments.dedup();
+    let locations = targets.iter().map(|target| target.location.clone()).collect();
     let wanted = match &moments[..] {
         [] => {
             let open = |target: Target| Shelf::new(target.location, target.timeout, stop);
             Wanted::Copy(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
-        [moment] => {
-            let moment = match moment {
-                Asked::At(time) => Moment::read(time),
-                Asked::Before(entry) => Ok(Moment::Before(*entry)),
-            };
-            Wanted::Moment(targets.into_iter().map(|it| it.location).collect(), moment)
-        }
+        [Asked::At(time)] => Wanted::Moment(locations, Moment::read(time)),
+        [Asked::Before(entry)] => Wanted::Moment(locations, Ok(Moment::Before(*entry))),
         _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
     Ok(Plan { wanted, timeline, continues_on_failure })
@@ -93,21 +84,17 @@ impl Target {
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
         let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
-        let moment = match (fields.text("at")?, fields.count("before")?) {
-            (Some(_), Some(_)) => {
-                return Err(ConfigError::rule("at and before exclude each other"));
-            }
-            (at, before) => at.map(Asked::At).or(before.map(Asked::Before)),
-        };
+        let (at, before) = (fields.text("at")?, fields.count("before")?);
+        forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
+        let moment = at.map(Asked::At).or(before.map(Asked::Before));
         let timeline = fields.text("timeline")?;
-        if fields.take("encrypt").is_some() {
-            return Err(ConfigError::rule(
-                "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
-            ));
-        }
+        forbid(
+            fields.take("encrypt").is_some(),
+            "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
+        )?;
         fields.finish()?;
         if moment.is_some() {
-            Store::new(&location.address, Keys::default(), stop)?;
+            location.address.open(Purpose::Archive, stop)?;
         }
         Ok(Self { location, timeout, continues_on_failure, moment, timeline })
     }

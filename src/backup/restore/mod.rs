@@ -24,9 +24,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use self::config::Wanted;
-use crate::backup::config::FileError;
+use crate::backup::config::{FileError, read_file};
 use crate::db::lineage::Lineage;
-use crate::node::Handle;
 use crate::past::{
     self, ArchiveError, Choice, Copies, FetchError, Location, Moment, Step, TimeError, Wish,
 };
@@ -84,7 +83,10 @@ impl Restore {
         directory: &Path,
         stop: &Stop,
     ) -> Result<Option<Self>, RestoreError> {
-        let plan = file.map(|file| config::read(file, stop)).transpose()?;
+        let read = |file| {
+            read_file("auto-restore", file, |text, lookup| config::parse(text, lookup, stop))
+        };
+        let plan = file.map(read).transpose()?;
         let restore = Self { folder: directory.join(FOLDER), failure: None };
         if plan.is_none() && !restore.folder.exists() {
             return Ok(None);
@@ -142,56 +144,40 @@ impl Restore {
     ) -> Result<Option<Self>, RestoreError> {
         let is_moment = matches!(plan.wanted, Wanted::Moment(..));
         let way = if is_moment { "--at latest" } else { "--newest-copy" };
-        let wish = Wish {
-            timeline: plan.timeline,
-            command: format!("{ADVICE} with {way}:"),
-            takes_any: false,
-        };
+        let command = format!("{ADVICE} with {way}:");
+        let wish = Wish { timeline: plan.timeline, command, takes_any: false };
         let fetched = match plan.wanted {
             Wanted::Copy(shelves) => self.fetch_copy(Copies::new(shelves, wish, stop)),
-            Wanted::Moment(locations, moment) => moment
-                .map_err(RestoreError::from)
-                .and_then(|moment| self.rebuild(&locations, wish, moment, stop)),
+            Wanted::Moment(locations, Ok(moment)) => self.rebuild(&locations, wish, moment, stop),
+            Wanted::Moment(_, Err(why)) => Err(why.into()),
         };
         let why = if let Err(RestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let needs_user = why.is_some_and(FetchError::needs_user);
         // Rival histories must not keep a member with a new disk from its cluster.
         let is_open = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
         let may_wait = joins && (is_moment && !plan.continues_on_failure || is_open);
-        match fetched {
-            Ok(()) => {
-                stats::add(Stat::DownloadsOk, 1);
-                Ok(Some(self))
-            }
-            Err(why) if may_wait => {
-                stats::add(Stat::DownloadsFailed, 1);
-                log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
-                sweep(&self.folder.join(SCRATCH))
-                    .and_then(|()| durable::create_folder(&self.folder.join(POSTPONED)))?;
-                Ok(Some(Self { failure: Some(why.to_string()), ..self }))
-            }
-            Err(why) => {
-                stats::add(Stat::DownloadsFailed, 1);
-                remove(&self.folder)?;
-                if !plan.continues_on_failure || needs_user || stop.is_set() {
-                    return Err(why);
-                }
-                log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
-                Ok(None)
-            }
+        stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
+        let Err(why) = fetched else { return Ok(Some(self)) };
+        if may_wait {
+            log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
+            sweep(&self.folder.join(SCRATCH))?;
+            durable::create_folder(&self.folder.join(POSTPONED))?;
+            return Ok(Some(Self { failure: Some(why.to_string()), ..self }));
         }
+        remove(&self.folder)?;
+        if !plan.continues_on_failure || needs_user || stop.is_set() {
+            return Err(why);
+        }
+        log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
+        Ok(None)
     }
 
     fn fetch_copy(&self, copies: Copies) -> Result<(), RestoreError> {
         log::info!("auto-restore: fetching {}", copies.describe());
         let staged = self.folder.join(FETCHED);
-        let fetched = copies.fetch(&staged)?;
-        log::info!(
-            "auto-restore: a database of {} bytes was fetched from {}",
-            fetched.bytes,
-            fetched.place
-        );
-        Ok(self.keep(&staged, &fetched.origin)?)
+        let past::Fetched { bytes, place, origin } = copies.fetch(&staged)?;
+        log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
+        Ok(self.keep(&staged, &origin)?)
     }
 
     /// Makes a file the copy that is to be loaded.
@@ -212,20 +198,17 @@ impl Restore {
         moment: Moment,
         stop: &Stop,
     ) -> Result<(), RestoreError> {
-        locations
-            .iter()
-            .try_for_each(|location| location.identities().map(drop))
-            .map_err(FetchError::from)?;
+        for location in locations {
+            location.identities().map_err(FetchError::from)?;
+        }
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
         let is_named = wish.timeline.is_some();
         let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
         let origin = past::origin(locations, archive.timeline(), is_named, stop);
         let (point, _) = archive.locate_asking(moment, |_, _| false)?;
         archive.others().into_iter().for_each(&mut *warn);
-        log::info!(
-            "auto-restore: building the state after {point} from the archive{}",
-            archive.origin()
-        );
+        let place = archive.origin();
+        log::info!("auto-restore: building the state after {point} from the archive{place}");
         let scratch = self.folder.join(SCRATCH);
         sweep(&scratch).and_then(|()| durable::create_folder(&scratch))?;
         let tell = &mut |step| match step {
@@ -235,12 +218,6 @@ impl Restore {
         let built = archive.rebuild_anywhere(point, &scratch, tell, warn)?;
         self.keep(&built, &origin)?;
         Ok(sweep(&scratch)?)
-    }
-
-    /// Starts a thread that loads the copy once this node leads, unless the cluster has data by
-    /// then.
-    pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
-        install::start(self, node, stop)
     }
 
     fn copy(&self) -> PathBuf {

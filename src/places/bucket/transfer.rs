@@ -1,22 +1,21 @@
 //! Moves the bytes of an object in both directions.
 //!
-//! Downloads an object as a stream that resumes after a broken connection.
-//!
-//! Reads a copy part by part, so that an upload can repeat a part with bounded memory.
+//! A download resumes after a broken connection. An upload reads its source part by part, so that
+//! it can repeat a part with bounded memory.
 
 use std::io::{self, Read};
 
 use super::failure::{Failure, Kind};
-use super::wire::{Answer, Wire};
+use super::wire::Answer;
 use crate::memory::{self, Held};
 use crate::places::place::{Metadata, Reader};
-use crate::places::{MayReplace, PlaceError};
 
 /// Maximum number of consecutive resumes without progress.
 const CONTINUED_MAX: u32 = 5;
 
-/// Size limit for reading a catalogue, enough for 100,000 copies.
-const WHOLE_BYTES_MAX: u64 = 64 << 20;
+/// The memory that an upload holds at once. Google demands a multiple of 256 KiB and recommends
+/// this size. S3 demands at least 5 MiB.
+pub(crate) const PART_BYTES: u64 = 8 << 20;
 
 /// The part buffer grows in steps of this size, so that small copies use little memory.
 const READ_BYTES: u64 = 1 << 20;
@@ -30,10 +29,12 @@ pub(in crate::places) struct Rest<'a> {
     pub(in crate::places) range: &'a str,
 }
 
+/// Requests an object or its rest, with retries.
+type Get = Box<dyn Fn(Option<Rest<'_>>) -> Result<Answer, Failure> + Send>;
+
 /// A resumable reader of an object.
-struct Stream<G> {
-    /// Requests the object or its rest, with retries.
-    get: G,
+struct Stream {
+    get: Get,
     asked: String,
     /// Describes the version being read.
     metadata: Metadata,
@@ -51,47 +52,12 @@ pub(in crate::places) fn download(
     describe: fn(&Answer) -> Metadata,
     get: impl Fn(Option<Rest<'_>>) -> Result<Answer, Failure> + Send + 'static,
 ) -> Result<Reader, Failure> {
-    let answer = get(None)?;
+    let (answer, get) = (get(None)?, Box::new(get));
     let (metadata, body) = (describe(&answer), Box::new(answer.into_reader()));
     Ok(Box::new(Stream { get, asked, metadata, read: 0, crc32c: 0, body, continued: 0 }))
 }
 
-/// Reads a small object. A retry begins at its first byte.
-pub(in crate::places) fn read_whole(
-    wire: &Wire,
-    asked: &str,
-    get_once: impl Fn() -> Result<Answer, Failure>,
-) -> Result<Vec<u8>, Failure> {
-    let kind = if wire.rereads { Kind::Transient } else { Kind::Final };
-    let cut = |why: String| Failure {
-        kind,
-        ..Failure::of_ours(format!("{asked}: it was cut short{why}"))
-    };
-    wire.retry(|| {
-        let answer = get_once()?;
-        let expected = answer.length();
-        let bytes = answer.bytes(WHOLE_BYTES_MAX).map_err(|error| cut(format!(": {error}")))?;
-        if expected.is_some_and(|expected| expected != bytes.len() as u64) {
-            return Err(cut(String::new()));
-        }
-        Ok(bytes)
-    })
-}
-
-impl<G: Fn(Option<Rest<'_>>) -> Result<Answer, Failure>> Stream<G> {
-    /// Requests the remaining bytes of the same version of the object.
-    fn resume(&mut self) -> Result<(), Failure> {
-        let range = format!("bytes={}-", self.read);
-        let rest = self.metadata.version.as_deref().map(|version| Rest { version, range: &range });
-        let answer = (self.get)(rest)?;
-        if begins_at(&answer) != Some(self.read) {
-            let text = format!("{}: the service cannot resume the download", self.asked);
-            return Err(Failure::of_ours(text));
-        }
-        self.body = Box::new(answer.into_reader());
-        Ok(())
-    }
-
+impl Stream {
     /// Adds the bytes just read to the checksum, and compares it if they are the last.
     fn check(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(expected) = self.metadata.crc32c else { return Ok(()) };
@@ -104,28 +70,33 @@ impl<G: Fn(Option<Rest<'_>>) -> Result<Answer, Failure>> Stream<G> {
         Ok(())
     }
 
-    /// Resumes after an error, if possible.
+    /// Requests the rest of the same version after an error, if possible.
     fn recover(&mut self, error: &io::Error) -> io::Result<()> {
-        if self.metadata.bytes.is_none()
-            || self.metadata.version.is_none()
-            || self.continued >= CONTINUED_MAX
-        {
+        let can_resume = self.metadata.bytes.is_some() && self.metadata.version.is_some();
+        if !can_resume || self.continued >= CONTINUED_MAX {
             let text = format!("{}: it broke off after {} bytes: {error}", self.asked, self.read);
             return Err(io::Error::new(error.kind(), text));
         }
         self.continued += 1;
         log::info!("{}: resuming at byte {} after: {error}", self.asked, self.read);
-        self.resume().map_err(|failure| match failure.kind {
-            Kind::Changed => io::Error::other(format!(
-                "{}: it was replaced while it was read; try again",
-                self.asked
-            )),
-            _ => io::Error::other(failure.text),
-        })
+        let range = &format!("bytes={}-", self.read);
+        let rest = self.metadata.version.as_deref().map(|version| Rest { version, range });
+        let why = match (self.get)(rest) {
+            Ok(answer) if begins_at(&answer) == Some(self.read) => {
+                self.body = Box::new(answer.into_reader());
+                return Ok(());
+            }
+            Ok(_) => "the service cannot resume the download",
+            Err(failure) if failure.kind != Kind::Changed => {
+                return Err(io::Error::other(failure.text));
+            }
+            Err(_) => "it was replaced while it was read; try again",
+        };
+        Err(io::Error::other(format!("{}: {why}", self.asked)))
     }
 }
 
-impl<G: Fn(Option<Rest<'_>>) -> Result<Answer, Failure>> Read for Stream<G> {
+impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if buffer.is_empty() || self.metadata.bytes == Some(self.read) {
             return Ok(0);
@@ -157,7 +128,7 @@ fn begins_at(answer: &Answer) -> Option<u64> {
 
 /// Waits until the memory budget has room for a part of `bytes`.
 pub(in crate::places) fn reserve(bytes: u64) -> Result<Option<Held>, Failure> {
-    memory::reserve(bytes).map_err(|short| Failure::of_ours(short.to_string()))
+    memory::reserve(bytes).map_err(Failure::of_ours)
 }
 
 /// Reads until `part` holds `bytes`. Returns whether the source has ended.
@@ -168,25 +139,13 @@ pub(in crate::places) fn fill(
 ) -> Result<bool, Failure> {
     while (part.len() as u64) < bytes {
         let wanted = READ_BYTES.min(bytes - part.len() as u64);
-        let read = source
-            .take(wanted)
-            .read_to_end(part)
-            .map_err(|error| Failure::of_ours(format!("cannot read the copy to store: {error}")))?;
+        let read = source.take(wanted).read_to_end(part);
+        let read = read.map_err(|error| Failure::of("cannot read the copy to store", error))?;
         if (read as u64) < wanted {
             return Ok(true);
         }
     }
     Ok(false)
-}
-
-/// Reads a small document, which is sent in one request.
-pub(in crate::places) fn whole_document(
-    source: &mut dyn Read,
-    may_replace: MayReplace<'_>,
-) -> Result<Vec<u8>, PlaceError> {
-    let mut body = Vec::new();
-    source.read_to_end(&mut body)?;
-    may_replace().map(|()| body)
 }
 
 /// Fails if a copy does not have the length that was announced.
@@ -195,10 +154,6 @@ pub(in crate::places) fn check_total(
     expected: Option<u64>,
     bytes: u64,
 ) -> Result<(), Failure> {
-    match expected {
-        Some(expected) if expected != bytes => Err(Failure::of_ours(format!(
-            "{asked}: the copy should have {expected} bytes but has {bytes}"
-        ))),
-        Some(_) | None => Ok(()),
-    }
+    let Some(expected) = expected.filter(|expected| *expected != bytes) else { return Ok(()) };
+    Err(Failure::of(asked, format!("the copy should have {expected} bytes but has {bytes}")))
 }

@@ -1,13 +1,9 @@
-//! Feeds a command's stdin, or reads its stdout.
-//!
-//! Feeds a command's stdin, and kills its process group if it stalls.
+//! Feeds a command's stdin, or reads its stdout, and kills its process group if it stalls.
 //!
 //! A command treats EOF as the end of the copy. Its input must therefore stay open until everything
 //! is sent or the command is dead, even if the node is killed. So a second process, the guard, also
 //! holds the pipe open. The guard is a small shell script that leads the command's process group
 //! and kills the group when the node disappears.
-//!
-//! Reads a command's stdout.
 //!
 //! The output counts as complete only if the command exits with status 0.
 
@@ -129,15 +125,12 @@ impl Fed {
     fn send(&mut self, source: &mut dyn Read) -> io::Result<()> {
         let Some(input) = &mut self.input else { return Ok(()) };
         let mut buffer = vec![0; FEED_BYTES];
-        loop {
-            let count = source.read(&mut buffer)?;
-            if count == 0 {
-                return Ok(());
-            }
+        while let count @ 1.. = source.read(&mut buffer)? {
             self.watch.waits(true);
             input.write_all(&buffer[..count])?;
             self.watch.waits(false);
         }
+        Ok(())
     }
 
     /// Sends the guard one of its two lines. If the guard is gone, so is the command.
@@ -234,16 +227,12 @@ pub(super) fn start(program: &Program, variables: Variables<'_>) -> io::Result<O
 fn carry(mut stdout: ChildStdout, pieces: &Sender<io::Result<Vec<u8>>>) {
     loop {
         let mut piece = vec![0; PIECE_BYTES];
-        let read = streams::read(&mut stdout, &mut piece);
-        if matches!(read, Ok(0)) {
-            return;
+        match streams::read(&mut stdout, &mut piece) {
+            Ok(0) => return,
+            Ok(count) => piece.truncate(count),
+            Err(error) => return drop(pieces.send(Err(error))),
         }
-        let is_over = read.is_err();
-        let piece = read.map(|count| {
-            piece.truncate(count);
-            piece
-        });
-        if pieces.send(piece).is_err() || is_over {
+        if pieces.send(Ok(piece)).is_err() {
             return;
         }
     }

@@ -1,11 +1,7 @@
 //! Starts an operator's command, and says why it has failed.
 //!
-//! Chooses the shell for commands that are given as a single string.
-//!
 //! Without `pipefail`, a shell reports only the status of a pipeline's last command, so a copy
 //! truncated earlier in the pipeline would count as good.
-//!
-//! Captures the tail of a command's stderr for error messages.
 
 use std::io::{self, PipeWriter, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};

@@ -45,13 +45,11 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Pla
     if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
         return Err(taken());
     }
-    match seen {
-        Seen::Absent => copies::rename_new(from, to),
-        _ => copies::rename(from, to),
+    let rename = if *seen == Seen::Absent { copies::rename_new } else { copies::rename };
+    match rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(taken()),
+        renamed => Ok(renamed?),
     }
-    .map_err(
-        |error| if error.kind() == io::ErrorKind::AlreadyExists { taken() } else { error.into() },
-    )
 }
 
 /// Locks a folder; `None` if that is not possible.

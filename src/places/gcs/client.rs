@@ -1,7 +1,6 @@
 //! Sends requests with an access token, and renews the token.
 //!
-//! Reads the key file of a service account, and signs its request for a token (RFC 7523).
-//!
+//! The key file of a service account signs the request for a token (RFC 7523).
 //! No message quotes the file, because it holds the private key.
 
 use std::path::{Path, PathBuf};
@@ -121,7 +120,7 @@ impl Client {
 
     /// Reads the key file each time, so that a new key needs no restart.
     fn fetch_token(&self, asked: &str) -> Result<Token, Failure> {
-        let ours = |why| Failure::of_ours(format!("{asked}: {why}"));
+        let ours = |why| Failure::of(asked, why);
         let account = Account::read(&self.settings.credentials).map_err(ours)?;
         let (began, now) = (Instant::now(), os::wall_clock().as_secs());
         let form = account.form(now).map_err(ours)?;
@@ -135,9 +134,8 @@ impl Client {
             return Err(failure::of_token(&asked, status, &body, clock.as_deref()));
         }
         let granted = json(&asked, answer)?;
-        let token = granted["access_token"].as_str().ok_or_else(|| {
-            Failure::of_ours(format!("{asked}: the answer has no access_token; check token_uri"))
-        })?;
+        let missing = || Failure::of(&asked, "the answer has no access_token; check token_uri");
+        let token = granted["access_token"].as_str().ok_or_else(missing)?;
         let life = granted["expires_in"].as_u64().unwrap_or(LIFE_SECONDS).min(LIFE_SECONDS);
         let renew_at = began + Duration::from_secs(life).saturating_sub(RENEW_BEFORE);
         Ok(Token { header: format!("Bearer {token}"), renew_at })
@@ -146,9 +144,8 @@ impl Client {
 
 /// Reads the body of a successful response.
 pub(super) fn json(asked: &str, answer: Answer) -> Result<Value, Failure> {
-    serde_json::from_str(&answer.whole_text(asked)?).map_err(|_| {
-        Failure::of_ours(format!("{asked}: the answer is not JSON; check endpoint and token_uri"))
-    })
+    serde_json::from_str(&answer.whole_text(asked)?)
+        .map_err(|_| Failure::of(asked, "the answer is not JSON; check endpoint and token_uri"))
 }
 
 /// A service account with its key.

@@ -4,9 +4,7 @@
 //! compatible service accepts. Bodies are held in memory and have their MD5 in a signed header, so
 //! that the service detects corruption.
 //!
-//! Classifies failed S3 requests and builds their error messages.
-//!
-//! A message names the operation, bucket and key, and quotes the service. It never shows the URL,
+//! An error names the operation, bucket and key, and quotes the service. It never shows the URL,
 //! which contains the access key ID and a signature.
 
 use std::sync::{Arc, Mutex};
@@ -18,7 +16,7 @@ use md5::{Digest as _, Md5};
 use rusty_s3::{Method, signing};
 use ureq::http::HeaderMap;
 
-use super::settings::{Credentials, Settings};
+use super::settings::Settings;
 use super::upload::SOURCE_HEADER;
 use super::xml::Element;
 use crate::fields::{ConfigError, Fields};
@@ -99,6 +97,11 @@ impl Client {
         self.send(&Call::new(&self.settings.keys.asked("look at", key), Method::Head, Some(key)))
     }
 
+    /// Like [`Self::ask_once`], but retries transient failures.
+    pub(super) fn ask(&self, call: &Call<'_>) -> Result<Element, Failure> {
+        self.wire.retry(|| self.ask_once(call))
+    }
+
     /// Sends a request once and reads its XML. A late error arrives in the body of a 200 response.
     pub(super) fn ask_once(&self, call: &Call<'_>) -> Result<Element, Failure> {
         let answer = self.send_once(call)?;
@@ -116,7 +119,6 @@ impl Client {
 
     /// Sends a request once. An unsuccessful status is an error.
     pub(super) fn send_once(&self, call: &Call<'_>) -> Result<Answer, Failure> {
-        let credentials = self.settings.credentials()?;
         let digest = STANDARD.encode(Md5::digest(call.body));
         let mut headers = call.headers.to_vec();
         // A bucket with object lock demands the digest of an empty object too.
@@ -125,33 +127,24 @@ impl Client {
             let at = headers.partition_point(|(name, _)| *name < "content-md5");
             headers.insert(at, ("content-md5", &digest));
         }
-        let url = self.signed(call, &headers, &credentials)?;
+        let url = &self.signed(call, &headers)?;
         let Call { asked, body, patience, .. } = *call;
-        let request = Request {
-            asked,
-            method: call.method.to_str(),
-            url: &url,
-            headers: &headers,
-            body,
-            patience,
-        };
+        let method = call.method.to_str();
+        let request = Request { asked, method, url, headers: &headers, body, patience };
         let watch = (!patience.is_zero()).then(|| self.wire.end_with_node());
         let answer = self.wire.send(&request)?;
         drop(watch);
-        judge(call, answer)
+        if matches!(answer.status, 200 | 204 | 206) {
+            return Ok(answer);
+        }
+        let (status, headers) = (answer.status, answer.headers.clone());
+        // If the body is unreadable, the status is enough.
+        Err(of_answer(asked, status, &headers, &answer.text().unwrap_or_default()))
     }
 
-    fn signed(
-        &self,
-        call: &Call<'_>,
-        headers: &[(&str, &str)],
-        credentials: &Credentials,
-    ) -> Result<String, Failure> {
-        let bucket = &self.settings.bucket;
-        let url = match call.key {
-            Some(key) => bucket.object_url(key),
-            None => bucket.base_url().clone(),
-        };
+    fn signed(&self, call: &Call<'_>, headers: &[(&str, &str)]) -> Result<String, Failure> {
+        let (bucket, credentials) = (&self.settings.bucket, self.settings.credentials()?);
+        let url = call.key.map_or_else(|| bucket.base_url().clone(), |key| bucket.object_url(key));
         let now = i64::try_from(os::wall_clock().as_secs()).unwrap_or(i64::MAX);
         let now = jiff::Timestamp::from_second(now)
             .map_err(|_| Failure::of_ours("the clock of this machine is wrong: set it"))?;
@@ -169,17 +162,6 @@ impl Client {
         );
         Ok(url.into())
     }
-}
-
-/// Turns an unsuccessful response into a `Failure`.
-fn judge(call: &Call<'_>, answer: Answer) -> Result<Answer, Failure> {
-    if matches!(answer.status, 200 | 204 | 206) {
-        return Ok(answer);
-    }
-    let (status, headers) = (answer.status, answer.headers.clone());
-    // If the body is unreadable, the status is enough.
-    let text = answer.text().unwrap_or_default();
-    Err(of_answer(call.asked, status, &headers, &text))
 }
 
 /// An error response, read from its status, headers and XML body.

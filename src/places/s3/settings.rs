@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::{Bucket, UrlStyle};
 
-use crate::fields::{ConfigError, Fields};
+use crate::fields::expand::Lookup;
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::places::bucket::{Failure, Keys};
 use crate::text;
 
@@ -35,29 +36,22 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
-        let id = sub.text("access_key_id")?.unwrap_or_default();
-        let secret = sub.text("secret_access_key")?.unwrap_or_default();
+        let id = sub.filled("access_key_id")?;
+        let secret = sub.filled("secret_access_key")?;
         let endpoint = sub.text("endpoint")?.unwrap_or_default();
-        let region = sub.text("region")?.filter(|text| !text.is_empty());
+        let region = sub.filled("region")?;
         let name = sub.needed_text("bucket")?;
         let path = sub.needed_text("path")?;
         let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
-        let authorities = sub.text("ca_cert")?.filter(|path| !path.is_empty()).map(PathBuf::from);
+        let authorities = sub.filled("ca_cert")?.map(PathBuf::from);
         sub.finish()?;
-        let credentials = match (id.is_empty(), secret.is_empty()) {
-            (true, true) => None,
-            (false, false) => Some(Credentials { id, secret, token: None }),
-            _ => {
-                let text = "access_key_id and secret_access_key must both be given, or neither";
-                return Err(ConfigError::rule(text));
-            }
-        };
+        let rule = "access_key_id and secret_access_key must both be given, or neither";
+        forbid(id.is_some() != secret.is_some(), rule)?;
+        let credentials =
+            id.zip(secret).map(|(id, secret)| Credentials { id, secret, token: None });
         let path = path.trim_start_matches('/').to_owned();
-        if path.is_empty() || path.ends_with('/') {
-            return Err(ConfigError::rule(
-                "path must end with the name of the copy, not with a slash",
-            ));
-        }
+        let rule = "path must end with the name of the copy, not with a slash";
+        forbid(path.is_empty() || path.ends_with('/'), rule)?;
         let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
         let region = region
             .or_else(|| variable("AWS_REGION"))
@@ -72,7 +66,7 @@ impl Settings {
     pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
         match &self.credentials {
             Some(credentials) => Ok(credentials.clone()),
-            None => Surroundings { variable: &|name| std::env::var(name).ok() }.credentials(),
+            None => find_credentials(&|name| std::env::var(name).ok()),
         }
     }
 
@@ -101,11 +95,8 @@ fn bucket(
     let is_local = host == "localhost";
     // Virtual-host style needs a single DNS label; otherwise no certificate would match.
     let is_label = name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
-    let style = if wants_path_style || is_address || is_local || !is_label {
-        UrlStyle::Path
-    } else {
-        UrlStyle::VirtualHost
-    };
+    let is_in_path = wants_path_style || is_address || is_local || !is_label;
+    let style = if is_in_path { UrlStyle::Path } else { UrlStyle::VirtualHost };
     let parsed = url
         .parse()
         .map_err(|error| ConfigError::Rule(format!("endpoint is not a valid URL: {error}")))?;
@@ -133,39 +124,24 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The environment to search when the configuration has no keys.
-pub(super) struct Surroundings<'a> {
-    pub(super) variable: &'a dyn Fn(&str) -> Option<String>,
-}
-
-impl Surroundings<'_> {
-    /// Reads the standard AWS variables, then the credentials file. The error lists both.
-    pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
-        let set = |name: &str| (self.variable)(name).filter(|text| !text.is_empty());
-        if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
-            return Ok(Credentials { id, secret, token: set("AWS_SESSION_TOKEN") });
-        }
-        let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        let file = set("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-        let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
-        let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
-                      configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
-        let asked = "instance and container roles are not supported";
-        let Some(file) = file else {
-            return Err(Failure::of_ours(format!(
-                "{looked}, and HOME is not set to locate a credentials file; {asked}"
-            )));
-        };
-        let shown = file.display();
-        let text = text::read(&file).map_err(|error| {
-            Failure::of_ours(format!("{looked}, and {shown} cannot be read ({error}); {asked}"))
-        })?;
-        of_profile(&text, &profile).ok_or_else(|| {
-            Failure::of_ours(format!(
-                "{looked}, and {shown} has none for profile {profile}; {asked}"
-            ))
-        })
+/// Reads the standard AWS variables, then the credentials file. The error lists both.
+fn find_credentials(variable: Lookup<'_>) -> Result<Credentials, Failure> {
+    let set = |name: &str| variable(name).filter(|text| !text.is_empty());
+    if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
+        return Ok(Credentials { id, secret, token: set("AWS_SESSION_TOKEN") });
     }
+    let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    let file = set("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
+    let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
+    let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
+                  configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
+    let asked = "instance and container roles are not supported";
+    let none = |why: &str| Failure::of_ours(format!("{looked}, and {why}; {asked}"));
+    let file = file.ok_or_else(|| none("HOME is not set to locate a credentials file"))?;
+    let shown = file.display();
+    let text = text::read(&file).map_err(|why| none(&format!("{shown} cannot be read ({why})")))?;
+    of_profile(&text, &profile)
+        .ok_or_else(|| none(&format!("{shown} has none for profile {profile}")))
 }
 
 /// Parses the keys in the section `[profile]`.
@@ -233,7 +209,7 @@ mod tests {
                 let file = (name == "AWS_SHARED_CREDENTIALS_FILE").then(|| path.clone());
                 known.map(|(_, value)| (*value).to_owned()).or(file)
             };
-            Surroundings { variable: &variable }.credentials()
+            find_credentials(&variable)
         };
         let error = found(&[("AWS_ACCESS_KEY_ID", "only")]).unwrap_err().text;
         assert!(error.contains("AWS_SECRET_ACCESS_KEY") && error.contains(&path), "{error}");

@@ -8,7 +8,7 @@ use super::client::Client;
 use super::upload::{Object, Upload};
 use crate::fields::Fields;
 use crate::os;
-use crate::places::bucket::script::{Script, TOKEN};
+use crate::places::bucket::tests::{Script, TOKEN};
 use crate::places::bucket::{Failure, Kind};
 use crate::places::{Content, Listed, Place as _, PlaceError, Purpose, Put, Seen};
 use crate::stop::Stop;

@@ -3,15 +3,12 @@
 //! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
 //! before the next multipart upload, if the credentials allow it.
 //!
-//! Chooses the part sizes of a multipart upload.
-//!
 //! One part at a time is buffered for retries. Services accept 10,000 parts of 5 MiB to 5 GiB, and
 //! some (Cloudflare R2) require all but the last to be equal. If the length is known, parts are
 //! equal and as small as possible. Otherwise, as with compression, they grow after the first 39
 //! GiB.
 //!
-//! Keeps an upload from replacing an object of another writer.
-//!
+//! An upload must not replace an object of another writer.
 //! Services differ. Ceph and DigitalOcean Spaces match an ETag only without its quotes. Others
 //! refuse conditions, or ignore them when they join parts. So the client also looks by itself.
 //!
@@ -35,7 +32,7 @@ use crate::places::bucket::{
 const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
 
 /// The smallest part size. A smaller copy is sent in a single PUT.
-pub(super) const PART_BYTES_MIN: u64 = 8 << 20;
+const PART_BYTES_MIN: u64 = crate::places::PART_BYTES;
 
 /// The largest part that services accept.
 const PART_BYTES_MAX: u64 = 5 << 30;
@@ -86,7 +83,13 @@ impl<'a> Upload<'a> {
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<u64, Failure> {
         let _memory = reserve(self.bytes.unwrap_or(u64::MAX).min(PART_BYTES_MIN))?;
         let mut part = Vec::new();
-        let is_last = self.fill(&mut part, source, 1)?;
+        let mut read_part = |part: &mut Vec<u8>, number| {
+            let bytes =
+                part_bytes(number, self.bytes).map_err(|why| Failure::of(self.asked, why))?;
+            debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
+            fill(part, source, bytes)
+        };
+        let mut is_last = read_part(&mut part, 1)?;
         let mut sent = part.len() as u64;
         if is_last {
             check_total(self.asked, self.bytes, sent)?;
@@ -94,8 +97,14 @@ impl<'a> Upload<'a> {
             return Ok(sent);
         }
         self.in_parts(|id| {
-            let tags;
-            (sent, tags) = self.send_parts(id, part, source)?;
+            let (mut part, mut tags) = (part, Vec::new());
+            while !part.is_empty() {
+                let number = tags.len() as u64 + 1;
+                tags.push(self.send_part(id, number, &part)?);
+                part.clear();
+                is_last = is_last || read_part(&mut part, number + 1)?;
+                sent += part.len() as u64;
+            }
             check_total(self.asked, self.bytes, sent).map(|()| tags)
         })?;
         Ok(sent)
@@ -120,9 +129,14 @@ impl<'a> Upload<'a> {
         joined
     }
 
+    /// A request about the object.
+    fn call<'c>(&'c self, method: Method, query: &'c [(&str, &str)], body: &'c [u8]) -> Call<'c> {
+        Call { query, body, ..Call::new(self.asked, method, Some(self.object.key)) }
+    }
+
     fn put(&self, body: &[u8], condition: Condition<'_>) -> Result<(), Failure> {
-        let call = Call::new(self.asked, Method::Put, Some(self.object.key));
-        self.client.send(&Call { headers: &self.headers(condition), body, ..call }).map(drop)
+        let call = Call { headers: &self.headers(condition), ..self.call(Method::Put, &[], body) };
+        self.client.send(&call).map(drop)
     }
 
     fn headers<'b>(&'b self, condition: Condition<'b>) -> Vec<(&'b str, &'b str)> {
@@ -134,42 +148,17 @@ impl<'a> Upload<'a> {
     }
 
     fn begin(&self) -> Result<String, Failure> {
-        let call = Call::new(self.asked, Method::Post, Some(self.object.key));
-        let call = Call { query: &[("uploads", "")], headers: &self.headers(None), ..call };
-        let answer = self.client.send(&call)?;
-        let id = answer.whole_text(self.asked)?;
-        let id = Element::parse(&id);
-        let id = id.as_ref().and_then(|root| root.value("UploadId"));
-        id.map(str::to_owned)
-            .ok_or_else(|| Failure::of_ours(format!("{}: no UploadId in the response", self.asked)))
-    }
-
-    /// Sends the buffered first part and all others. Returns the total bytes and the ETags.
-    fn send_parts(
-        &self,
-        id: &str,
-        mut part: Vec<u8>,
-        source: &mut dyn Read,
-    ) -> Result<(u64, Vec<String>), Failure> {
-        let (mut sent, mut tags) = (0, Vec::new());
-        let mut is_last = false;
-        while !part.is_empty() {
-            let number = tags.len() as u64 + 1;
-            tags.push(self.send_part(id, number, &part)?);
-            sent += part.len() as u64;
-            part.clear();
-            if !is_last {
-                is_last = self.fill(&mut part, source, number + 1)?;
-            }
-        }
-        Ok((sent, tags))
+        let call = self.call(Method::Post, &[("uploads", "")], &[]);
+        let answer = self.client.send(&Call { headers: &self.headers(None), ..call })?;
+        let root = Element::parse(&answer.whole_text(self.asked)?);
+        let id = root.and_then(|root| root.value("UploadId").map(str::to_owned));
+        id.ok_or_else(|| Failure::of(self.asked, "no UploadId in the response"))
     }
 
     fn send_part(&self, id: &str, number: u64, body: &[u8]) -> Result<String, Failure> {
         let number = number.to_string();
         let query = [("partNumber", number.as_str()), ("uploadId", id)];
-        let call = Call::new(self.asked, Method::Put, Some(self.object.key));
-        let answer = self.client.send(&Call { query: &query, body, ..call })?;
+        let answer = self.client.send(&self.call(Method::Put, &query, body))?;
         let tag = answer.header("etag").map(str::to_owned);
         tag.ok_or_else(|| Failure::of_ours(format!("{}: no ETag for part {number}", self.asked)))
     }
@@ -180,24 +169,23 @@ impl<'a> Upload<'a> {
     /// times out. In that case, checks for the object and repeats the idempotent request for up to
     /// [`JOIN_MAX`]. Fails with [`Kind::Unknown`] if the service may still be working.
     fn join(&self, id: &str, tags: &[String], condition: Condition<'_>) -> Result<(), Failure> {
-        let parts = tags.iter().enumerate().map(|(at, tag)| {
-            let number = at + 1;
+        let parts = (1_u64..).zip(tags).map(|(number, tag)| {
             let tag = escape(tag.as_str());
             format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
         });
         let parts: String = parts.collect();
         let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
         let query = [("uploadId", id)];
-        let call = Call::new(self.asked, Method::Post, Some(self.object.key));
-        let call = Call { query: &query, body: body.as_bytes(), patience: JOIN_MAX, ..call };
-        let call = Call { headers: condition.as_slice(), ..call };
+        let call = self.call(Method::Post, &query, body.as_bytes());
+        let call = Call { headers: condition.as_slice(), patience: JOIN_MAX, ..call };
         let (began, mut may_go_on) = (Instant::now(), false);
         for count in 1.. {
             let Err(failure) = self.client.ask_once(&call) else { return Ok(()) };
-            if self.client.wire.is_stopping() {
+            if self.client.wire.stop.is_set() {
                 return Err(Failure { kind: Kind::Unknown, ..failure });
             }
-            may_go_on |= failure.is_transient() && !failure.is_of_service();
+            // An error without a code is a proxy's, so the service may still be working.
+            may_go_on |= failure.is_transient() && failure.code.is_empty();
             // An earlier attempt may have succeeded although its response was lost.
             if (may_go_on || count > 1) && self.look() == Found::Ours {
                 return Ok(());
@@ -259,53 +247,6 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Reads part `number` into the buffer. Returns whether the source has ended.
-    fn fill(
-        &self,
-        part: &mut Vec<u8>,
-        source: &mut dyn Read,
-        number: u64,
-    ) -> Result<bool, Failure> {
-        let bytes = part_bytes(number, self.bytes)
-            .map_err(|why| Failure::of_ours(format!("{}: {why}", self.asked)))?;
-        debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
-        fill(part, source, bytes)
-    }
-}
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a copy of more than 5 TiB cannot be one object")]
-pub(super) struct TooLarge;
-
-/// The size of part `number`, counted from 1. Fails if the copy is too large for one object.
-pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, TooLarge> {
-    match total {
-        Some(total) if total > OBJECT_BYTES_MAX => Err(TooLarge),
-        Some(total) => Ok(PART_BYTES_MIN.max(total.div_ceil(PARTS_MAX))),
-        None if number > PARTS_MAX => Err(TooLarge),
-        None if number <= EQUAL_PARTS => Ok(PART_BYTES_MIN),
-        None => {
-            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
-            Ok((PART_BYTES_MIN << doubled).min(PART_BYTES_MAX))
-        }
-    }
-}
-
-/// A precondition header.
-pub(super) type Condition<'a> = Option<(&'a str, &'a str)>;
-
-/// What the name of an upload holds now.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
-    /// The object of this upload. An attempt has succeeded although its response was lost.
-    Ours,
-    /// What was seen before the upload.
-    Same,
-    Other,
-    Unknown,
-}
-
-impl Upload<'_> {
     /// Calls `send`, which makes the object appear, with a condition that the service understands.
     pub(super) fn commit(
         &self,
@@ -346,7 +287,7 @@ impl Upload<'_> {
             return Ok(());
         }
         let text = format!("{}: another writer has changed it meanwhile", self.asked);
-        Err(Failure { kind: Kind::Changed, ..Failure::of_ours(text) })
+        Err(Failure::new(Kind::Changed, text))
     }
 
     pub(super) fn look(&self) -> Found {
@@ -360,6 +301,38 @@ impl Upload<'_> {
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a copy of more than 5 TiB cannot be one object")]
+pub(super) struct TooLarge;
+
+/// The size of part `number`, counted from 1. Fails if the copy is too large for one object.
+pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, TooLarge> {
+    match total {
+        Some(total) if total > OBJECT_BYTES_MAX => Err(TooLarge),
+        Some(total) => Ok(PART_BYTES_MIN.max(total.div_ceil(PARTS_MAX))),
+        None if number > PARTS_MAX => Err(TooLarge),
+        None if number <= EQUAL_PARTS => Ok(PART_BYTES_MIN),
+        None => {
+            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
+            Ok((PART_BYTES_MIN << doubled).min(PART_BYTES_MAX))
+        }
+    }
+}
+
+/// A precondition header.
+pub(super) type Condition<'a> = Option<(&'a str, &'a str)>;
+
+/// What the name of an upload holds now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// The object of this upload. An attempt has succeeded although its response was lost.
+    Ours,
+    /// What was seen before the upload.
+    Same,
+    Other,
+    Unknown,
+}
+
 impl Client {
     /// Copies the object `from` to `to`, in parts if it has more than `bytes_max`.
     pub(super) fn copy(&self, from: &str, to: &str, bytes_max: u64) -> Result<(), Failure> {
@@ -369,7 +342,7 @@ impl Client {
         let original = self.head(from)?;
         let Some(bytes) = original.length().filter(|&bytes| bytes > bytes_max) else {
             let call = Call { headers: &[(SOURCE_HEADER, source)], ..call };
-            return self.copy_piece(&call).map(drop);
+            return self.ask(&call).map(drop);
         };
         let object = Object { key: to, headers: &notes(&original), seen: &Seen::Unknown };
         let step = bytes_max.max(bytes.div_ceil(PARTS_MAX));
@@ -379,7 +352,7 @@ impl Client {
                 let number = (at + 1).to_string();
                 let query = &[("partNumber", number.as_str()), ("uploadId", id)];
                 let headers = &[(SOURCE_HEADER, &**source), ("x-amz-copy-source-range", &range)];
-                let done = self.copy_piece(&Call { query, headers, ..call.clone() })?;
+                let done = self.ask(&Call { query, headers, ..call.clone() })?;
                 let tag = done.value("ETag").map(str::to_owned);
                 tag.ok_or_else(|| Failure::of_ours(format!("{asked}: no ETag for part {number}")))
             });
@@ -387,14 +360,10 @@ impl Client {
             // The parts must be of one object, and not every service takes a condition for them.
             if self.head(from)?.header("etag") != original.header("etag") {
                 let text = format!("{asked}: another writer has changed it meanwhile");
-                return Err(Failure { kind: Kind::Changed, ..Failure::of_ours(text) });
+                return Err(Failure::new(Kind::Changed, text));
             }
             Ok(tags)
         })
-    }
-
-    fn copy_piece(&self, call: &Call<'_>) -> Result<Element, Failure> {
-        self.wire.retry(|| self.ask_once(call))
     }
 }
 
