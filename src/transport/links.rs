@@ -3,7 +3,7 @@
 //! The consensus thread calls these methods, so they never wait for a peer. A full queue refuses or
 //! drops work, which Raft tolerates.
 //!
-//! The thread of a peer's urgent connection. It sends small urgent messages one at a time, in order.
+//! The thread of the urgent connection is here too. It sends one message at a time, in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::bulk;
 use super::contents::Contents;
-use super::exchange::{Connection, Reply, Shared, Trouble};
+use super::exchange::{Connection, Reply, Shared};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
@@ -90,13 +90,7 @@ impl Links {
                 Lane::Bulk => (format!("bulk-{name}"), bulk::run),
             };
             let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));
-            match thread {
-                Ok(thread) => self.threads.push(thread),
-                Err(error) => {
-                    peer.stop();
-                    return Err(error);
-                }
-            }
+            self.threads.push(thread.inspect_err(|_| peer.stop())?);
         }
         Ok(peer)
     }
@@ -243,34 +237,27 @@ fn run_urgent(mut connection: Connection) {
     let mut eager = Eager::default();
     loop {
         match connection.peer.next_urgent(&mut eager) {
-            Urgent::Send(message, membership_index) => {
-                let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
-                let ended = send(&mut connection, message, membership_index);
-                if ended.is_err() {
-                    stats::add(Stat::FailedHeartbeats, is_heartbeat.into());
-                    connection.peer.pause(Lane::Urgent, URGENT_PAUSE);
-                }
-            }
+            Urgent::Send(message, index) => send(&mut connection, message, index),
             Urgent::Probe => connection.probe(),
             Urgent::Stop => return,
         }
     }
 }
 
-fn send(
-    connection: &mut Connection,
-    message: Message,
-    membership_index: Index,
-) -> Result<(), Trouble> {
+fn send(connection: &mut Connection, message: Message, membership_index: Index) {
+    let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
     let envelope = connection.envelope(message.term, membership_index);
     let contents = Contents::Message(message.payload);
     connection.peer.count(|figures| figures.messages += 1);
     stats::add(Stat::TransportMessagesSent, 1);
-    let reply = connection.exchange(MESSAGE_PATH, &envelope, &contents)?;
-    if let Reply::Message(answer) = reply
-        && !connection.peer.is_stopping()
-    {
-        connection.shared.events.received(&connection.peer.id, answer);
+    match connection.exchange(MESSAGE_PATH, &envelope, &contents) {
+        Ok(Reply::Message(answer)) if !connection.peer.is_stopping() => {
+            connection.shared.events.received(&connection.peer.id, answer);
+        }
+        Ok(_) => {}
+        Err(_) => {
+            stats::add(Stat::FailedHeartbeats, is_heartbeat.into());
+            connection.peer.pause(Lane::Urgent, URGENT_PAUSE);
+        }
     }
-    Ok(())
 }

@@ -1,21 +1,16 @@
-//! Sends a snapshot to a peer in pieces.
+//! Sends a snapshot or a detached body to a peer in pieces, so a broken connection costs one piece.
 //!
-//! The stream cannot seek, so each piece is buffered until the peer confirms it. A broken
-//! connection costs one piece. If the peer loses its partial file, the transfer starts over. There
-//! is no time limit as long as the transfer makes progress.
+//! A snapshot's stream cannot seek, so each piece is buffered until the peer confirms it. If the
+//! peer loses its partial file, the transfer starts over. There is no time limit while it makes
+//! progress.
 //!
-//! Sends one detached body to a peer in pieces.
-//!
-//! The receiver returns the offset for the next piece, so a broken connection costs one piece. It
-//! verifies the hash at the end, and a mismatch restarts the transfer.
-//!
-//! Adapts the request size to a link's speed.
+//! The receiver of a body returns the offset for the next piece. It verifies the hash at the end,
+//! and a mismatch restarts the transfer.
 //!
 //! A broken connection loses the request in flight, and a long request delays those after it. So a
 //! slow or unstable link gets small requests, and a fast link gets the maximum.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Cursor, Read};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -104,13 +99,10 @@ impl Sending {
         let (offset, bytes) = (self.offset, self.stream.bytes);
         connection.peer.count(|figures| figures.snapshot = Some((offset, bytes)));
         let began = Instant::now();
-        let reply = self.exchange(connection, order);
+        let envelope = connection.envelope(order.term, order.membership_index);
+        let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request());
         if self.stage == Stage::Pieces {
-            match reply {
-                Ok(_) => self.pace.took(self.piece().len(), began.elapsed()),
-                Err(Trouble::Lost) => self.pace.lost(),
-                Err(Trouble::Refused(_)) => {}
-            }
+            self.pace.note(&reply, self.piece().len(), began);
         }
         self.judge(reply)
     }
@@ -119,13 +111,9 @@ impl Sending {
         &self.next[..self.next.len().min(self.pace.bytes())]
     }
 
-    fn exchange(
-        &self,
-        connection: &mut Connection,
-        order: SnapshotOrder,
-    ) -> Result<Reply, Trouble> {
+    fn request(&self) -> Contents<'_> {
         let session = self.session;
-        let contents = match self.stage {
+        match self.stage {
             Stage::Beginning => Contents::SnapshotBegin {
                 session,
                 last: self.stream.last,
@@ -140,9 +128,7 @@ impl Sending {
                 let sha256 = self.hash.clone().finalize().into();
                 Contents::SnapshotEnd { session, sha256 }
             }
-        };
-        let envelope = connection.envelope(order.term, order.membership_index);
-        connection.exchange(SNAPSHOT_PATH, &envelope, &contents)
+        }
     }
 
     fn judge(&mut self, reply: Result<Reply, Trouble>) -> Progress {
@@ -217,26 +203,8 @@ pub(super) enum Step {
     Impossible,
 }
 
-/// The source of the bytes.
-enum Source {
-    File(File),
-    /// The body of an entry.
-    Memory(Arc<[u8]>),
-}
-
-impl Source {
-    fn read_exact_at(&self, piece: &mut [u8], offset: u64) -> io::Result<()> {
-        match self {
-            Self::File(file) => file.read_exact_at(piece, offset),
-            Self::Memory(bytes) => {
-                let from = usize::try_from(offset).unwrap_or(usize::MAX);
-                let wanted = bytes.get(from..).and_then(|rest| rest.get(..piece.len()));
-                piece.copy_from_slice(wanted.ok_or(io::ErrorKind::UnexpectedEof)?);
-                Ok(())
-            }
-        }
-    }
-}
+/// Fills a piece with the bytes at an offset.
+type Source = Box<dyn Fn(&mut [u8], u64) -> io::Result<()>>;
 
 /// A body transfer and its progress.
 pub(super) struct Handing {
@@ -257,12 +225,18 @@ impl Handing {
     pub(super) fn open(source: &dyn BodySource, sha256: &str) -> io::Result<Self> {
         let digest = hex::sha256(sha256).ok_or(io::ErrorKind::NotFound)?;
         let (bytes, file) = source.open(sha256)?;
-        Ok(Self::new(digest, bytes, Source::File(file)))
+        Ok(Self::new(digest, bytes, Box::new(move |piece, at| file.read_exact_at(piece, at))))
     }
 
     /// Starts a transfer of an entry's body from memory.
     pub(super) fn of_entry(digest: Digest, body: Arc<[u8]>) -> Self {
-        Self::new(digest, body.len() as u64, Source::Memory(body))
+        let bytes = body.len() as u64;
+        let read = move |piece: &mut [u8], at| {
+            let mut rest = Cursor::new(&body);
+            rest.set_position(at);
+            rest.read_exact(piece)
+        };
+        Self::new(digest, bytes, Box::new(read))
     }
 
     fn new(digest: Digest, bytes: u64, source: Source) -> Self {
@@ -283,7 +257,7 @@ impl Handing {
         let most = self.pace.bytes();
         let length = usize::try_from(left).map_or(most, |left| left.min(most));
         self.piece.resize(length, 0);
-        if let Err(error) = self.source.read_exact_at(&mut self.piece, offset) {
+        if let Err(error) = (self.source)(&mut self.piece, offset) {
             log::warn!("cannot read body {}: {error}", self.sha256);
             return Step::Impossible;
         }
@@ -295,11 +269,7 @@ impl Handing {
         };
         let began = Instant::now();
         let reply = connection.exchange(BODY_PATH, &connection.envelope(0, 0), &contents);
-        match reply {
-            Ok(_) => self.pace.took(length, began.elapsed()),
-            Err(Trouble::Lost) => self.pace.lost(),
-            Err(Trouble::Refused(_)) => {}
-        }
+        self.pace.note(&reply, length, began);
         match reply {
             Ok(Reply::Held) => {
                 self.has_come(connection, self.bytes);
@@ -356,8 +326,17 @@ impl Pace {
         self.bytes
     }
 
+    /// Adjusts the size after a request of `sent` bytes.
+    pub(super) fn note(&mut self, reply: &Result<Reply, Trouble>, sent: usize, began: Instant) {
+        match reply {
+            Ok(_) => self.took(sent, began.elapsed()),
+            Err(Trouble::Lost) => self.lost(),
+            Err(Trouble::Refused(_)) => {}
+        }
+    }
+
     /// Adjusts the size after a request of `sent` bytes succeeded in `time`.
-    pub(super) fn took(&mut self, sent: usize, time: Duration) {
+    fn took(&mut self, sent: usize, time: Duration) {
         // A small request does not measure the link's speed.
         if sent < self.bytes / 2 {
             return;
@@ -370,7 +349,7 @@ impl Pace {
     }
 
     /// Reduces the size after a broken connection or a timeout.
-    pub(super) fn lost(&mut self) {
+    fn lost(&mut self) {
         self.shrink(4);
     }
 
