@@ -79,6 +79,14 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Reads a whole file. Returns `None` if it does not exist.
+pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| at(path, &error)),
+    }
+}
+
 /// Renames a file, replacing `to`, and syncs the directory of `to` only.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to).map_err(|error| at(to, &error))?;
@@ -145,7 +153,7 @@ pub fn sync_folder_of(path: &Path) -> io::Result<()> {
 
 /// Syncs a directory's entries, but not the contents of its files.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder).and_then(|file| file.sync_all()).map_err(|error| at(folder, &error))
+    sync_file(folder)
 }
 
 /// Removes the temporary files that a crash left in a directory.

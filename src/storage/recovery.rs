@@ -4,7 +4,7 @@
 //! torn tail, which a power cut explains, and refuses any other damage. It changes only the end of
 //! the last segment and removes temporary files.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,7 +108,7 @@ pub(super) struct Restored {
 /// `checkpoint` is damaged.
 pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, OpenError> {
     durable::create_folder(folder)?;
-    remove_temporaries(folder)?;
+    durable::sweep(folder)?;
     // A crash may have happened between a rename and its directory sync.
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
@@ -129,16 +129,6 @@ pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, Open
     let start = restored.view.start().index;
     restored.memberships.retain(|entry| entry.id.index > start);
     Ok(restored)
-}
-
-fn remove_temporaries(folder: &Path) -> io::Result<()> {
-    for found in fs::read_dir(folder).map_err(|error| durable::at(folder, &error))? {
-        let path = found.map_err(|error| durable::at(folder, &error))?.path();
-        if path.extension().is_some_and(|ending| ending == durable::TEMPORARY) {
-            durable::remove(&path)?;
-        }
-    }
-    Ok(())
 }
 
 /// A segment's position in the log. Only the last one can have a torn tail.

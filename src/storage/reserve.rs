@@ -67,16 +67,12 @@ impl Reserve {
         if self.is_held || self.bytes == 0 {
             return Ok(());
         }
-        match take_up(&self.path, self.bytes) {
-            Ok(()) => {
-                self.is_held = true;
-                Ok(())
-            }
-            Err(error) => {
-                fs::remove_file(&self.path).ok();
-                Err(durable::at(&self.path, &error))
-            }
+        if let Err(error) = take_up(&self.path, self.bytes) {
+            fs::remove_file(&self.path).ok();
+            return Err(durable::at(&self.path, &error));
         }
+        self.is_held = true;
+        Ok(())
     }
 
     /// Frees the space. It needs no sync, because `open` checks a file that a crash brings back.
