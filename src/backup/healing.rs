@@ -137,7 +137,7 @@ fn heal(node: &Handle, config: &Path, place: (&Path, &Stop), mut wanted: Vec<u32
         }
         Ok(targets) => {
             let locations: Vec<Location> = targets.into_iter().map(|(it, _)| it).collect();
-            let mut offer = |page, bytes: &[u8]| node.offer_page(page, bytes, "a backup");
+            let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
             offer_targets((&locations, node.progress().1), place, &mut wanted, &mut offer)
         }
         Err(error) => vec![error],

@@ -275,7 +275,7 @@ impl Origin for Handle {
     }
 
     fn replaced(&self) -> Vec<String> {
-        self.replaced_histories()
+        self.desk().replaced_histories()
     }
 
     fn content_tag(&self) -> String {

@@ -42,6 +42,15 @@ pub(super) fn own() -> i64 {
     os::unix_milliseconds()
 }
 
+/// Whether the `last` time is `every` ago or more. If so, now becomes the last time.
+pub(super) fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
+    let is_due = last.is_none_or(|at| os::since(at) >= every);
+    if is_due {
+        *last = Some(os::now());
+    }
+    is_due
+}
+
 /// Says how the time in SQL differs from the machine's, if it does.
 pub(super) fn warning(in_sql: i64, own: i64) -> Option<String> {
     let side = if in_sql > own { "ahead of" } else { "behind" };

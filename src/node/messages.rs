@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Sender, bounded};
 
 use super::board::Board;
 use super::cluster::changes::ChangeRequest;
@@ -98,7 +98,7 @@ pub(super) struct Arrival {
     pub(super) reply: Option<Sender<Message>>,
 }
 
-/// A database received from a leader.
+/// A database received from a leader. Its file is whole and synced, and is removed after use.
 pub(super) struct Copy {
     pub(super) file: PathBuf,
     pub(super) standing: Standing,
@@ -150,13 +150,6 @@ pub(super) struct PinAt {
     pub(super) reply: Sender<Result<Pinned, Fault>>,
 }
 
-/// A copy of the leader's database that replaces the local database and log.
-pub(super) struct Install {
-    /// The copy, whole and synced; removed once it is in place.
-    pub(super) file: PathBuf,
-    pub(super) standing: Standing,
-}
-
 /// The writer's share of one `Ready` from the Raft core.
 #[derive(Default)]
 pub(super) struct Append {
@@ -165,7 +158,7 @@ pub(super) struct Append {
     /// Failed writes that the core knew of.
     pub(super) failures: u64,
     pub(super) hard_state: Option<HardState>,
-    pub(super) install: Option<Install>,
+    pub(super) install: Option<Copy>,
     pub(super) entries: Vec<NewEntry>,
     pub(super) commit: Index,
     pub(super) commit_once_durable: Index,
@@ -220,4 +213,11 @@ pub(super) struct Wires {
     pub(super) tasks: Sender<Task>,
     pub(super) board: Arc<Board>,
     pub(super) sessions: Arc<Sessions>,
+}
+
+/// Sends a message to another thread and waits for its reply. `None` if the node is stopping.
+pub(super) fn ask<M, T>(queue: &Sender<M>, message: impl FnOnce(Sender<T>) -> M) -> Option<T> {
+    let (reply, answer) = bounded(1);
+    queue.send(message(reply)).ok()?;
+    answer.recv().ok()
 }

@@ -42,7 +42,7 @@
 //! | `belonging/` | which cluster this node is in; takeovers and rejoins |
 //! | `scrub/` | finding and repairing corruption |
 //! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
-//! | `rescue/` | exporting a stopped node's data as one SQLite file |
+//! | `rescue` | exporting a stopped node's data as one SQLite file |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
 //! | `page_source` | asking the peers for a damaged page |
@@ -118,8 +118,9 @@ pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
 pub(crate) use handle::backups::names_bytes;
+pub(crate) use handle::entries::Steps;
 pub use handle::report::{Dead, Pulse};
-pub use handle::restoring::Restored;
+pub use handle::writes::Restored;
 pub use handle::{reads::Reading, report::Digest};
 pub use joining::calls::Reach;
 pub use joining::finding::{Discovery, List, Register};
@@ -131,12 +132,12 @@ pub use requests::{
     Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,
 };
 pub use rescue::{Rescued, rescue};
-pub use scrub::{Comparison, ScrubReport, ScrubStatus};
 pub(crate) use sessions::errand::{LOST, Sender, lost};
-pub(crate) use sessions::running::{SessionError, Visit};
-pub(crate) use sessions::{session::Session, table::SessionKey, tenure::SessionLimits};
+pub(crate) use sessions::session::{Session, SessionError, Visit};
+pub(crate) use sessions::{table::SessionKey, tenure::SessionLimits};
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub use start::Node;
 pub use status::{
-    BackupsStatus, Cluster, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults, Status,
+    BackupsStatus, Cluster, Comparison, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults,
+    ScrubReport, ScrubStatus, Status,
 };

@@ -157,12 +157,8 @@ impl Replay {
             Work::Pages(pages @ Pages { changes: Changes::InBody(sha256), .. }) => {
                 let file = File::open(body_of(sha256)?);
                 let changes = &mut BufReader::new(file.map_err(|error| Fault::unreadable(&error))?);
-                check(&self.machine.write_pages(&mut [PagesTask {
-                    id,
-                    stamp,
-                    pages,
-                    changes,
-                }])?)?;
+                let task = PagesTask { id, stamp, pages, changes };
+                check(&self.machine.write_pages(&mut [task])?)?;
             }
         }
         Ok(())

@@ -6,8 +6,6 @@
 //!
 //! The data directory is only read. Its files are copied, because opening SQLite or the log
 //! writes to them. `replay` applies the log to the copied database.
-//!
-//! A temporary copy of a stopped node's files, next to the output file.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -20,7 +18,7 @@ use super::replay::{Replay, Unapplied};
 use crate::db::load;
 use crate::db::mark::Mark;
 use crate::os;
-use crate::raft::{EntryId, Index};
+use crate::raft::Index;
 use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::salvage::Salvage;
@@ -81,7 +79,8 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
         return refuse(format!("{} exists already: give a new name", file.display()));
     }
     for ending in COMPANIONS {
-        let beside = with_ending(file, ending);
+        let mut beside = file.to_owned();
+        beside.as_mut_os_string().push(ending);
         if beside.exists() {
             let text = "SQLite would take it for a part of the new file. Give another name";
             return refuse(format!("{} exists: {text}", beside.display()));
@@ -97,17 +96,12 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-fn with_ending(file: &Path, ending: &str) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(ending);
-    PathBuf::from(name)
-}
-
 /// Builds the output file from the scratch copy.
 fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, StartError> {
     let mut replay = Replay::open(&scratch.database()).map_err(StartError)?;
     let checkpoint = replay.machine().applied();
-    let found = scratch.salvage(directory, checkpoint)?;
+    let found = Salvage::read(&directory.join(LOG), &scratch.folder.join(LOG), checkpoint);
+    let found = found.map_err(sentence)?;
     // A database from the leader may have replaced the whole log.
     let is_replaced = found.is_elsewhere() && replay.machine().standing().begins_log;
     let stopped = apply_all(&mut replay, &found.log, directory)?;
@@ -123,10 +117,8 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
         troubles.map(|text| scratch.in_words_of(directory, &text)).collect();
     let text = report((directory, file), (checkpoint.index, applied.index), &troubles, &warnings);
     let is_whole = troubles.is_empty() && damage.is_none();
-    Ok(Rescued {
-        text: damage.into_iter().fold(text, |text, damage| text + &damage + "\n"),
-        is_whole,
-    })
+    let text = damage.into_iter().fold(text, |text, damage| text + &damage + "\n");
+    Ok(Rescued { text, is_whole })
 }
 
 /// Applies entries until one fails, and returns the reason for that failure. Returns `Err` if the
@@ -204,7 +196,7 @@ fn report(
     lines.join("\n") + "\n"
 }
 
-/// The scratch directory, which is deleted on drop.
+/// A temporary copy of a stopped node's files, next to the output file. It is deleted on drop.
 struct Scratch {
     folder: PathBuf,
 }
@@ -248,11 +240,6 @@ impl Scratch {
 
     fn database(&self) -> PathBuf {
         self.folder.join(DATABASE)
-    }
-
-    /// Copies the entries after `checkpoint` from the log of `directory`, as far as they are sound.
-    fn salvage(&self, directory: &Path, checkpoint: EntryId) -> Result<Salvage, StartError> {
-        Salvage::read(&directory.join(LOG), &self.folder.join(LOG), checkpoint).map_err(sentence)
     }
 
     /// Replaces scratch paths in a message with the original paths.

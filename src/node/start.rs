@@ -1,12 +1,10 @@
-//! Starts and stops a node's threads.
+//! Connects the parts of a node, and starts and stops its threads.
 //!
-//! Connects the parts of a node without starting them.
-//!
-//! Nothing here starts a thread or opens a socket, so tests can step whole nodes on a simulated
-//! network.
+//! [`assemble`] runs none of these and opens no socket, so tests can step whole nodes on a
+//! simulated network.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -20,17 +18,15 @@ use super::cluster::identity::IdentityFile;
 use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
 use super::handle::backups::Backups;
-use super::handle::report::Identity;
 use super::handle::{Handle, Inner};
 use super::joining::calls::Caller;
 use super::joining::neighbours::Neighbours;
 use super::loads::Loads;
 use super::messages::{Event, Task, Wires};
 use super::peer_requests::{Copies, Gate};
-use super::scrub::{self, ScrubHandle};
 use super::settings::{Capture, ClusterSettings, Settings};
 use super::writer::Writer;
-use super::{clocks, maintenance, page_source};
+use super::{clocks, maintenance, page_source, scrub};
 use crate::db::readers::Readers;
 use crate::db::work::Interrupter;
 use crate::os;
@@ -72,11 +68,7 @@ pub struct Node {
     joining: Option<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
     maintenance: Option<os::Worker>,
-    scrub: Option<JoinHandle<()>>,
-    /// Whether to transfer leadership before stopping.
-    steps_down: bool,
-    /// Whether to leave the cluster before stopping.
-    leaves: bool,
+    scrub: JoinHandle<()>,
     /// Interrupts the writer's current statement.
     interrupter: Interrupter,
     /// Closed by the writer thread when it ends.
@@ -148,14 +140,15 @@ impl Node {
     /// clients need not wait for an election.
     pub fn hand_over(&self) {
         let has_others = self.handle.cluster().members.len() > 1;
-        if self.leaves && has_others {
+        let flags = &self.handle.desk().settings.cluster;
+        if flags.leaves_on_stop && has_others {
             match self.neighbours.leave() {
                 Ok(()) => log::info!("this node has left its cluster"),
                 Err(why) => log::error!("this node has not left its cluster: {why}"),
             }
             return;
         }
-        if !self.steps_down || !has_others || !self.handle.inner.board.consensus.is_leading() {
+        if !flags.steps_down_on_stop || !has_others || !self.handle.is_leader() {
             return;
         }
         match self.handle.step_down(None) {
@@ -173,7 +166,7 @@ impl Node {
             maintenance.begin_stop();
         }
         // If the queue is full, the scrub thread sees the stopping flag instead.
-        self.handle.inner.scrub.tasks.try_send(Task::Stop).ok();
+        self.handle.inner.tasks.try_send(Task::Stop).ok();
         self.handle.inner.readers.stop();
         drop(self.handle.inner.events.send(Event::Stop));
         self.interrupt_late_statement();
@@ -184,7 +177,7 @@ impl Node {
         }
         // Join maintenance last: it may wait for a VACUUM until the other threads have exited.
         drop(self.maintenance.take());
-        if self.scrub.take().is_some_and(|scrub| scrub.join().is_err()) {
+        if self.scrub.join().is_err() {
             log::error!("the scrub thread panicked");
         }
     }
@@ -212,12 +205,18 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
         move || Some(board.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
-    let (threads, writer_ended) = spawn(consensus, writer)?;
+    let (ends, writer_ended) = bounded(0);
+    let consensus = move || consensus.run();
+    let writer = move || {
+        writer.run();
+        drop(ends);
+    };
+    let threads = vec![
+        os::spawn_owner("consensus", CONSENSUS_STACK_BYTES, consensus).map_err(sentence)?,
+        os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(sentence)?,
+    ];
     let neighbours = Arc::new(Neighbours::new(handle.clone()));
-    let folder = settings.directory.clone();
-    let (door, others) = (handle.clone(), Arc::clone(&neighbours));
-    let scrub =
-        scrub::start(door, others, folder, scrub_tasks, settings.scrub).map_err(sentence)?;
+    let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(sentence)?;
     Ok(Node {
         handle,
         inbound: Arc::new(inbound),
@@ -225,9 +224,7 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
         joining: None,
         threads,
         maintenance: None,
-        scrub: Some(scrub),
-        steps_down: settings.cluster.steps_down_on_stop,
-        leaves: settings.cluster.leaves_on_stop,
+        scrub,
         interrupter,
         writer_ended,
         _lock: lock,
@@ -241,24 +238,6 @@ fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
     let told = Arc::clone(&gate);
     let links = Links::new(Arc::clone(&own), log.clone(), copies, claims, told);
     (Box::new(links), Inbound::new(own, log, gate, folder))
-}
-
-/// Starts the consensus and writer threads. The returned channel closes when the writer exits.
-fn spawn(
-    consensus: Turns,
-    writer: Writer,
-) -> Result<(Vec<JoinHandle<()>>, Receiver<()>), StartError> {
-    let (ends, writer_ended) = bounded(0);
-    let consensus = move || consensus.run();
-    let writer = move || {
-        writer.run();
-        drop(ends);
-    };
-    let threads = vec![
-        os::spawn_owner("consensus", CONSENSUS_STACK_BYTES, consensus).map_err(sentence)?,
-        os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(sentence)?,
-    ];
-    Ok((threads, writer_ended))
 }
 
 /// Waits until this node leads and has applied its log, including its first entries as leader.
@@ -322,10 +301,10 @@ pub(super) fn assemble<T>(
     // Threads keep the last clock that they used, and that must not keep the board.
     let clock = Arc::downgrade(&wires.board);
     readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |board| board.sql_time()));
-    let backups = Backups::new(board(), Arc::clone(&readers), machine.pins(), settings);
+    let backups = Backups::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(sentence)?;
     wires.board.set_start(machine.applied(), directory.log.last());
-    let loads = Loads::new(Arc::clone(&claims), settings.directory.clone());
+    let loads = Loads { claims: Arc::clone(&claims), folder: settings.directory.clone() };
 
     let copies =
         Copies { orders: wires.orders.clone(), readers: Arc::clone(&readers), board: board() };
@@ -344,10 +323,9 @@ pub(super) fn assemble<T>(
     consensus.fill(&mut directory, settings, &wires, event_queue, network);
     let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
 
-    let desk = Desk::new(settings.clone(), identity.clone(), caller);
+    let shared = (board(), Arc::clone(&readers), Arc::clone(&own));
+    let desk = Desk::new(settings.clone(), identity, caller, shared);
     let Wires { events, orders, tasks, board, sessions } = wires;
-    let identity = Identity { id: identity.id, directory: settings.directory.clone() };
-    let scrub = ScrubHandle { tasks, state: Arc::default() };
     publish_known_damage(&board, &readers, &settings.directory);
     let inner = Inner {
         consensus: consensus.sender(&events),
@@ -360,8 +338,8 @@ pub(super) fn assemble<T>(
         loads,
         log,
         outbox,
-        scrub,
-        identity,
+        tasks,
+        scrub: Mutex::default(),
         desk,
         writer_pragmas,
         own,

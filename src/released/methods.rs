@@ -8,7 +8,7 @@ use crate::auth::Users;
 use crate::backup::{Restore, Stop};
 use crate::command::Batch;
 use crate::db::lineage::Lineage;
-use crate::node::{Allowance, Answer, Handle, LoadError, ProposeError, Restored, Terms};
+use crate::node::{Allowance, Answer, Content, Handle, LoadError, ProposeError, Restored, Terms};
 use crate::tls::{Caller, Doorkeeper};
 
 impl Handle {
@@ -25,6 +25,11 @@ impl Handle {
     /// Whether the archive lacks entries that a load has cut off the log.
     pub fn has_unarchived_load(&self) -> bool {
         self.has_load_after(0)
+    }
+
+    /// Takes the database as a recent load left it, if the node has pinned one for the archive.
+    pub fn take_loaded(&self) -> Option<Content> {
+        self.take_loaded_for(0)
     }
 
     /// Loads `copy` if this node leads and the database is empty. Safe to retry after any error.

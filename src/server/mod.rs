@@ -115,7 +115,7 @@ fn serve(
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
     obey_extras(&node, extras);
     if may_restart {
-        node.handle().take_orders(restart::process(config, restart.clone(), ordered));
+        node.handle().desk().take_orders(restart::process(config, restart.clone(), ordered));
     }
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
@@ -154,7 +154,7 @@ fn serve(
     if end == End::Stop {
         node.hand_over();
     }
-    node.handle().end_watches();
+    node.handle().changes().end();
     drop(socket);
     server.shutdown(GRACE);
     *queued = restart::end_queue(queue, end == End::Restart);

@@ -179,7 +179,7 @@ impl Node {
         running.parts.consensus.begin();
         running.parts.writer.begin();
         let handle = &running.parts.handle;
-        handle.take_orders(running.duties.process());
+        handle.desk().take_orders(running.duties.process());
         self.priority.inspect(|priority| handle.set_priority(*priority));
         lock(&self.exchange.nodes).insert(self.address.clone(), (self.place, handle.clone()));
         self.running = Some(running);

@@ -312,12 +312,12 @@ pub(in crate::api) fn rejoin(api: &Api, request: &mut Request<'_>, params: &Para
 
 fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Reply {
     let orders = request.method == Method::Post;
-    let mut plan = api.node.plan(step);
+    let mut plan = api.node.desk().plan(&api.node, step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, api.queue.unwritten()) {
         plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
     }
     if orders {
-        plan = plan.and_then(|plan| api.node.order(&plan).map(|()| plan));
+        plan = plan.and_then(|plan| api.node.desk().order(&plan).map(|()| plan));
     }
     let mut fields = json!({ "id": api.node.cluster().id });
     match plan {
@@ -330,7 +330,7 @@ fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Repl
         Err(why) if orders => return reply::text(409, &why.to_string()),
         Err(why) => fields["refusal"] = json!(why.to_string()),
     }
-    match api.node.order_progress() {
+    match api.node.desk().order_progress() {
         Some(Progress::Running) => fields["progress"] = json!("running"),
         Some(Progress::Done) => fields["progress"] = json!("done"),
         Some(Progress::Failed(why)) => {

@@ -46,7 +46,7 @@ pub(in crate::api) fn offer_page(api: &Api, request: &mut Request<'_>, params: &
             "the body must have a number as page, and its bytes in base64",
         ));
     };
-    let is_healed = api.node.offer_page(page, &bytes, "a client");
+    let is_healed = api.node.readers().offer_page(page, &bytes, "a client");
     Ok(api.served(json_reply(&json!({ "healed": is_healed }), params)))
 }
 

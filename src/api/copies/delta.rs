@@ -17,7 +17,7 @@ use crate::api::remote::{Carried, Task};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::mirror::Position;
 use crate::http::{Content, Reply, Request};
-use crate::node::{Accept, Backup, Format, LoadError};
+use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
 use crate::{memory, os};
 
 const NO_PAGES: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
@@ -105,7 +105,7 @@ fn format(params: &Params) -> Option<Format> {
 /// Answers the checksums of a file with a position, and the delta that leads to it.
 pub(in crate::api) fn compare(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
     backup::serve(api, request, params, Carried::Unread, |request| {
-        let (new, position) = api.node.backup_for_mirror()?;
+        let (new, position) = Steps::first_backup(&api.node)?;
         let old = Checksums::read(&mut request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::length_of(&new);
         let source =
@@ -123,10 +123,10 @@ pub(in crate::api) fn follow(api: &Api, request: &mut Request<'_>, params: &Para
         let _waiter = api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
         let deadline = os::now() + params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not have applied yet what the mirror has from the last one.
-        api.node.await_own_entries(params.timeout / 2)?;
+        api.node.await_leader(Level::Weak, params.timeout / 2)?;
         loop {
             let (seen, left) = (api.node.standing(), deadline.saturating_duration_since(os::now()));
-            let Some(steps) = api.node.steps_after(from) else {
+            let Some(steps) = Steps::after(&api.node, from) else {
                 return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
             if steps.has_changes || left.is_zero() {

@@ -31,7 +31,7 @@ impl Api {
     pub(in crate::api) fn patience_of(&self, client: Client, params: &Params) -> Patience {
         let node = self.node.clone();
         let is_wanted = move || {
-            node.end_stalled_read();
+            node.readers().expel_stillest();
             !client.is_gone()
         };
         let time_max = shorter(Some(params.timeout), params.db_timeout).unwrap_or(params.timeout);

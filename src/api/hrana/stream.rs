@@ -102,7 +102,7 @@ impl Api {
             return Err(StreamError::TooManyStatements(steps_max));
         }
         let run: Runner<'_> =
-            &|session, steps, it| self.node.run_steps(session, steps, it, wait_max);
+            &|session, steps, it| session.run_steps(&self.node, steps, it, wait_max);
         let Some(baton) = baton else {
             let session = Session::new(Context::new(caller.foreign_keys));
             return self.run_requests(session, requests, caller, run);
@@ -234,7 +234,7 @@ impl Api {
         }
         let wait_max = self.settings.apply_timeout;
         if closes {
-            self.node.close_session(session, &mut caller.visit, wait_max);
+            session.close(&self.node, &mut caller.visit, wait_max);
             return Ok((None, responses));
         }
         // A client that has gone would keep others waiting until its time is up. One that has only
@@ -243,7 +243,7 @@ impl Api {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
             let whole = std::mem::replace(&mut session, rest);
-            self.node.close_session(whole, &mut caller.visit, wait_max);
+            whole.close(&self.node, &mut caller.visit, wait_max);
         }
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
         let kept = (!session.is_portable()).then(|| Kept {

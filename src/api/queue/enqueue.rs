@@ -43,7 +43,7 @@ impl Api {
             return Ok(self.disallowed(form(Endpoint::Execute, params)));
         }
         self.refuse_if_legacy(&submission.statements).map_or(Ok(()), Err)?;
-        if let Some(why) = self.node.astray().or_else(|| self.node.superseded()) {
+        if let Some(why) = self.node.desk().astray().or_else(|| self.node.superseded()) {
             return Ok(reply::text(503, &why));
         }
         let has_leader =

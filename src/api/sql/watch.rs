@@ -146,7 +146,7 @@ fn watched(
 
 /// Sleeps through all changes, unless the client leaves or the node stops.
 fn rest(api: &Api, request: &Request<'_>, until: Instant) {
-    while os::now() < until && !request.client.is_gone() && !api.node.has_ended_watches() {
+    while os::now() < until && !request.client.is_gone() && !api.node.changes().is_ended() {
         std::thread::sleep(until.saturating_duration_since(os::now()).min(CHECK_EVERY));
     }
 }

@@ -152,7 +152,7 @@ fn attempt(restore: &Restore, node: &Handle) -> Attempt {
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     // An adopted database may be the only one.
     if !restore.folder.join(ADOPTED).exists() {
-        node.note_restored();
+        node.desk().note_restored();
     }
     // Not fatal: the next start finds that the copy is not needed.
     if let Err(error) = remove(&restore.folder) {

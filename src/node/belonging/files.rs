@@ -107,11 +107,8 @@ impl Order {
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let read = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
-    };
-    read.map(Some).map_err(|error| durable::at(path, &error))
+    let read = durable::read(path)?.map(|bytes| serde_json::from_slice(&bytes));
+    read.transpose().map_err(|error| durable::at(path, &error.into()))
 }
 
 /// Returns an unused path for the data of a node that rejoins.

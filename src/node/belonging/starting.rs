@@ -1,9 +1,8 @@
 //! Acts on the decision before the node runs. No write can arrive meanwhile, and two such nodes
 //! cannot give way to each other.
 //!
-//! Carries out a recorded command, before the node starts.
-//!
-//! Every step can be repeated, so the start after a crash completes the command.
+//! A recorded command is carried out then too. Every step of it can be repeated, so the start after
+//! a crash completes it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -176,8 +175,8 @@ fn alone(
     let Record { own, membership: known, successor, last, .. } = record;
     // A takeover that knows of another one outranks it.
     let outranked = || successor.iter().chain(&rival);
-    let term =
-        outranked().fold(directory.hard_state.term.max(last.0), |term, it| term.max(it.since));
+    let term = outranked()
+        .fold(directory.log.hard_state().term.max(last.0), |term, it| term.max(it.since));
     let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced());
     let histories: BTreeSet<&str> =
         histories.map(String::as_str).chain([known.history()]).collect();

@@ -1,14 +1,10 @@
 //! What the writer thread publishes: how far it has saved and applied, and the state of its disk.
-//!
-//! Counts the changes of the database, and wakes the threads that wait for the next one.
-//!
-//! The writer wakes one thread at most, and that one wakes the others.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::elapsed;
+use super::{Posted, elapsed};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::node::sessions::errand::Sender;
@@ -68,7 +64,7 @@ pub(crate) struct Holding {
 #[derive(Debug, Default)]
 pub(in crate::node) struct WriterBoard {
     pub(in crate::node) changes: Changes,
-    holding: Mutex<Option<Holding>>,
+    pub(in crate::node) holding: Posted<Option<Holding>>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
@@ -79,14 +75,14 @@ pub(in crate::node) struct WriterBoard {
     /// Recent duration of a sync, in milliseconds.
     sync_time: AtomicU64,
     /// The OS id of the writer thread; 0 if unknown.
-    writer_thread: AtomicU64,
+    pub(in crate::node) thread: Posted<u64>,
     /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
     /// thread, which rarely needs the number at once.
     saved: AtomicU64,
     /// The database size limit to stamp on entries; 0 if unknown.
     database_blocks_max: AtomicU64,
     /// The fault that currently stalls the writer.
-    fault: Mutex<Option<Fault>>,
+    pub(in crate::node) fault: Posted<Option<Fault>>,
     room: Mutex<DiskStatus>,
 }
 
@@ -109,14 +105,6 @@ impl WriterBoard {
         lock(&self.disk).clone()
     }
 
-    pub(in crate::node) fn update_holding(&self, change: impl FnOnce(&mut Option<Holding>)) {
-        change(&mut lock(&self.holding));
-    }
-
-    pub(in crate::node) fn holding(&self) -> Option<Holding> {
-        lock(&self.holding).clone()
-    }
-
     pub(in crate::node) fn set_saved(&self, number: u64) {
         self.saved.store(number, Ordering::Release);
     }
@@ -131,14 +119,6 @@ impl WriterBoard {
 
     pub(in crate::node) fn database_blocks_max(&self) -> u64 {
         self.database_blocks_max.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::node) fn set_fault(&self, fault: Option<Fault>) {
-        *lock(&self.fault) = fault;
-    }
-
-    pub(in crate::node) fn fault(&self) -> Option<Fault> {
-        lock(&self.fault).clone()
     }
 
     pub(in crate::node) fn set_room(&self, room: DiskStatus) {
@@ -168,14 +148,6 @@ impl WriterBoard {
             0 => Duration::ZERO,
             since => Duration::from_millis(elapsed().saturating_sub(since)),
         }
-    }
-
-    pub(in crate::node) fn set_writer_thread(&self, id: u64) {
-        self.writer_thread.store(id, Ordering::Release);
-    }
-
-    pub(in crate::node) fn writer_thread(&self) -> u64 {
-        self.writer_thread.load(Ordering::Acquire)
     }
 
     pub(super) fn wait_applied(
@@ -214,8 +186,10 @@ impl WriterBoard {
     }
 }
 
+/// Counts the changes of the database, and wakes the threads that wait for the next one. The writer
+/// wakes one thread at most, and that one wakes the others.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Changes {
+pub(crate) struct Changes {
     count: AtomicU64,
     /// Whether a thread has begun to wait since the last change.
     is_awaited: AtomicBool,
@@ -255,14 +229,14 @@ impl Changes {
         }
     }
 
-    /// Ends all waits, now and later.
-    pub(in crate::node) fn end(&self) {
+    /// Ends all waits, now and later, so that they do not hold up the shutdown.
+    pub(crate) fn end(&self) {
         self.is_ended.store(true, Ordering::SeqCst);
         drop(lock(&self.told));
         self.moved.notify_all();
     }
 
-    pub(in crate::node) fn is_ended(&self) -> bool {
+    pub(crate) fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::SeqCst)
     }
 }

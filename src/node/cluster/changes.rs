@@ -34,6 +34,7 @@ use serde_json::{Value, json};
 use super::membership::{Member, Membership, is_address};
 use crate::transport::NAME_BYTES_MAX;
 
+/// What is to change. An `id` is a node id without the incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum ChangeRequest {
     /// Adds a node or updates its addresses.
@@ -45,24 +46,12 @@ pub(in crate::node) enum ChangeRequest {
         /// Whether a new node can be meant to replace a silent member that had its Raft address.
         may_replace: bool,
     },
-    /// Removes a member.
-    Remove {
-        /// The node id, without the incarnation.
-        id: String,
-        /// Removes the member even if the cluster loses its quorum.
-        is_forced: bool,
-    },
+    /// Removes a member. If forced, it does so even if the cluster loses its quorum.
+    Remove { id: String, is_forced: bool },
     /// Turns a learner that has caught up into a voter.
-    Promote {
-        /// The node id, without the incarnation.
-        id: String,
-    },
+    Promote { id: String },
     /// Makes a member a voter or a read replica, by an operator's order.
-    Assign {
-        /// The node id, without the incarnation.
-        id: String,
-        is_voter: bool,
-    },
+    Assign { id: String, is_voter: bool },
 }
 
 /// The next step for a request.
@@ -95,7 +84,13 @@ pub(in crate::node) fn next(
 ) -> Result<Change, Refused> {
     let change = match request {
         ChangeRequest::Join { member, cluster, may_replace } => {
-            check_cluster(membership, member, cluster.as_deref())?;
+            if let Some(other) = cluster.as_ref().filter(|it| **it != membership.cluster) {
+                return Err(Refused(format!(
+                    "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
+                     empty data directory",
+                    member.id, membership.cluster
+                )));
+            }
             join(membership, member, *may_replace && cluster.is_none(), &is_heard)?
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
@@ -149,21 +144,6 @@ pub(in crate::node) fn reap(
     };
     let due = membership.members.values().find(is_due)?;
     Some(ChangeRequest::Remove { id: due.id.clone(), is_forced: false })
-}
-
-fn check_cluster(
-    membership: &Membership,
-    member: &Member,
-    cluster: Option<&str>,
-) -> Result<(), Refused> {
-    match cluster {
-        Some(other) if other != membership.cluster => Err(Refused(format!(
-            "node {} belongs to cluster {other}, and this is cluster {}: start it with an empty \
-             data directory",
-            member.id, membership.cluster
-        ))),
-        Some(_) | None => Ok(()),
-    }
 }
 
 fn join(
@@ -240,10 +220,7 @@ fn check_sense(member: &Member) -> Result<(), Refused> {
 }
 
 fn readdress(membership: &Membership, known: &Member, member: &Member) -> Change {
-    let is_same = known.raft_address == member.raft_address
-        && known.http_address == member.http_address
-        && known.writes_pages == member.writes_pages;
-    if is_same {
+    if known.is_set_up_like(member) {
         return Change::Nothing;
     }
     let (is_voter, is_joining) = (known.is_voter, known.is_joining);

@@ -17,12 +17,13 @@ use crossbeam_channel::Sender;
 use super::Consensus;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, ReapAfter};
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::joining::absence;
 use crate::node::joining::error::Setback;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
-use crate::node::settings::TICKS_PER_ELECTION;
+use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::os;
-use crate::raft::{EntryKind, Index, NodeId, Refusal};
+use crate::raft::{EntryId, EntryKind, Index, NodeId, Refusal};
 use crate::stats::{self, Stat};
 
 /// Limit on queued requests, far above the size of a cluster.
@@ -35,6 +36,7 @@ const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
 pub(super) type Reply = Sender<Result<(), MemberError>>;
 
 /// State of queued and running membership changes.
+#[derive(Default)]
 pub(super) struct Changes {
     waiting: VecDeque<(ChangeRequest, Option<Reply>)>,
     /// The step that is in the log but not yet committed.
@@ -56,19 +58,13 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    pub(super) fn new(reap_after: ReapAfter, stops_when_removed: bool, absence: PathBuf) -> Self {
+    pub(super) fn new(Settings { cluster, directory, .. }: &Settings) -> Self {
+        let (voters, replicas) = (cluster.reap_voters_after, cluster.reap_replicas_after);
         Self {
-            waiting: VecDeque::new(),
-            pending: None,
-            ends: VecDeque::new(),
-            waited_ticks: None,
-            silent_since: BTreeMap::new(),
-            reap_after,
-            moves: Moves::default(),
-            is_removed: false,
-            removed_by: None,
-            stops_when_removed,
-            absence,
+            reap_after: ReapAfter { voters, replicas },
+            stops_when_removed: cluster.stops_when_removed,
+            absence: absence::path(directory),
+            ..Self::default()
         }
     }
 
@@ -120,10 +116,8 @@ impl Consensus {
             let Some((request, reply)) = self.changes.waiting.pop_front() else { return };
             let result = match self.next_step(&request) {
                 Err(refused) => {
-                    stats::add(
-                        Stat::NodesReapedFailed,
-                        is_reaping(&request, reply.as_ref()).into(),
-                    );
+                    let is_reaping = is_reaping(&request, reply.as_ref());
+                    stats::add(Stat::NodesReapedFailed, is_reaping.into());
                     Err(MemberError::Refused(refused.to_string()))
                 }
                 Ok(Change::Nothing) => {
@@ -173,8 +167,7 @@ impl Consensus {
     fn next_step(&self, request: &ChangeRequest) -> Result<Change, changes::Refused> {
         let is_heard = |member: &Member| {
             let id = member.node_id();
-            let silent = self.core.silent_ticks(&id);
-            id == self.own.node_id() || silent.is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
+            id == self.own.node_id() || self.has_heard(&id, TICKS_PER_ELECTION)
         };
         let members = self.memberships.latest();
         let change = changes::next(members, request, is_heard)?;
@@ -229,36 +222,24 @@ impl Consensus {
 
     /// Proposes a membership. Returns false if the core does not allow it now.
     pub(super) fn propose_members(&mut self, members: Membership, why: &str) -> bool {
-        let body = changes::body(&members, why);
-        match self.core.reconfigure(members.configuration()) {
-            Ok(id) => {
-                self.place(id, body, None);
-                self.memberships.push(id, members, why);
-                self.members_changed();
-                true
-            }
-            Err(Refusal::Unsafe) => {
-                log::error!("a change of members would be unsafe: it is not made");
-                false
-            }
-            Err(_) => false,
+        let accepted = self.core.reconfigure(members.configuration());
+        if accepted == Err(Refusal::Unsafe) {
+            log::error!("a change of members would be unsafe: it is not made");
         }
+        accepted.map(|id| self.place_members(id, members, why)).is_ok()
     }
 
     /// Begins the log of a new cluster.
     pub(super) fn found(&mut self, members: Membership, reply: &Sender<Result<(), Setback>>) {
-        let why = "the cluster is founded";
-        let body = changes::body(&members, why);
-        let result = match self.core.found(members.configuration()) {
-            Ok(id) => {
-                self.place(id, body, None);
-                self.memberships.push(id, members, why);
-                self.members_changed();
-                Ok(())
-            }
-            Err(_) => Err(Setback::NotEmpty),
-        };
+        let accepted = self.core.found(members.configuration()).map_err(|_| Setback::NotEmpty);
+        let result = accepted.map(|id| self.place_members(id, members, "the cluster is founded"));
         drop(reply.try_send(result));
+    }
+
+    fn place_members(&mut self, id: EntryId, members: Membership, why: &str) {
+        self.place(id, changes::body(&members, why), None);
+        self.memberships.push(id, members, why);
+        self.members_changed();
     }
 
     /// Records the memberships in entries received from a leader.
@@ -301,17 +282,14 @@ impl Consensus {
             self.changes.is_removed = false;
             self.core.set_removed(false);
         }
-        let others: Vec<(NodeId, String)> = members
-            .members
-            .values()
-            .filter(|member| member.node_id() != own)
-            .map(|member| (member.node_id(), self.changes.moves.address_of(member).to_owned()))
-            .collect();
+        let others = members.members.values().filter(|member| member.node_id() != own);
+        let others: Vec<_> =
+            others.map(|it| (it.node_id(), self.changes.moves.address_of(it).to_owned())).collect();
         if !members.cluster.is_empty() {
-            self.peers.own.set_cluster(&members.cluster);
+            self.transport.set_cluster(&members.cluster);
         }
-        self.peers.own.set_recovery(members.since);
-        self.peers.links.set_peers(&others);
+        self.transport.set_recovery(members.since);
+        self.links.set_peers(&others);
     }
 
     /// Switches to an address that a member announced and the log does not have yet. If a majority
@@ -336,7 +314,9 @@ impl Consensus {
                     stats::add(Stat::Joins, is_join(&request).into());
                     stats::add(Stat::NodesReaped, is_reaping(&request, reply.as_ref()).into());
                     answer(reply, Ok(()));
-                    self.note_own_removal();
+                    if self.memberships.latest().find(&self.own.node_id()).is_none() {
+                        self.stop_belonging(self.memberships.index());
+                    }
                 }
                 Ok(Change::Propose(_)) | Err(_) => {
                     self.changes.waiting.push_front((request, reply));
@@ -355,14 +335,6 @@ impl Consensus {
                      whether it was made";
                 answer(reply, Err(MemberError::Unknown(text.to_owned())));
             }
-        }
-    }
-
-    fn note_own_removal(&mut self) {
-        let own = self.own.node_id();
-        let members = &self.memberships.latest().members;
-        if !members.values().any(|member| member.node_id() == own) {
-            self.stop_belonging(self.memberships.index());
         }
     }
 
@@ -433,13 +405,8 @@ struct Move {
 impl Moves {
     /// Records a member's address, and returns whether it changed.
     pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
-        self.0.retain(|id, known| {
-            let member = members.members.values().find(|member| member.node_id() == *id);
-            member.is_some_and(|member| member.raft_address == known.from)
-        });
-        let Some(member) = members.members.values().find(|member| member.node_id() == *id) else {
-            return false;
-        };
+        self.0.retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
+        let Some(member) = members.find(id) else { return false };
         if self.address_of(member) == address {
             return false;
         }

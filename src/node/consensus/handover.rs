@@ -1,6 +1,6 @@
 //! Hands the leadership over: by priority, or because a caller asks.
 //!
-//! Hands the leadership to a voter with a higher priority, without failing a request.
+//! A hand-over to a voter with a higher priority fails no request.
 //!
 //! `ranking` chooses the voter. The leader first outwaits its long requests and open transactions,
 //! while new ones go on. Then it closes the turnstile, waits for the rest, and transfers. A node
@@ -12,10 +12,9 @@ use crossbeam_channel::Sender;
 
 use super::Consensus;
 use super::changing::{Reply, answer};
-use super::succession::Phase;
 use crate::node::board::Inquiry;
 use crate::node::cluster::membership::{Member, id_of};
-use crate::node::cluster::ranking::Report;
+use crate::node::cluster::ranking::{Ranking, Report};
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::raft::{NodeId, Refusal};
@@ -26,6 +25,33 @@ const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
 /// A transfer ends within an election timeout, and its election takes less than another.
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
+
+/// The state of a change of the leader.
+#[derive(Default)]
+pub(super) struct Yielding {
+    pub(super) ranking: Ranking,
+    /// The caller that waits for a transfer.
+    reply: Option<Reply>,
+    /// The voters that its transfer has tried. Empty if it named one.
+    tried: Vec<NodeId>,
+    /// How far a hand-over by priority has come.
+    phase: Phase,
+    /// This node has closed its turnstile.
+    is_closed: bool,
+    /// Ticks since it was closed for this leader's demotion.
+    demotion_ticks: Option<u32>,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Idle,
+    /// The requests that were running at the start must end first.
+    Marked,
+    /// The turnstile has been closed for this many ticks.
+    Draining(u32),
+    Transferring(NodeId),
+}
 
 impl Consensus {
     /// Asks the voters that are due, and takes the next step of a hand-over. Called on every tick.
@@ -158,9 +184,7 @@ impl Consensus {
             log::info!("node {} has a higher -raft-priority, but {why}", id_of(from));
         }
     }
-}
 
-impl Consensus {
     /// Transfers leadership to the named node, or to the most suitable voter.
     pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {
         let result = self.choose_successor(name).and_then(|to| {
@@ -176,8 +200,8 @@ impl Consensus {
         });
         match result {
             Ok(to) => {
-                self.transfer.tried = if name.is_none() { vec![to] } else { Vec::new() };
-                self.transfer.reply = Some(reply);
+                self.yielding.tried = if name.is_none() { vec![to] } else { Vec::new() };
+                self.yielding.reply = Some(reply);
                 self.yielding.ranking.set_stepping_down(true);
             }
             Err(error) => answer(Some(reply), Err(error)),
@@ -186,7 +210,7 @@ impl Consensus {
 
     /// Another voter to try if the chosen one is dead. It looked alive if it had only just died.
     fn next_successor(&self) -> Option<NodeId> {
-        let tried = &self.transfer.tried;
+        let tried = &self.yielding.tried;
         if self.responds(tried.last()?) {
             return None;
         }
@@ -194,7 +218,7 @@ impl Consensus {
     }
 
     fn responds(&self, id: &NodeId) -> bool {
-        self.core.silent_ticks(id).is_some_and(|silent| silent < TICKS_PER_ELECTION / 2)
+        self.has_heard(id, TICKS_PER_ELECTION / 2)
     }
 
     fn choose_successor(&self, name: Option<&str>) -> Result<NodeId, MemberError> {
@@ -226,13 +250,13 @@ impl Consensus {
     pub(super) fn finish_transfer(&mut self) {
         let is_leader = self.core.is_leader();
         if !self.core.is_transferring()
-            && let Some(reply) = self.transfer.reply.take()
+            && let Some(reply) = self.yielding.reply.take()
         {
             if let Some(next) = self.next_successor()
                 && self.core.transfer(&next).is_ok()
             {
-                self.transfer.tried.push(next);
-                self.transfer.reply = Some(reply);
+                self.yielding.tried.push(next);
+                self.yielding.reply = Some(reply);
                 return;
             }
             if is_leader {

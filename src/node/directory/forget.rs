@@ -3,7 +3,7 @@
 //! An empty directory gets a new incarnation, so the leader removes the old voter before the node
 //! votes again. Nothing is deleted.
 //!
-//! Finds out whether a data directory was ever used, and replaces one that was not.
+//! A node does the same by itself with a data directory that was never written to.
 
 use std::fs;
 use std::path::{Path, PathBuf};

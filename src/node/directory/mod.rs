@@ -19,13 +19,10 @@ use super::bodies::Claims;
 use super::cluster::identity::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
-use super::joining::survivors;
 use super::settings::Settings;
 use crate::command::Command;
 use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};
-use crate::memory;
-use crate::os;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
 use crate::storage::bodies::Bodies;
@@ -34,6 +31,7 @@ use crate::storage::outbox::Outbox;
 use crate::storage::reserve::Reserve;
 use crate::storage::{Entry, Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
+use crate::{memory, os};
 
 /// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;
@@ -63,7 +61,6 @@ pub(super) struct Directory {
     /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
     pub(super) claims: Arc<Claims>,
-    pub(super) hard_state: HardState,
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
     /// Detached bodies that log entries refer to.
@@ -137,7 +134,6 @@ impl Directory {
             announces_loads: false,
             skipped,
             claims: Arc::new(claims),
-            hard_state: recovered.hard_state,
             terms: content.terms,
             named_bodies: content.bodies,
             clock: content.clock,
@@ -159,10 +155,8 @@ impl Directory {
 
     /// Returns the memberships as Raft configurations, beginning with the one at the log's start.
     pub(super) fn configurations(&self) -> Vec<(Index, Configuration)> {
-        let configurations = self.memberships.iter();
-        let mut all: Vec<_> = configurations
-            .map(|(index, membership)| (*index, membership.configuration()))
-            .collect();
+        let all = self.memberships.iter().map(|(index, members)| (*index, members.configuration()));
+        let mut all: Vec<_> = all.collect();
         let start = self.log.start().index;
         if all.first().is_none_or(|(index, _)| *index > start) {
             all.insert(0, (start, Configuration::default()));
@@ -175,8 +169,7 @@ impl Directory {
         let cluster = os::random_name();
         let membership = Membership::alone(cluster.clone(), member);
         let first = EntryId { term: 1, index: 1 };
-        self.hard_state = HardState { term: first.term, vote: None };
-        self.log.set_hard_state(&self.hard_state);
+        self.log.set_hard_state(&HardState { term: first.term, vote: None });
         let body = membership.encode().into_bytes().into();
         self.log.append(&Entry { id: first, kind: EntryKind::Membership, body });
         self.log.sync().map_err(sentence)?;
@@ -189,8 +182,7 @@ impl Directory {
     fn doubt_if_garbled(&mut self, settings: &Settings) -> Result<(), StartError> {
         let members = self.membership().map(|(_, members)| members);
         if self.log.was_garbled() && opening::has_peers(settings, &self.identity, members) {
-            self.hard_state = HardState::in_doubt(self.hard_state.term);
-            self.log.set_hard_state(&self.hard_state);
+            self.log.set_hard_state(&HardState::in_doubt(self.log.hard_state().term));
             self.log.sync().map_err(sentence)?;
         }
         Ok(())
@@ -227,12 +219,12 @@ impl Directory {
         let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
         let known = self.membership().map(|(_, known)| known.clone()).unwrap_or_default();
         let own = settings.own_member(&self.identity);
-        let term = self.hard_state.term.max(self.log.last().term);
+        let term = self.log.hard_state().term.max(self.log.last().term);
         let mut forced = peers_file::membership(&text, &known, &own, term).map_err(refused)?;
         // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
         if self.identity.forced() == Some(&known) && known.members == forced.members {
             forced = known;
-        } else if let Some(why) = survivors::living(&known, &forced, settings) {
+        } else if let Some(why) = peers_file::living(&known, &forced, settings) {
             let text = format!("{why}: remove the file, and start this node normally");
             return Err(StartError(peers_file::refusal(&text)));
         }
@@ -248,9 +240,8 @@ impl Directory {
         means: &str,
     ) -> Result<(), StartError> {
         self.identity.force(forced.clone()).map_err(sentence)?;
-        if self.hard_state.term < forced.since {
-            self.hard_state = HardState { term: forced.since, vote: None };
-            self.log.set_hard_state(&self.hard_state);
+        if self.log.hard_state().term < forced.since {
+            self.log.set_hard_state(&HardState { term: forced.since, vote: None });
             self.log.sync().map_err(sentence)?;
         }
         if durable::unlink(&directory.join(SUPERSEDED)).map_err(sentence)? {

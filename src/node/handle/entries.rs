@@ -10,12 +10,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::Handle;
+use super::{Handle, backups};
 use crate::command::{Changes, Command, Work, history};
 use crate::db::lineage::Lineage;
 use crate::db::mirror::{Position, encode};
 use crate::memory;
-use crate::node::cluster::membership::Fork;
 use crate::node::requests::{Backup, BackupError, Content, Format};
 use crate::raft::{EntryKind, Index};
 use crate::storage::outbox::Outbox;
@@ -31,7 +30,7 @@ impl Handle {
     /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
     /// later if the node no longer has that entry. Empty if it has none.
     pub fn applied_entries(&self, mut from: Index, bytes_max: usize) -> Result<Vec<Entry>, String> {
-        let applied = self.inner.board.writer.disk().applied.index;
+        let applied = self.inner.board.writer.applied();
         let mut entries = loop {
             match self.inner.log.entries(from, bytes_max) {
                 Ok(entries) => break entries,
@@ -51,7 +50,7 @@ impl Handle {
 
     /// Opens the detached body of an entry, if the node still has it.
     pub fn open_body(&self, sha256: &str) -> Option<File> {
-        let file = self.inner.loads.path_of(sha256).and_then(|path| File::open(path).ok());
+        let file = self.inner.loads.claims.path_of(sha256).and_then(|path| File::open(path).ok());
         file.or_else(|| self.inner.board.unarchived().saved_body(sha256))
     }
 
@@ -62,7 +61,7 @@ impl Handle {
 
     /// Takes over the entries that a load had cut off the log before the start, or drops them.
     pub(crate) fn recover_unarchived(&self, archives: usize) {
-        self.inner.board.unarchived().recover(&self.inner.loads.bodies(), archives);
+        self.inner.board.unarchived().recover(&self.inner.loads.claims.folder(), archives);
     }
 
     /// Whether an archive that ends at `archived` lacks entries that a load has cut off the log.
@@ -80,40 +79,24 @@ impl Handle {
         self.inner.board.consensus.with_raft(|view| view.term)
     }
 
-    /// The histories that takeovers have replaced by that of [`Self::cluster_name`].
-    pub(crate) fn replaced_histories(&self) -> Vec<String> {
-        self.inner.board.consensus.with_raft(|view| view.membership.replaced().to_vec())
-    }
-
     /// The last applied entry, and the lineage of the database after it.
     pub(crate) fn lineage(&self) -> (Index, Lineage) {
         let disk = self.inner.board.writer.disk();
         (disk.applied.index, Lineage::split(&disk.membership).0.up_to(disk.changed))
     }
 
-    /// Where the last takeover began this history, if there was one.
-    pub(crate) fn fork(&self) -> Option<Fork> {
-        let consensus = &self.inner.board.consensus;
-        consensus.with_raft(|view| Some(Fork::clone(&view.membership.takeover.as_ref()?.fork)))
-    }
-
-    /// Takes the database as a recent load left it, if the node has pinned one for the archive.
-    pub fn take_loaded(&self) -> Option<Content> {
-        self.take_loaded_for(0)
-    }
-
-    /// Like [`Self::take_loaded`], for one of several archives.
+    /// Takes the database as a recent load left it, if the node has pinned one for this archive.
     pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
         let snapshot = self.inner.board.unarchived().take_loaded(archive)?;
         let standing = snapshot.standing();
-        let tag = self.inner.backups.content_tag(standing.changed, standing.changed_seed);
+        let tag = backups::content_tag(self, standing.changed, standing.changed_seed);
         Some(Content { snapshot, tag })
     }
 
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
     /// whether the log still has it.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
-        let mut next = last.min(self.inner.board.writer.disk().applied.index);
+        let mut next = last.min(self.inner.board.writer.applied());
         let mut changes = Vec::new();
         for _ in 0..HISTORY_PAGE {
             match self.inner.log.read(next) {
@@ -139,35 +122,24 @@ pub(crate) struct Steps {
     pub(crate) source: Box<dyn Read + Send>,
 }
 
-impl Handle {
-    fn position(&self, index: Index, chain: Option<u64>) -> Position {
-        let cluster = crc32c::crc32c(self.cluster_name().as_bytes()).into();
-        Position { cluster, index, chain: chain.unwrap_or_default() }
-    }
-
+impl Steps {
     /// Starts a plain backup, and says where it stands.
-    pub(crate) fn backup_for_mirror(&self) -> Result<(Backup, Position), BackupError> {
-        self.refuse_damaged()?;
-        let (backup, chain) =
-            self.inner.backups.start(&self.inner.orders, &Format::Binary, false)?;
-        let position = self.position(backup.id.index, chain);
+    pub(crate) fn first_backup(node: &Handle) -> Result<(Backup, Position), BackupError> {
+        let (backup, chain) = backups::start(node, &Format::Binary, false)?;
+        let position = position(node, backup.id.index, chain);
         Ok((backup, position))
     }
 
     /// Returns `None` if the log does not lead from `from` to the database.
-    pub(crate) fn steps_after(&self, from: Position) -> Option<Steps> {
-        let disk = self.inner.board.writer.disk();
-        let now = self.position(disk.applied.index, disk.chain);
+    pub(crate) fn after(node: &Handle, from: Position) -> Option<Self> {
+        let disk = node.inner.board.writer.disk();
+        let now = position(node, disk.applied.index, disk.chain);
         // What the log has lost of an idle time has changed nothing.
-        let mut at =
-            if (from.cluster, from.chain) == (now.cluster, now.chain) && disk.chain.is_some() {
-                now
-            } else {
-                from
-            };
+        let is_same = (from.cluster, from.chain) == (now.cluster, now.chain);
+        let mut at = if is_same && disk.chain.is_some() { now } else { from };
         let (mut steps, mut body, mut has_changes) = (Vec::new(), None, false);
         let entries = match at.index < now.index {
-            true => self.inner.log.entries(at.index + 1, memory::scaled(BYTES_AT_ONCE)).ok()?,
+            true => node.inner.log.entries(at.index + 1, memory::scaled(BYTES_AT_ONCE)).ok()?,
             false => Vec::new(),
         };
         for entry in entries.iter().take_while(|entry| entry.id.index <= now.index) {
@@ -187,7 +159,7 @@ impl Handle {
                     steps.extend_from_slice(&entry.body[range][..bytes]);
                 }
                 Changes::InBody(sha256) => {
-                    let file = self.open_body(&sha256)?;
+                    let file = node.open_body(&sha256)?;
                     let bytes = file.metadata().ok()?.len().checked_sub(events)?;
                     steps.extend(encode(&[at.index, at.chain, bytes]));
                     body = Some(file.take(bytes));
@@ -205,11 +177,12 @@ impl Handle {
             Some(body) => Box::new(head.chain(body)),
             None => Box::new(head),
         };
-        Some(Steps {
-            has_changes: has_changes || at.index < now.index,
-            length,
-            memory_bytes,
-            source,
-        })
+        has_changes |= at.index < now.index;
+        Some(Self { has_changes, length, memory_bytes, source })
     }
+}
+
+fn position(node: &Handle, index: Index, chain: Option<u64>) -> Position {
+    let cluster = crc32c::crc32c(node.cluster_name().as_bytes()).into();
+    Position { cluster, index, chain: chain.unwrap_or_default() }
 }

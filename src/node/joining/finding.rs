@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::calls::Door;
@@ -78,11 +79,11 @@ impl Joining<'_> {
     pub(super) fn discover(&self, discovery: &Discovery) -> Result<(), Fatal> {
         match discovery {
             Discovery::List(list) if self.settings.is_voter => {
-                return self.gather(&|caller| {
-                    let expected = self.settings.bootstrap_expect;
-                    list.addresses().map_err(Setback::Service).map_or_else(Round::Waits, |listed| {
-                        founding::open_round(expected, &listed, self.doorstep, self.door, caller)
-                    })
+                return self.gather(&|node| match list.addresses() {
+                    Ok(listed) => {
+                        founding::open_round(self.settings.bootstrap_expect, &listed, node)
+                    }
+                    Err(why) => Round::Waits(Setback::Service(why)),
                 });
             }
             Discovery::List(list) => self.repeat(&mut || {
@@ -122,7 +123,7 @@ impl Joining<'_> {
         for address in addresses {
             match self.cluster_at(address, cluster) {
                 Ok(found) => {
-                    self.doorstep.see(address)?;
+                    self.doorstep.identity().see(address)?;
                     clusters.insert(found);
                     members.push(address);
                 }
@@ -170,14 +171,53 @@ impl Joining<'_> {
             None => Err(Setback::NoClusterAt(address.to_owned())),
         }
     }
+
+    /// Makes one attempt to join or found the cluster. An error says what the node waits for.
+    pub(super) fn enter(
+        &self,
+        register: &dyn Register,
+        vacancy: &mut Vacancy,
+    ) -> Result<(), Setback> {
+        let (own, key) = (self.doorstep.own(), register.name());
+        let alone = Membership::alone(own.incarnation.clone(), own.clone());
+        let admitted_to = self.doorstep.cluster().filter(|cluster| *cluster != alone.cluster);
+        let may_found = own.is_voter && admitted_to.is_none();
+        let due = vacancy.0.take();
+        let mut record = Record::read(register)?;
+        if record.is_none() && may_found {
+            self.doorstep.check_unseen()?;
+            if due.is_none_or(|due| Instant::now() < due) {
+                vacancy.0 = due.or_else(|| Some(Instant::now() + VACANT_MIN));
+                return Err(Setback::NoKeyYet(key, VACANT_MIN));
+            }
+            Record::new(own, &alone).write(register)?;
+            record = Record::read(register)?;
+        }
+        let record = record.ok_or_else(|| Setback::NoKey(key.clone()))?;
+        if may_found && record.cluster.as_ref() == Some(&alone.cluster) {
+            self.doorstep.adopt(&alone.cluster, self.door)?;
+            log::info!("founding cluster {}, because this node created {key}", alone.cluster);
+            return self.door.found(alone);
+        }
+        self.doorstep.give_up_founding(self.door)?;
+        let cluster = admitted_to.as_deref().or(record.cluster.as_deref());
+        self.join_among(&record.addresses(), cluster).map_err(|why| Setback::ViaKey {
+            key,
+            id: record.id.clone(),
+            why: Box::new(why),
+        })
+    }
 }
 
 /// The content of the key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Record {
+    #[serde(skip)]
     revision: u64,
     id: String,
+    #[serde(rename = "api_addr")]
     http_address: String,
+    #[serde(rename = "addr")]
     raft_address: String,
     /// rqlite omits it.
     cluster: Option<String>,
@@ -218,14 +258,7 @@ impl Record {
     }
 
     fn write(&self, register: &dyn Register) -> Result<(), Setback> {
-        let value = json!({
-            "id": self.id,
-            "api_addr": self.http_address,
-            "addr": self.raft_address,
-            "cluster": self.cluster,
-            "nodes": self.nodes,
-        });
-        register.swap(self.revision, value.to_string().as_bytes()).map_err(Setback::Service)
+        register.swap(self.revision, json!(self).to_string().as_bytes()).map_err(Setback::Service)
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
@@ -244,44 +277,6 @@ impl Record {
 /// The time from which this node may create the key, if every read until then finds none.
 #[derive(Default)]
 pub(super) struct Vacancy(pub(super) Option<Instant>);
-
-impl Joining<'_> {
-    /// Makes one attempt to join or found the cluster. An error says what the node waits for.
-    pub(super) fn enter(
-        &self,
-        register: &dyn Register,
-        vacancy: &mut Vacancy,
-    ) -> Result<(), Setback> {
-        let (own, key) = (self.doorstep.own(), register.name());
-        let alone = Membership::alone(own.incarnation.clone(), own.clone());
-        let admitted_to = self.doorstep.cluster().filter(|cluster| *cluster != alone.cluster);
-        let may_found = own.is_voter && admitted_to.is_none();
-        let due = vacancy.0.take();
-        let mut record = Record::read(register)?;
-        if record.is_none() && may_found {
-            self.doorstep.check_unseen()?;
-            if due.is_none_or(|due| Instant::now() < due) {
-                vacancy.0 = due.or_else(|| Some(Instant::now() + VACANT_MIN));
-                return Err(Setback::NoKeyYet(key, VACANT_MIN));
-            }
-            Record::new(own, &alone).write(register)?;
-            record = Record::read(register)?;
-        }
-        let record = record.ok_or_else(|| Setback::NoKey(key.clone()))?;
-        if may_found && record.cluster.as_ref() == Some(&alone.cluster) {
-            self.doorstep.adopt(&alone.cluster, self.door)?;
-            log::info!("founding cluster {}, because this node created {key}", alone.cluster);
-            return self.door.found(alone);
-        }
-        self.doorstep.give_up_founding(self.door)?;
-        let cluster = admitted_to.as_deref().or(record.cluster.as_deref());
-        self.join_among(&record.addresses(), cluster).map_err(|why| Setback::ViaKey {
-            key,
-            id: record.id.clone(),
-            why: Box::new(why),
-        })
-    }
-}
 
 /// Keeps the key up to date until the node stops.
 pub(super) fn keep_registered(

@@ -26,7 +26,6 @@ pub(super) mod finding;
 mod founding;
 pub(super) mod info;
 pub(super) mod neighbours;
-pub(super) mod survivors;
 #[cfg(test)]
 mod tests;
 pub(super) mod twins;
@@ -42,7 +41,7 @@ use serde_json::{Value, json};
 use self::absence::Absence;
 use self::calls::{Caller, Door, Doorstep};
 use self::error::{Fatal, Setback};
-use self::founding::Round;
+use self::founding::{Founding, Round};
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
@@ -96,13 +95,7 @@ impl Known {
         match membership.members.get(&own.id) {
             None => Self::Not,
             Some(known) if known.incarnation != own.incarnation => Self::Replaced,
-            Some(known)
-                if known.raft_address == own.raft_address
-                    && known.http_address == own.http_address
-                    && known.writes_pages == own.writes_pages =>
-            {
-                Self::AsItIs
-            }
+            Some(known) if known.is_set_up_like(own) => Self::AsItIs,
             Some(_) => Self::Elsewhere,
         }
     }
@@ -195,9 +188,7 @@ impl Joining<'_> {
         }
         if self.settings.bootstrap_expect > 0 {
             let (expected, addresses) = (self.settings.bootstrap_expect, &self.settings.join);
-            return self.gather(&|caller| {
-                founding::round(expected, addresses, self.doorstep, self.door, caller)
-            });
+            return self.gather(&|node| founding::round(expected, addresses, node));
         }
         if self.settings.join.is_empty() {
             // The node is already bound to a cluster and waits for its leader.
@@ -245,15 +236,16 @@ impl Joining<'_> {
     }
 
     /// Runs bootstrap rounds until a cluster exists.
-    fn gather(&self, round: &dyn Fn(&dyn Caller) -> Round) -> Result<(), Fatal> {
+    fn gather(&self, round: &dyn Fn(Founding<'_>) -> Round) -> Result<(), Fatal> {
         let settings = self.settings;
         let begun = Instant::now();
         let is_late =
             || settings.bootstrap_expect_timeout.is_some_and(|max| begun.elapsed() >= max);
         let mut rounds = 0;
         let caller = Logged(self.caller, Mutex::default());
+        let node = Founding { doorstep: self.doorstep, door: self.door, caller: &caller };
         while !self.has_members() {
-            let waits_for = match round(&caller) {
+            let waits_for = match round(node) {
                 Round::Done => return Ok(()),
                 Round::Join(addresses) if self.join_any(&addresses) => return Ok(()),
                 Round::Join(addresses) => Setback::NotAdmitted(addresses),

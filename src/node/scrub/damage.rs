@@ -12,9 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, from_value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use super::compare::Comparison;
+use crate::node::status::Comparison;
 use crate::storage::durable;
 
 const NAME: &str = "damage";
@@ -35,7 +36,7 @@ pub(super) fn write(
     what: &str,
     doubts: &Doubts,
 ) -> std::io::Result<()> {
-    let (what, doubts) = (shortened(what), doubts.to_json());
+    let what = shortened(what);
     let line = json!({"version": 1, "database": database, "what": what, "doubts": doubts});
     durable::replace(&path(directory), format!("{line}\n").as_bytes())
 }
@@ -63,7 +64,7 @@ pub(super) fn doubts(directory: &Path, database: &str, what: &str) -> Doubts {
         }
         // A record without doubts may come from a program whose SQLite could read no page.
         let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
-        Doubts::from_json(&value["doubts"]).or_else(|| is_unfounded.then(Doubts::default))
+        Doubts::deserialize(&value["doubts"]).ok().or_else(|| is_unfounded.then(Doubts::default))
     };
     recorded().unwrap_or_else(|| Doubts { is_final: true, ..Doubts::default() })
 }
@@ -83,7 +84,7 @@ fn path(directory: &Path) -> PathBuf {
 }
 
 /// The checks that have failed since the database was last sound.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Doubts {
     /// Changed pages, each with the checksum that it must have again.
     pub(super) pages: BTreeMap<u32, u32>,
@@ -92,24 +93,11 @@ pub(super) struct Doubts {
     /// The majority held other data.
     pub(super) differs: bool,
     /// No scrub can disprove the damage.
+    #[serde(rename = "final")]
     pub(super) is_final: bool,
 }
 
 impl Doubts {
-    pub(super) fn from_json(value: &Value) -> Option<Self> {
-        Some(Self {
-            pages: from_value(value["pages"].clone()).ok()?,
-            tables: from_value(value["tables"].clone()).ok()?,
-            differs: value["differs"].as_bool()?,
-            is_final: value["final"].as_bool()?,
-        })
-    }
-
-    pub(super) fn to_json(&self) -> Value {
-        let Self { pages, tables, differs, is_final } = self;
-        json!({"pages": pages, "tables": tables, "differs": differs, "final": is_final})
-    }
-
     /// Keeps the checksum that an older release has recorded.
     pub(super) fn add_page(&mut self, page: u32) {
         if self.pages.len() < PAGES_MAX {
@@ -192,6 +180,6 @@ mod tests {
             doubts.add_page(page);
         }
         assert_eq!(doubts.pages.len(), PAGES_MAX);
-        assert_eq!(Doubts::from_json(&doubts.to_json()), Some(doubts));
+        assert_eq!(Doubts::deserialize(&json!(doubts)).ok(), Some(doubts));
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Writer;
-use super::idle::SMALL_BYTES;
+use super::disk_space::SMALL_BYTES;
 use crate::db::Goal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};

@@ -1,6 +1,7 @@
 //! Keeps the detached bodies that log entries refer to, because a restart may need them again.
 
 use std::collections::VecDeque;
+use std::fs;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use crossbeam_channel::Sender;
 use crate::db::fault::Fault;
 use crate::flaw::{Flaw, planted};
 use crate::node::bodies::Claims;
+use crate::node::clocks::is_due;
 use crate::node::messages::Task;
 use crate::os;
 use crate::raft::Index;
@@ -69,11 +71,6 @@ impl NamedBodies {
         self.consumed.as_deref() != Some(sha256) && self.claims.claim(sha256)
     }
 
-    /// Releases the claim of an entry that was not appended.
-    pub(super) fn release(&self, sha256: &str) {
-        self.claims.release(sha256);
-    }
-
     /// Records the already claimed bodies of newly appended entries.
     pub(super) fn name(&mut self, named: Vec<(Index, String)>) {
         for (index, sha256) in named {
@@ -118,8 +115,7 @@ impl NamedBodies {
         if let Some(path) = path.map_err(|error| Fault::unreadable(&error))? {
             return Ok(path);
         }
-        if self.wanted_at.is_none_or(|at| os::since(at) >= WANT_EVERY) {
-            self.wanted_at = Some(os::now());
+        if is_due(&mut self.wanted_at, WANT_EVERY) {
             // If the queue is full, a later attempt asks again.
             self.tasks.try_send(Task::FetchBody(sha256.to_owned())).ok();
         }
@@ -133,7 +129,10 @@ impl NamedBodies {
             self.consumed = Some(sha256.to_owned());
             return Ok(UsedUp::Body(path));
         }
-        Claims::copy(&path).map(UsedUp::Copy).map_err(|error| Fault::unwritable(&error))
+        // The next start removes a copy that is left over.
+        let copy = durable::temporary_path(&path);
+        fs::copy(path, &copy).map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
+        Ok(UsedUp::Copy(copy))
     }
 
     /// Cleans up after `use_up`. `has_become` says whether the file is now the database.

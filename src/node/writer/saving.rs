@@ -3,6 +3,10 @@
 //! A statement may take minutes, and votes, appends and acknowledgements must not wait for it. So
 //! SQLite calls back here between instructions (`db::meanwhile`), on the writer thread, to write
 //! the log. Orders that need the database wait until the statement ends, except for pins.
+//!
+//! Writes that have waited for their whole timeout are dropped, and so are those whose client has
+//! gone. A request in the queue has had no effect, and only the writer thread takes it from there.
+//! So one that is dropped is never applied.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,16 +18,16 @@ use super::named_bodies::NamedBodies;
 use super::pace::Pace;
 use super::pending::Pending;
 use crate::command::Command;
-use crate::memory;
 use crate::node::board::Board;
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
-use crate::node::messages::{Append, Event, Install, Order};
-use crate::node::proposals::{NewEntry, Request};
-use crate::os;
+use crate::node::messages::{Append, Copy, Event, Order};
+use crate::node::proposals::{NewEntry, Request, Terms};
+use crate::node::requests::ProposeError;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Log, LogError};
+use crate::{memory, os};
 
 /// Orders taken at one go; the consensus thread already gathers proposals into few of them.
 const ORDERS_PER_TURN: usize = 64;
@@ -34,6 +38,11 @@ const REPLAY_BYTES: usize = 4 << 20;
 /// Interval between log writes during a statement. A shorter one would cause needless syncs, and a
 /// longer one would delay elections.
 const SAVE_MEANWHILE_AFTER: Duration = Duration::from_millis(50);
+
+const OVERDUE: &str = "nothing was written: earlier writes kept this one from beginning within its \
+                       timeout; send it again, or raise the parameter timeout";
+
+const ABANDONED: &str = "nothing was written: the client had gone before this write could begin";
 
 /// Owns the log and the writer's queues.
 pub(super) struct Saver {
@@ -65,13 +74,13 @@ pub(super) struct Saver {
     saved_at: Instant,
     /// No more orders will arrive.
     is_over: bool,
-    shortage: Shortage,
+    pub(super) shortage: Shortage,
     pace: Pace,
     events: EventSender,
-    pub(super) board: Arc<Board>,
+    board: Arc<Board>,
 }
 
-/// Disk space failures since the last `take_shortage`.
+/// Disk space failures that the writer has not dealt with.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
     /// The error from a log write that hit a full disk.
@@ -81,6 +90,7 @@ pub(super) struct Shortage {
 }
 
 /// The content of one log write.
+#[derive(Default)]
 struct Batch {
     number: u64,
     /// The commit index once the batch is durable.
@@ -181,15 +191,6 @@ impl Saver {
         !self.orders.is_empty()
     }
 
-    /// The next order that needs the database.
-    pub(super) fn next_visit(&mut self) -> Option<Order> {
-        self.visits.pop_front()
-    }
-
-    pub(super) fn has_visits(&self) -> bool {
-        !self.visits.is_empty()
-    }
-
     /// Whether all orders are done and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
         self.is_over && self.unsaved.is_empty() && self.visits.is_empty()
@@ -206,7 +207,7 @@ impl Saver {
 
     /// Saves the queued appends with one write and one sync. Stops at an append that installs a
     /// database, and returns that database if `can_install`.
-    pub(super) fn save(&mut self, can_install: bool) -> Option<Install> {
+    pub(super) fn save(&mut self, can_install: bool) -> Option<Copy> {
         let mut batch = self.begin();
         if let Some((append, bodies)) = self.installed.take() {
             batch.follows_install = true;
@@ -259,9 +260,7 @@ impl Saver {
 
     /// Restarts the log after `last`, once the leader's database is installed.
     pub(super) fn begin_behind(&mut self, last: EntryId) {
-        if let Err(error) = self.log.reset(last) {
-            os::die_of_disk(&error.to_string());
-        }
+        or_die(self.log.reset(last));
         while let Some(new) = self.pending.pop() {
             let why = "this node fell too far behind the leader to see what became of it";
             new.give_up(&self.board, why);
@@ -277,7 +276,7 @@ impl Saver {
     }
 
     pub(super) fn finish_removing(&mut self) {
-        self.log.finish_removing().unwrap_or_else(|error| os::die_of_disk(&error.to_string()));
+        or_die(self.log.finish_removing());
     }
 
     /// Like `compact`, but does not wait until the segments are removed.
@@ -285,9 +284,7 @@ impl Saver {
         let start = self.log.start();
         let index = last.max(start.index);
         let term = self.log.term_at(index).unwrap_or(start.term);
-        if let Err(error) = self.log.compact_aside(EntryId { term, index }) {
-            os::die_of_disk(&error.to_string());
-        }
+        or_die(self.log.compact_aside(EntryId { term, index }));
         let start = self.log.start();
         self.tell(Event::Compacted { start });
         self.bodies.forget_up_to(start.index);
@@ -298,20 +295,8 @@ impl Saver {
         self.log.bytes_on_disk() + self.bodies.bytes_in(..)
     }
 
-    pub(super) fn take_shortage(&mut self) -> Shortage {
-        std::mem::take(&mut self.shortage)
-    }
-
     fn begin(&mut self) -> Batch {
-        Batch {
-            number: 0,
-            commit: self.commit,
-            common: self.log.last().index,
-            entries: Vec::new(),
-            bodies: Vec::new(),
-            follows_install: false,
-            matters: false,
-        }
+        Batch { commit: self.commit, common: self.log.last().index, ..Batch::default() }
     }
 
     fn finish(&mut self, batch: Batch) {
@@ -358,7 +343,7 @@ impl Saver {
         }
         self.bodies.forget_from(index);
         for (_, sha256) in batch.bodies.extract_if(.., |(named_by, _)| *named_by >= index) {
-            self.bodies.release(&sha256);
+            self.bodies.claims().release(&sha256);
         }
     }
 
@@ -381,8 +366,7 @@ impl Saver {
     }
 
     fn sync(&mut self, batch: Batch) {
-        let synced = self.timed_sync();
-        match synced {
+        match self.timed_sync() {
             Ok(()) => {
                 stats::add(Stat::LogSyncs, 1);
                 stats::add(Stat::LogEntries, batch.entries.len() as u64);
@@ -410,7 +394,7 @@ impl Saver {
                     new.refuse(&self.board, &text);
                 }
                 for (_, sha256) in batch.bodies {
-                    self.bodies.release(&sha256);
+                    self.bodies.claims().release(&sha256);
                 }
                 let index = batch.common;
                 let term = self.log.term_at(index).unwrap_or_default();
@@ -424,9 +408,7 @@ impl Saver {
     /// Takes at least one committed entry from `next` on, reading the log if it is not cached.
     pub(super) fn take_run(&mut self, next: Index, entries_max: usize) -> VecDeque<NewEntry> {
         if self.pending.lacks(next) {
-            let found = self.log.entries(next, memory::scaled(REPLAY_BYTES));
-            let found = found.unwrap_or_else(|error| os::die_of_disk(&error.to_string()));
-            self.pending.put_back(found);
+            self.pending.put_back(or_die(self.log.entries(next, memory::scaled(REPLAY_BYTES))));
         }
         let run = self.pending.take_run(next, self.commit, entries_max);
         if run.is_empty() {
@@ -468,7 +450,7 @@ impl Saver {
             });
             let Some(sha256) = named else { continue };
             if !self.bodies.claim(&sha256) {
-                claimed.iter().for_each(|(_, sha256)| self.bodies.release(sha256));
+                claimed.iter().for_each(|(_, sha256)| self.bodies.claims().release(sha256));
                 return None;
             }
             claimed.push((id.index, sha256));
@@ -497,4 +479,47 @@ impl Saver {
     pub(super) fn tell(&self, event: Event) {
         self.events.send(event);
     }
+
+    /// How long the writer may sleep before a waiting request is overdue.
+    fn until_overdue(&self) -> Duration {
+        self.overdue_at().map_or(Duration::MAX, |at| at.saturating_duration_since(os::now()))
+    }
+
+    fn overdue_at(&self) -> Option<Instant> {
+        self.requests.iter().filter_map(|request| request.terms.begin_by).min()
+    }
+
+    pub(super) fn drop_overdue(&mut self) {
+        // Each check is a system call, so the other requests are checked when their turn comes.
+        while let Some(first) = self.requests.pop_front_if(|first| first.terms.is_abandoned()) {
+            first.refuse(&self.board, ProposeError::NotReady(ABANDONED.to_owned()));
+        }
+        let Some(first) = self.overdue_at() else { return };
+        let now = os::now();
+        if first > now {
+            return;
+        }
+        self.drop_all(|terms| terms.begin_by.is_some_and(|by| by <= now));
+    }
+
+    pub(super) fn drop_old_looks(&mut self) {
+        if self.requests.iter().any(|request| request.terms.is_old_look()) {
+            self.drop_all(Terms::is_old_look);
+        }
+    }
+
+    fn drop_all(&mut self, is_dropped: impl Fn(&Terms) -> bool) {
+        for request in std::mem::take(&mut self.requests) {
+            if is_dropped(&request.terms) {
+                request.refuse(&self.board, ProposeError::NotReady(OVERDUE.to_owned()));
+            } else {
+                self.requests.push_back(request);
+            }
+        }
+    }
+}
+
+/// After a failure of the log, only a restart can tell what the disk holds.
+pub(super) fn or_die<T>(result: Result<T, impl ToString>) -> T {
+    result.unwrap_or_else(|error| os::die_of_disk(&error.to_string()))
 }

@@ -48,7 +48,11 @@ impl World {
     pub(super) fn open_round(&self, id: &str, expected: usize, listed: &str) -> Round {
         let at = self.at(id);
         let listed: Vec<_> = listed.split_whitespace().map(|host| format!("{host}:2")).collect();
-        founding::open_round(expected, &listed, &at.1.doorstep, &at, &at)
+        founding::open_round(
+            expected,
+            &listed,
+            founding::Founding { doorstep: &at.1.doorstep, door: &at, caller: &at },
+        )
     }
 
     pub(super) fn sizes(&self) -> Vec<usize> {
