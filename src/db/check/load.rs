@@ -11,14 +11,14 @@ use super::untrusted::{Watch, distrust};
 use super::{schema, soundness};
 use crate::db::copies::dump::Module;
 use crate::db::run::authorizer;
-use crate::db::run::schema_size::SchemaSize;
+use crate::db::run::schema::SchemaSize;
 use crate::memory;
 
 pub use super::error::{LoadError, Pack};
 pub(crate) use super::soundness::Verdict;
 pub(in crate::db) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
-pub(crate) use crate::db::run::schema_size::LargeSchema;
+pub(crate) use crate::db::run::schema::LargeSchema;
 
 impl Verdict {
     /// Returns the warnings of a file that can be loaded. A broken index rules that out, because

@@ -11,7 +11,7 @@ use rusqlite::{Connection, ErrorCode};
 
 use super::soundness;
 use crate::db::copies::snapshot::Snapshot;
-use crate::db::files::page_check::Witness;
+use crate::db::files::page_sums::Witness;
 use crate::db::files::{seal, wal};
 
 /// Maximum findings taken from one `quick_check` message.

@@ -17,8 +17,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
 use crate::db::files::mark::Standing;
-use crate::db::files::page_check::Witness;
-use crate::db::files::page_sums::Place;
+use crate::db::files::page_sums::{Place, Witness};
 use crate::db::files::seal;
 use crate::db::run::fault::Fault;
 use crate::db::run::{checked, extensions, raw};

@@ -6,7 +6,6 @@ pub(super) mod healing;
 pub(crate) mod lineage;
 pub(super) mod mapping;
 pub mod mark;
-pub(super) mod page_check;
 pub(super) mod page_sums;
 mod proof;
 pub mod recovery;

@@ -35,12 +35,8 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// node would then run out of memory on a statement that succeeds on a large one.
 pub(in crate::db) const VALUE_BYTES_MAX: i32 = 256 * 1024 * 1024;
 
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_possible_wrap,
-    reason = "it is below 1 GiB"
-)]
-const SQL_BYTES_MAX: i32 = DUMPED_BYTES_MAX as i32;
+#[expect(clippy::cast_possible_truncation, reason = "it is below 1 GiB")]
+const SQL_BYTES_MAX: i32 = (DUMPED_BYTES_MAX as u32).cast_signed();
 
 /// The limits that are lower than SQLite's.
 const LIMITS: &[(Limit, i32)] = &[
@@ -224,7 +220,7 @@ pub(in crate::db) fn open_writer(
     path: &Path,
     settings: WriterSettings,
     interrupter: Interrupter,
-) -> std::result::Result<Writer, Fault> {
+) -> Result<Writer, Fault> {
     let clock = Clock::register();
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, clock.name())?;
@@ -244,9 +240,9 @@ pub(in crate::db) fn open_draft(
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,
-) -> std::result::Result<Writer, Fault> {
-    let clock = Clock::of_draft(files);
-    let open = || -> Result<Connection> {
+) -> Result<Writer, Fault> {
+    let clock = Clock::register_for(Some(files));
+    let open = || {
         let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, clock.name())?;
         prepare(&connection, dialect)?;
         if dialect == Dialect::Plain {
@@ -254,22 +250,14 @@ pub(in crate::db) fn open_draft(
         }
         // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
-        Ok(connection)
+        let writer = configure(connection, clock, settings, interrupter, dialect)?;
+        if dialect == Dialect::Legacy { with_seeded_random(writer) } else { Ok(writer) }
     };
-    let connection = open().map_err(|error| Fault::of(&error))?;
-    let writer = configure(connection, clock, settings, interrupter, dialect);
-    let writer = match dialect {
-        Dialect::Plain => writer,
-        Dialect::Legacy => writer.and_then(with_seeded_random),
-    };
-    writer.map_err(|error| Fault::of(&error))
+    open().map_err(|error| Fault::of(&error))
 }
 
 /// Opens the connection that writes replicated pages, creating the file if needed.
-pub(in crate::db) fn open_base(
-    path: &Path,
-    files: &Clock,
-) -> std::result::Result<Connection, Fault> {
+pub(in crate::db) fn open_base(path: &Path, files: &Clock) -> Result<Connection, Fault> {
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, files.name())?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -289,7 +277,7 @@ pub(in crate::db) fn open_base(
     Ok(connection)
 }
 
-fn use_wal(connection: &Connection) -> std::result::Result<(), Fault> {
+fn use_wal(connection: &Connection) -> Result<(), Fault> {
     let journal = connection.query_row("PRAGMA journal_mode=WAL", [], |row| row.get(0));
     let journal: String = journal.map_err(|error| Fault::of(&error))?;
     if journal == "wal" {

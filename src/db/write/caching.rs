@@ -41,7 +41,7 @@ impl Base {
         frames_before: usize,
     ) -> Option<usize> {
         let version = self.cache.version();
-        let room = pages_max.checked_sub(version.cached()).filter(|_| !self.has_stale_count())?;
+        let room = pages_max.checked_sub(version.cached()).filter(|_| !self.has_stale_count)?;
         let (staged, pages) = self.stage(&version, changed, room)?;
         let count = staged.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;

@@ -21,6 +21,7 @@
 
 use std::io::{self, BufRead, Write};
 
+use crate::db::run::random;
 use crate::raft::EntryId;
 
 /// Runs at most this many bytes apart are merged, because a run costs two or three extra bytes.
@@ -55,12 +56,8 @@ impl Chain {
     }
 
     fn add_sums(&mut self, page: u32, sums: u64) {
-        // The SplitMix64 finalizer: every input bit affects every output bit.
-        let mut bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
-        bits = bits.wrapping_add(u64::from(page));
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        self.0 = bits ^ (bits >> 31);
+        let bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
+        self.0 = random::mix(bits.wrapping_add(u64::from(page)));
     }
 }
 
@@ -169,11 +166,9 @@ pub(super) struct Decoder<R> {
     others: Vec<(Chain, Vec<u8>)>,
 }
 
-impl Decoder<()> {
-    /// Returns the page size of a step and consumes nothing.
-    pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
-        usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
-    }
+/// Returns the page size of a step and consumes nothing.
+pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
+    usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
 }
 
 impl<R: BufRead> Decoder<R> {

@@ -9,7 +9,6 @@ pub(super) mod draft;
 pub mod drafting;
 pub(crate) mod mirror;
 pub(crate) mod once;
-mod pausing;
 pub(super) mod place;
 pub(crate) mod redact;
 mod resize;
