@@ -230,7 +230,7 @@ pub(in crate::db) fn open_writer(
     };
     let connection = open().map_err(|error| Fault::of(&error))?;
     use_wal(&connection)?;
-    let writer = configure(connection, clock, settings, interrupter, Dialect::Plain);
+    let writer = configure(clock, connection, settings, interrupter, Dialect::Plain);
     writer.and_then(with_seeded_random).map_err(|error| Fault::of(&error))
 }
 
@@ -250,7 +250,7 @@ pub(in crate::db) fn open_draft(
         }
         // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
-        let writer = configure(connection, clock, settings, interrupter, dialect)?;
+        let writer = configure(clock, connection, settings, interrupter, dialect)?;
         if dialect == Dialect::Legacy { with_seeded_random(writer) } else { Ok(writer) }
     };
     open().map_err(|error| Fault::of(&error))
@@ -287,9 +287,10 @@ fn use_wal(connection: &Connection) -> Result<(), Fault> {
     Err(Fault::new(FaultKind::Unavailable, message))
 }
 
+/// Parameters drop in reverse order, so after an error the connection closes before its VFS goes.
 fn configure(
-    mut connection: Connection,
     clock: Clock,
+    mut connection: Connection,
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,
