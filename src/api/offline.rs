@@ -10,7 +10,6 @@ use std::sync::Arc;
 use super::encode::results::{self, Endpoint, Envelope, Form};
 use super::encode::table::Table;
 use super::params::{BadParam, Params};
-use super::sql::statements::form;
 use crate::command::parse_statements;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row, StatementResult};
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
@@ -37,7 +36,7 @@ pub(crate) fn query_file(
     sink: &mut dyn Write,
 ) -> Result<(), QueryFileError> {
     let params = Params::parse(query)?;
-    let form = form(Endpoint::Query, &params);
+    let form = Form::new(Endpoint::Query, &params);
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {

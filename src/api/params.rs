@@ -15,8 +15,6 @@ use crate::node::Freshness;
 use crate::stats::{self, Stat};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-/// Default time that a linearizable read waits for its read index.
-const LINEARIZABLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Parameters that are on or off.
 #[derive(Clone, Copy)]
@@ -57,18 +55,26 @@ pub(super) enum Level {
     Fixed(crate::node::Level),
 }
 
+impl Default for Level {
+    fn default() -> Self {
+        Self::Fixed(crate::node::Level::Weak)
+    }
+}
+
 /// The requested backup format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Format {
+    #[default]
     Binary,
     Delete,
     Sql,
 }
 
 /// The sender of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A client of this node.
+    #[default]
     Client,
     /// Another node that forwards a request because it considers this node the leader.
     Node,
@@ -84,20 +90,18 @@ impl Origin {
 }
 
 /// All parameters of a request.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Params {
     flags: u32,
     /// Determined by the listener that received the request, not by the query string.
     pub(super) origin: Origin,
     /// Extra attempts to reach the leader.
     pub(super) retries: u32,
-    /// Longest wait for a queued batch or another node.
-    pub(super) timeout: Duration,
-    /// How long a write may wait for its turn. Only a `timeout` that the client gives limits it.
-    pub(super) turn_timeout: Option<Duration>,
+    /// The parameter `timeout`, if the client gives it.
+    pub(super) given_timeout: Option<Duration>,
     /// Time limit per statement, if requested.
     pub(super) db_timeout: Option<Duration>,
-    pub(super) linearizable_timeout: Duration,
+    pub(super) linearizable_timeout: Option<Duration>,
     pub(super) freshness: Option<Freshness>,
     pub(super) level: Level,
     pub(super) trailing_logs: u64,
@@ -140,45 +144,13 @@ pub(crate) enum BadParam {
     #[error("invalid URL escape {0:?}")]
     Escape(String),
     #[error("{0} is not a valid duration")]
-    Duration(&'static str),
+    Duration(String),
     #[error("{0} is not a valid integer")]
-    Integer(&'static str),
+    Integer(String),
     #[error("freshness_strict requires freshness")]
     StrictWithoutFreshness,
     #[error("query parameter not set")]
     EmptySql,
-}
-
-impl Default for Params {
-    fn default() -> Self {
-        Self {
-            flags: 0,
-            origin: Origin::Client,
-            retries: 0,
-            timeout: TIMEOUT_DEFAULT,
-            turn_timeout: None,
-            db_timeout: None,
-            linearizable_timeout: LINEARIZABLE_TIMEOUT_DEFAULT,
-            freshness: None,
-            level: Level::Fixed(crate::node::Level::Weak),
-            trailing_logs: 0,
-            index: 0,
-            sql: None,
-            format: Format::Binary,
-            tables: Vec::new(),
-            wants_node_list: false,
-            key: None,
-            backup_max_age: None,
-            backup_target: None,
-            before: None,
-            request: None,
-            at: None,
-            grep: String::new(),
-            watch: None,
-            text: None,
-            ancestors: Lineage::default(),
-        }
-    }
 }
 
 impl Params {
@@ -202,8 +174,9 @@ impl Params {
         params.resolve()
     }
 
-    pub(super) fn asked_by(self, origin: Origin) -> Self {
-        Self { origin, ..self }
+    /// Longest wait for a queued batch or another node.
+    pub(super) fn timeout(&self) -> Duration {
+        self.given_timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
 
     pub(super) fn has(&self, flag: Flag) -> bool {
@@ -212,31 +185,21 @@ impl Params {
 
     /// Returns whether a parameter has this name.
     fn set(&mut self, name: &str, value: Cow<'_, str>) -> Result<bool, BadParam> {
+        // A negative duration or number counts as zero.
+        let span = || value.parse().map(Span::or_zero).map_err(|_| BadParam::Duration(name.into()));
+        let integer = || value.parse::<i64>().map_err(|_| BadParam::Integer(name.into()));
+        let count = || integer().map(|number| number.max(0).unsigned_abs());
         match name {
-            "timeout" => {
-                self.timeout = read_duration("timeout", &value)?;
-                self.turn_timeout = nonzero(self.timeout);
-            }
-            "db_timeout" => self.db_timeout = nonzero(read_duration("db_timeout", &value)?),
-            "linearizable_timeout" => {
-                self.linearizable_timeout = read_duration("linearizable_timeout", &value)?;
-            }
+            "timeout" => self.given_timeout = Some(span()?),
+            "db_timeout" => self.db_timeout = Some(span()?).filter(|time| !time.is_zero()),
+            "linearizable_timeout" => self.linearizable_timeout = Some(span()?),
             "freshness" => {
-                let staleness_max = read_duration("freshness", &value)?;
-                self.freshness = Some(Freshness { staleness_max, strict: false });
+                self.freshness = Some(Freshness { staleness_max: span()?, strict: false });
             }
             "level" => self.level = read_level(&value),
-            "retries" => {
-                let retries = read_integer("retries", &value)?;
-                self.retries = u32::try_from(retries.max(0)).unwrap_or(u32::MAX);
-            }
-            "trailing_logs" => {
-                self.trailing_logs =
-                    read_integer("trailing_logs", &value)?.try_into().unwrap_or_default();
-            }
-            "index" => {
-                self.index = read_integer("index", &value)?.try_into().unwrap_or_default();
-            }
+            "retries" => self.retries = count()?.try_into().unwrap_or(u32::MAX),
+            "trailing_logs" => self.trailing_logs = count()?,
+            "index" => self.index = count()?,
             "q" if value.is_empty() => return Err(BadParam::EmptySql),
             "q" => self.sql = Some(value.into_owned()),
             "fmt" => self.format = read_format(&value),
@@ -244,25 +207,18 @@ impl Params {
                 let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
                 self.tables = names.map(str::to_owned).collect();
             }
-            "before" => {
-                self.before = Some(read_integer("before", &value)?.try_into().unwrap_or_default());
-            }
-            "request" => {
-                self.request =
-                    Some(read_integer("request", &value)?.try_into().unwrap_or_default());
-            }
+            "before" => self.before = Some(count()?),
+            "request" => self.request = Some(count()?.try_into().unwrap_or_default()),
             "at" => self.at = Some(value.into_owned()),
             "grep" => self.grep = value.into_owned(),
             "watch" if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
-            "watch" => self.watch = Some(read_duration("watch", &value)?),
+            "watch" => self.watch = Some(span()?),
             "format" => self.text = Some(value.into_owned()),
             "origin" => self.ancestors = Lineage::parse(&value),
             "ver" => self.wants_node_list = value == "2",
             "key" => self.key = Some(value.into_owned()),
             "backup_target" => self.backup_target = Some(value.into_owned()),
-            "backup_max_age" => {
-                self.backup_max_age = Some(read_duration("backup_max_age", &value)?);
-            }
+            "backup_max_age" => self.backup_max_age = Some(span()?),
             _ => return Ok(false),
         }
         Ok(true)
@@ -274,10 +230,8 @@ impl Params {
         if strict && self.freshness.is_none() {
             return Err(BadParam::StrictWithoutFreshness);
         }
-        self.freshness = self
-            .freshness
-            .filter(|freshness| !freshness.staleness_max.is_zero())
-            .map(|freshness| Freshness { strict, ..freshness });
+        let limited = self.freshness.filter(|freshness| !freshness.staleness_max.is_zero());
+        self.freshness = limited.map(|freshness| Freshness { strict, ..freshness });
         Ok(self)
     }
 }
@@ -330,19 +284,6 @@ fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
     Ok(Cow::Owned(percent_decode_str(&spaced).decode_utf8_lossy().into_owned()))
 }
 
-/// Parses a duration. Negative values count as zero.
-fn read_duration(name: &'static str, value: &str) -> Result<Duration, BadParam> {
-    value.parse().map(Span::or_zero).map_err(|_| BadParam::Duration(name))
-}
-
-fn nonzero(duration: Duration) -> Option<Duration> {
-    (!duration.is_zero()).then_some(duration)
-}
-
-fn read_integer(name: &'static str, value: &str) -> Result<i64, BadParam> {
-    value.parse().map_err(|_| BadParam::Integer(name))
-}
-
 /// Parses a level. Unknown names mean weak, because some clients use their own names for it.
 fn read_level(value: &str) -> Level {
     const LEVELS: &[(&str, Level)] = &[
@@ -351,19 +292,17 @@ fn read_level(value: &str) -> Level {
         ("strong", Level::Fixed(crate::node::Level::Strong)),
         ("auto", Level::Auto),
     ];
-    LEVELS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(value))
-        .map_or(Level::Fixed(crate::node::Level::Weak), |(_, level)| *level)
+    let named = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
+    named.map_or_else(Level::default, |(_, level)| *level)
 }
 
 /// Unknown formats mean the default one.
 fn read_format(value: &str) -> Format {
-    const FORMATS: &[(&str, Format)] = &[("sql", Format::Sql), ("delete", Format::Delete)];
-    FORMATS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(value))
-        .map_or(Format::Binary, |(_, format)| *format)
+    match value.to_ascii_lowercase().as_str() {
+        "sql" => Format::Sql,
+        "delete" => Format::Delete,
+        _ => Format::Binary,
+    }
 }
 
 #[cfg(test)]
@@ -377,7 +316,7 @@ mod tests {
              &key=store.raft&trailing_logs=9&index=7&db_timeout=1ms&retries=-1&unknown=%41&pretty=false",
         )
         .unwrap();
-        assert_eq!(params.timeout, Duration::from_secs(2));
+        assert_eq!(params.timeout(), Duration::from_secs(2));
         assert_eq!(params.level, Level::Fixed(crate::node::Level::Strong));
         assert_eq!(params.sql.as_deref(), Some("SELECT '1'+1"));
         assert_eq!(params.format, Format::Sql);

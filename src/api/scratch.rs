@@ -3,15 +3,15 @@
 //! Requests take turns, so the disk never holds two. A state stays for the next request. While it
 //! does, the thread `scratch` removes it as soon as it is idle or the node needs the room.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::encode::errors::Failure;
+use crate::db::readers::Gone;
 use crate::db::upload::Room;
 use crate::os;
 use crate::past::Point;
@@ -120,7 +120,7 @@ impl Turn {
     /// Runs `work` in the emptied folder. Calls `halt` if the disk gets full or the client leaves.
     pub(super) fn fill<T>(
         &mut self,
-        is_gone: impl Fn() -> bool + Send + 'static,
+        is_gone: Gone,
         halt: impl FnOnce() + Send + 'static,
         work: impl FnOnce(&Room) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -198,7 +198,7 @@ mod tests {
         let scratch = Scratch::new(directory.path(), || 0);
         let mut turn = scratch.turn(Duration::ZERO).unwrap();
         assert_eq!(scratch.turn(Duration::ZERO).err(), Some(Failure::Busy(BUSY.into())));
-        let file = turn.fill(|| false, || (), |room| Ok(room.folder.clone())).unwrap();
+        let file = turn.fill(Arc::new(|| false), || (), |room| Ok(room.folder.clone())).unwrap();
         let state = Rebuilt { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
         // Without the thread, nobody else takes a turn.
         turn.kept = Some(Kept { state, used: os::now(), _sweeping: bounded(0).0 });
@@ -216,10 +216,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let turn =
             |min: u64| Scratch::new(directory.path(), move || min).turn(Duration::ZERO).unwrap();
-        let refused = turn(u64::MAX).fill(|| false, || (), |_| Ok(()));
+        let refused = turn(u64::MAX).fill(Arc::new(|| false), || (), |_| Ok(()));
         assert!(matches!(refused, Err(Failure::NoRoom(_))));
         let (halt, halted) = bounded(1);
-        let done = turn(0).fill(|| true, move || halt.send(()).unwrap(), |_| Ok(halted.recv()));
+        let done =
+            turn(0).fill(Arc::new(|| true), move || halt.send(()).unwrap(), |_| Ok(halted.recv()));
         assert_eq!(done, Ok(Ok(())));
     }
 }

@@ -4,6 +4,9 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use serde_json::Value;
+
+use crate::api::Api;
 use crate::auth::Users;
 use crate::backup::{Restore, Stop};
 use crate::command::Batch;
@@ -42,6 +45,13 @@ impl Restore {
         stop: &Stop,
     ) -> Result<Option<Self>, String> {
         Self::begin_as(false, file, directory, stop).map_err(|error| error.to_string())
+    }
+}
+
+impl Api {
+    /// Sends `POST /node/<name>` to another node and returns its JSON response.
+    pub fn ask_node(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
+        self.ask(address, name, question).map_err(|why| why.to_string())
     }
 }
 

@@ -11,15 +11,12 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::setup::Desk;
-use crate::api;
 use crate::auth::{Credentials, Needed, Permission, Users, Verdict};
-use crate::backup;
-use crate::cdc;
-use crate::http;
 use crate::node::{self, Reach};
 use crate::stats::{self, Stat};
 use crate::storage::outbox::Outbox;
 use crate::transport::{self, Inbound};
+use crate::{api, backup, cdc, http};
 
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
@@ -62,7 +59,7 @@ impl backup::Peers for Others {
     }
 
     fn ask(&self, address: &str, question: &Value) -> Result<Value, String> {
-        self.api.ask_node(address, "backups", question)
+        self.api.ask(address, "backups", question).map_err(|why| why.to_string())
     }
 }
 
@@ -127,7 +124,7 @@ impl Nodes {
                     "token" if let Some(desk) = &self.desk => {
                         desk.exchange(&question).map_err(|error| error.to_string())
                     }
-                    "overview" => Ok(self.api.own_report()),
+                    "overview" => Ok(api::own_report(&self.api)),
                     _ => self.neighbours.answer(name, &question),
                 };
                 match answer {

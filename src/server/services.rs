@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::parts::Parts;
-use crate::api::Api;
+use crate::api::{self, Api};
 use crate::config::Config;
 use crate::node::Handle;
 use crate::os::{self, Worker};
@@ -46,7 +46,7 @@ impl Services {
         }
         let has_extensions = !config.extensions.is_empty();
         Ok(Self {
-            _activity: api.record_activity()?,
+            _activity: api::record_activity(api)?,
             _cdc: parts.cdc.take().map(|cdc| deliver_changes(cdc, node, api)).transpose()?,
             _extensions: has_extensions.then(|| watch_extensions(config, node, api)).transpose()?,
             _metrics: push_metrics(parts.collector.take(), config, node, api)?,
@@ -70,7 +70,7 @@ fn watch_extensions(
     api: &Arc<Api>,
 ) -> io::Result<extensions::Members> {
     let caller = Arc::clone(api);
-    let info = move |address: &str| caller.ask_node(address, "info", &json!({})).ok();
+    let info = move |address: &str| caller.ask(address, "info", &json!({})).ok();
     let members = extensions::Members::watch(node.clone(), info)?;
     let differing = Arc::clone(&members.differing);
     let folder = config.folder.join(extensions::FOLDER).display().to_string();
@@ -88,7 +88,7 @@ fn push_metrics(
 ) -> io::Result<Option<Pusher>> {
     let (Some(collector), Some(otlp)) = (collector, &config.otlp) else { return Ok(None) };
     let (id, source) = (node.cluster().id, Arc::clone(api));
-    let pusher = Pusher::start(collector, otlp.interval, id, move || source.samples())?;
+    let pusher = Pusher::start(collector, otlp.interval, id, move || api::samples(&source))?;
     api.show("otlp_metrics", pusher.status());
     Ok(Some(pusher))
 }

@@ -52,8 +52,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "released",
         &[
-            "archive", "auth", "backup", "command", "db", "encrypt", "fields", "node", "past",
-            "places", "stop", "tls",
+            "api", "archive", "auth", "backup", "command", "config", "db", "encrypt", "fields",
+            "node", "past", "places", "stop", "tls",
         ],
     ),
     ("http", &["os", "tls"]),

@@ -14,31 +14,27 @@
 //! `/backups`: lists the scheduled backups at their targets, or takes them at once.
 
 use std::fs::File;
-use std::sync::Arc;
 use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::api::cluster::members::json_reply;
+use crate::api::call::{Call, Routed};
 use crate::api::copies::{conditions, inspect, load};
 use crate::api::encode::errors::Failure;
-use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
-use crate::api::encode::results::Endpoint;
+use crate::api::encode::results::{Endpoint, Form};
 use crate::api::encode::rows::Answering;
 use crate::api::guards::limits::shorter;
 use crate::api::guards::memory::FILE_BYTES;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::api::remote::{Carried, Task};
 use crate::api::scratch::{self, Rebuilt, Turn};
-use crate::api::sql::statements;
 use crate::api::{Api, body};
 use crate::backup::Board;
 use crate::command::history::{self, is_partial};
-use crate::db::readers::{Gone, QueryOptions, Readers};
-use crate::db::scan::disallowed_pragma;
+use crate::db::readers::{QueryOptions, Readers};
 use crate::db::upload::Room;
-use crate::http::{Method, Request};
+use crate::http::Method;
 use crate::memory::Job;
 use crate::node::{Accept, Reading};
 use crate::past::{ArchiveError, Moment, Step};
@@ -67,63 +63,60 @@ const LISTED_MAX: usize = 100;
 const SEARCHED_MAX: usize = 20_000;
 
 /// Describes the state.
-pub(in crate::api) fn state(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
-    let (_turn, state) = reach(api, request, params)?;
+pub(in crate::api) fn state(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+    let (_turn, state) = reach(call)?;
     let mut described = inspect::describe(&state.file)?;
     described["entry"] = json!(state.point.entry);
     described["unix_ms"] = json!(state.point.time);
-    described["tag"] = json!(format!("{}/{}", tag(&state), live_tag(api)?));
-    Ok(api.served(json_reply(&described, params)))
+    described["tag"] = json!(format!("{}/{}", tag(&state), live_tag(call.api)?));
+    Ok(call.served(call.json(&described)))
 }
 
 /// Answers as `/db/query` would have.
-pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let (limits, form) = (&api.settings.limits, statements::form(Endpoint::Query, params));
-    let body = api.body(request, params)?;
+pub(in crate::api) fn query(call: &mut Call<'_, '_>) -> Routed {
+    let (limits, form) = (&call.api.settings.limits, Form::new(Endpoint::Query, call.params));
+    let body = call.body()?;
     let body::Submission { statements, payload, held } =
-        api.parse(request, params, body, body::Form::JsonOrText)?;
-    if statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
-        return Ok(api.disallowed(form));
-    }
-    api.lead(request, params, Carried::AsJson(&payload), Task::Backup)?;
-    let begun = Job::begin(FILE_BYTES, api.patience(request, params));
+        call.parse(body, body::Form::JsonOrText)?;
+    call.check_pragmas(&statements, form)?;
+    call.lead(Carried::AsJson(&payload), Task::Backup)?;
+    let begun = Job::begin(FILE_BYTES, call.patience());
     let mut job = begun.map_err(|short| Failure::Busy(short.to_string()))?;
-    let (turn, state) = job.run(|| reach(api, request, params))?;
+    let (turn, state) = job.run(|| reach(call))?;
     let options = QueryOptions {
-        transaction: params.has(Flag::Transaction),
-        qualify_columns: params.has(Flag::QualifyColumns),
-        timeout: shorter(params.db_timeout, limits.query_time_max),
+        transaction: call.has(Flag::Transaction),
+        qualify_columns: call.has(Flag::QualifyColumns),
+        timeout: shorter(call.params.db_timeout, limits.query_time_max),
         result_bytes_max: limits.result_bytes_max,
     };
-    let (client, readers) = (request.client.clone(), Readers::of_closed(&state.file));
-    let gone: Gone = Arc::new(move || client.is_gone());
+    let (readers, gone) = (Readers::of_closed(&state.file), call.gone());
     let (reading, started) = (Reading::of_copy(&readers, options, &gone)?, Instant::now());
     let answering = Answering { reading, statements, form, started, shows_index: false };
-    Ok(api.served(reply::pushed(Box::new(move |outlet| {
+    Ok(call.served(reply::pushed(Box::new(move |outlet| {
         let _until_the_last_row = (readers, turn, held);
         job.run(|| answering.run(outlet, drop))
     }))))
 }
 
 /// Loads the state like an uploaded file, so `/db/undo` takes it back.
-pub(in crate::api) fn restore(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+pub(in crate::api) fn restore(call: &mut Call<'_, '_>) -> Routed {
     let started = Instant::now();
-    api.lead(request, params, Carried::AsSent(&[]), Task::Transfer)?;
-    let (_turn, state) = reach(api, request, params)?;
+    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
+    let (_turn, state) = reach(call)?;
     let mut file = File::open(&state.file).map_err(scratch::failed)?;
     // A second restore would replace the database that undoes the first.
-    let current = (tag(&state), live_tag(api)?);
-    if !conditions::wants(request, |wanted| halves(wanted) == (&current.0, &current.1)) {
+    let current = (tag(&state), live_tag(call.api)?);
+    if !conditions::wants(call.request, |wanted| halves(wanted) == (&current.0, &current.1)) {
         return Err(Failure::Text(412, REPLACED.to_owned()).into());
     }
     // The turn may have come late. Whoever gave up expects later writes to stay.
-    if request.client.is_gone() {
+    if call.request.client.is_gone() {
         return Err(Failure::NotDone(ABANDONED.to_owned()).into());
     }
     log::info!("loading the archived state after {}", state.point);
-    let answer = api.node.load(&mut file, Accept::File, api.settings.apply_timeout)?;
-    Ok(load::loaded(api, &answer, started, params))
+    let answer = call.node.load(&mut file, Accept::File, call.api.settings.apply_timeout)?;
+    Ok(load::loaded(call, &answer, started))
 }
 
 pub(in crate::api) fn board(api: &Api) -> Result<&Board, Failure> {
@@ -132,27 +125,22 @@ pub(in crate::api) fn board(api: &Api) -> Result<&Board, Failure> {
 }
 
 /// Returns the requested state. Its file stays while the turn lasts.
-fn reach(api: &Api, request: &Request<'_>, params: &Params) -> Result<(Turn, Rebuilt), Failure> {
-    let moment = match (params.before, &params.at) {
+fn reach(call: &Call<'_, '_>) -> Result<(Turn, Rebuilt), Failure> {
+    let moment = match (call.params.before, &call.params.at) {
         (Some(entry), None) => Moment::Before(entry),
         (None, Some(time)) => Moment::parse(time).map_err(|why| Failure::Text(400, why))?,
         _ => return Err(Failure::Text(400, NO_MOMENT.to_owned())),
     };
-    let mut turn = api.scratch.turn(params.timeout)?;
-    let state = find_or_build(api, moment, request, &mut turn)?;
-    if !conditions::wants(request, |wanted| halves(wanted).0 == tag(&state)) {
+    let mut turn = call.api.scratch.turn(call.params.timeout())?;
+    let state = find_or_build(call, moment, &mut turn)?;
+    if !conditions::wants(call.request, |wanted| halves(wanted).0 == tag(&state)) {
         return Err(Failure::Text(412, OUTDATED.to_owned()));
     }
     Ok((turn, state))
 }
 
-fn find_or_build(
-    api: &Api,
-    moment: Moment,
-    request: &Request<'_>,
-    turn: &mut Turn,
-) -> Result<Rebuilt, Failure> {
-    let board = board(api)?;
+fn find_or_build(call: &Call<'_, '_>, moment: Moment, turn: &mut Turn) -> Result<Rebuilt, Failure> {
+    let board = board(call.api)?;
     let timeline = board.own_timeline()?;
     // An entry names its state without a request to the target.
     if let Moment::Before(next @ 1..) = moment
@@ -160,9 +148,10 @@ fn find_or_build(
     {
         return Ok(state);
     }
-    let (client, stop) = (request.client.clone(), Stop::default());
+    let stop = Stop::default();
     let archive = board.archive_of(&timeline, &stop)?;
-    let (point, _) = archive.locate_asking(moment, |entry, time| was_idle(api, entry, time))?;
+    let (point, _) =
+        archive.locate_asking(moment, |entry, time| was_idle(call.api, entry, time))?;
     if let Some(state) = turn.find(&timeline, point.entry) {
         return Ok(state);
     }
@@ -174,7 +163,7 @@ fn find_or_build(
         });
         Ok(built?)
     };
-    let file = turn.fill(move || client.is_gone(), move || stop.set(), build)?;
+    let file = turn.fill(call.gone(), move || stop.set(), build)?;
     let state = Rebuilt { timeline, point, file };
     turn.keep(state.clone())?;
     Ok(state)
@@ -229,16 +218,16 @@ impl From<ArchiveError> for Failure {
 }
 
 /// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn changes(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
-    let board = board(api)?;
+pub(in crate::api) fn changes(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+    let board = board(call.api)?;
     let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
-    let mut page = Page { wanted: params.grep.to_lowercase(), ..Page::default() };
-    let mut last = if params.index == 0 { u64::MAX } else { params.index };
+    let mut page = Page { wanted: call.params.grep.to_lowercase(), ..Page::default() };
+    let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (mut is_in_log, mut gaps) = (true, Vec::new());
     while is_in_log && last > 0 && page.next.is_none() {
         let changes;
-        (changes, last, is_in_log) = api.node.history(last).map_err(Failure::InResults)?;
+        (changes, last, is_in_log) = call.node.history(last).map_err(Failure::InResults)?;
         is_in_log &= changes.into_iter().all(|change| page.take(change));
     }
     let mut locked = None;
@@ -252,9 +241,7 @@ pub(in crate::api) fn changes(api: &Api, request: &mut Request<'_>, params: &Par
         });
         match read {
             // A client that has the key still learns whose timeline this is.
-            Err(ArchiveError::Locked(_)) => {
-                locked = Some(json!({ "entry": last, "why": LOCKED }));
-            }
+            Err(ArchiveError::Locked(_)) => locked = Some(json!({ "entry": last, "why": LOCKED })),
             read => read?,
         }
     }
@@ -268,7 +255,7 @@ pub(in crate::api) fn changes(api: &Api, request: &mut Request<'_>, params: &Par
         "timelines": board.timelines(),
         "locked": locked,
     });
-    Ok(api.served(json_reply(&listed, params)))
+    Ok(call.served(call.json(&listed)))
 }
 
 #[derive(Default)]
@@ -305,23 +292,26 @@ impl Page {
 }
 
 /// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn history(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+pub(in crate::api) fn history(call: &mut Call<'_, '_>) -> Routed {
     // A follower's log may lack the newest entries.
-    if params.has(Flag::Leader) {
-        api.lead(request, params, Carried::AsSent(&[]), Task::Small)?;
+    if call.has(Flag::Leader) {
+        call.lead(Carried::AsSent(&[]), Task::Small)?;
     }
-    let last = if params.index == 0 { u64::MAX } else { params.index };
-    let (changes, next, has_more) = api.node.history(last).map_err(Failure::InResults)?;
+    let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
+    let (changes, next, has_more) = call.node.history(last).map_err(Failure::InResults)?;
     let page = json!({ "changes": changes, "next": next, "more": has_more && next > 0 });
-    Ok(api.served(json_reply(&page, params)))
+    Ok(call.served(call.json(&page)))
 }
 
-pub(in crate::api) fn backups(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    api.lead(request, params, Carried::AsSent(&[]), Task::Backup)?;
+pub(in crate::api) fn backups(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Backup)?;
     let text = "the leader takes no scheduled backups: start it with -auto-backup";
-    let board = api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;
-    let waits = || api.node.is_leader() && !request.client.is_gone();
-    let found =
-        if request.method == Method::Post { board.take_now(&waits) } else { board.inventory() };
-    Ok(api.served(json_reply(&found, params)))
+    let board = call.api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;
+    let waits = || call.node.is_leader() && !call.request.client.is_gone();
+    let found = if call.request.method == Method::Post {
+        board.take_now(&waits)
+    } else {
+        board.inventory()
+    };
+    Ok(call.served(call.json(&found)))
 }

@@ -15,16 +15,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::peers::{ASK_MAX, Health, Unreached};
-use crate::api::encode::errors::Routed;
-use crate::api::encode::json::indent;
+use super::peers::{Health, Unreached};
+use crate::api::call::{Call, Routed};
 use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::api::remote::{Carried, Task};
 use crate::api::{Api, body};
 use crate::duration;
-use crate::http::{Method, Reply, Request};
+use crate::http::{Method, Reply};
 use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT, Progress, Step};
 use crate::stats::{self, Stat};
 
@@ -36,33 +35,26 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const HAND_OVERS_MAX: u32 = 3;
 
 /// Probes the members and returns them as a map by id, or as a list.
-pub(in crate::api) fn nodes(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
-    let cluster = api.node.cluster();
-    let is_shown = |member: &&Member| member.is_voter || params.has(Flag::NonVoters);
+pub(in crate::api) fn nodes(call: &mut Call<'_, '_>) -> Routed {
+    let cluster = call.node.cluster();
+    let is_shown = |member: &&Member| member.is_voter || call.has(Flag::NonVoters);
     let shown: Vec<&Member> = cluster.members.values().filter(is_shown).collect();
-    let health = api.ask_members(&shown, &cluster, params.timeout);
-    let behind = behind(api, &health);
+    let health = call.api.ask_members(&shown, &cluster, call.params.timeout());
+    let behind = behind(call.api, &health);
     let described = shown.into_iter().map(|member| {
-        let mut node = describe(api, member, &cluster, health.get(member.id.as_str()));
-        if let Some(entries) = behind.get(&member.id) {
-            node["behind"] = json!(entries);
-        }
+        let mut node = describe(call.api, member, &cluster, health.get(member.id.as_str()));
         let release = health.get(member.id.as_str()).and_then(|it| it.release.as_ref());
-        if let Some(release) = release.filter(|_| params.wants_node_list) {
-            node["quorlite_version"] = json!(release);
-        }
-        (member.id.clone(), node)
+        node["behind"] = json!(behind.get(&member.id));
+        node["quorlite_version"] = json!(release.filter(|_| call.params.wants_node_list));
+        (member.id.clone(), without_nulls(node))
     });
-    let answer = if params.wants_node_list {
-        let mut list = json!({ "nodes": described.map(|(_, node)| node).collect::<Vec<_>>() });
-        if let Some(why) = api.node.superseded() {
-            list["superseded"] = json!(why);
-        }
-        list
+    let answer = if call.params.wants_node_list {
+        let nodes: Value = described.map(|(_, node)| node).collect();
+        without_nulls(json!({ "nodes": nodes, "superseded": call.node.superseded() }))
     } else {
         Value::Object(described.collect())
     };
-    Ok(json_reply(&answer, params))
+    Ok(call.json(&answer))
 }
 
 /// Returns how many entries each member has yet to apply. For an unreachable member, the leader
@@ -82,22 +74,20 @@ fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
 }
 
 /// Returns a description of the leader.
-pub(in crate::api) fn leader(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let cluster = api.node.cluster();
+pub(in crate::api) fn leader(call: &mut Call<'_, '_>) -> Routed {
+    let cluster = call.node.cluster();
     let is_elsewhere = cluster.leader.as_ref() != Some(&cluster.id);
-    let Some(leader) = cluster.leader().filter(|_| !(is_elsewhere && params.has(Flag::Redirect)))
-    else {
-        return Ok(api.not_leader(request, params));
-    };
-    let health = api.ask_members(&[leader], &cluster, params.timeout);
-    Ok(json_reply(&describe(api, leader, &cluster, health.get(leader.id.as_str())), params))
+    let redirects = is_elsewhere && call.has(Flag::Redirect);
+    let leader = cluster.leader().filter(|_| !redirects).ok_or_else(|| call.not_leader())?;
+    let health = call.api.ask_members(&[leader], &cluster, call.params.timeout());
+    Ok(call.json(&describe(call.api, leader, &cluster, health.get(leader.id.as_str()))))
 }
 
 /// Transfers leadership to the member named in the body, or to any member if none is named.
-pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let body = body::read_small(request)?;
-    api.lead(request, params, Carried::AsSent(&body), Task::Small)?;
-    let is_json = request.header("Content-Type").is_some_and(|kind| {
+pub(in crate::api) fn step_down(call: &mut Call<'_, '_>) -> Routed {
+    let body = body::read_small(call.request)?;
+    call.lead(Carried::AsSent(&body), Task::Small)?;
+    let is_json = call.request.header("Content-Type").is_some_and(|kind| {
         let kind = kind.split(';').next().unwrap_or_default();
         kind.trim().eq_ignore_ascii_case("application/json")
     });
@@ -108,10 +98,10 @@ pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &P
         Err(why) => return Ok(reply::text(400, &why.to_string())),
     };
     let target = Some(target.as_str()).filter(|id| !id.is_empty());
-    let result = if params.has(Flag::Wait) {
-        hand_over(api, target, params.timeout)
+    let result = if call.has(Flag::Wait) {
+        hand_over(call.api, target, call.params.timeout())
     } else {
-        api.node.step_down(target)
+        call.node.step_down(target)
     };
     match result {
         Ok(()) => Ok(reply::empty(200)),
@@ -123,31 +113,31 @@ pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &P
 }
 
 /// Removes the member that the body names.
-pub(in crate::api) fn remove(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let body = body::read_small(request)?;
-    api.lead(request, params, Carried::AsSent(&body), Task::Small)?;
+pub(in crate::api) fn remove(call: &mut Call<'_, '_>) -> Routed {
+    let body = body::read_small(call.request)?;
+    call.lead(Carried::AsSent(&body), Task::Small)?;
     let id = only_id(&body).ok_or_else(|| reply::empty(400))?;
-    if params.has(Flag::Force) { api.node.force_out(&id) } else { api.node.remove(&id) }?;
-    Ok(api.served(reply::empty(200)))
+    if call.has(Flag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
+    Ok(call.served(reply::empty(200)))
 }
 
 /// Resets the timestamp for new entries to the leader's clock.
-pub(in crate::api) fn clock(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    api.lead(request, params, Carried::AsSent(b""), Task::Small)?;
-    api.node.set_clock_back()?;
-    Ok(api.served(reply::empty(200)))
+pub(in crate::api) fn clock(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(b""), Task::Small)?;
+    call.node.set_clock_back()?;
+    Ok(call.served(reply::empty(200)))
 }
 
 /// Takes a checkpoint and compacts the log.
-pub(in crate::api) fn snapshot(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
-    let taken = api.node.checkpoint(params.trailing_logs);
+pub(in crate::api) fn snapshot(call: &mut Call<'_, '_>) -> Routed {
+    let taken = call.node.checkpoint(call.params.trailing_logs);
     stats::add(Stat::NumUserSnapshots, u64::from(taken == Ok(true)));
     stats::add(Stat::NumUserSnapshotsFailed, u64::from(taken.is_err()));
     Ok(reply::empty(if taken.map_err(|why| reply::text(500, &why))? { 200 } else { 204 }))
 }
 
 /// Always reports nothing reaped, because the database file is the only snapshot.
-pub(in crate::api) fn reap(_: &Api, _: &mut Request<'_>, _: &Params) -> Routed {
+pub(in crate::api) fn reap(_: &mut Call<'_, '_>) -> Routed {
     Ok(reply::bytes(b"{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n".to_vec()))
 }
 
@@ -259,35 +249,28 @@ pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
     fields.get("id")?.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 
-/// Builds a 200 response with JSON, indented if `pretty` is set.
-pub(in crate::api) fn json_reply(value: &Value, params: &Params) -> Reply {
-    let compact = value.to_string().into_bytes();
-    reply::bytes(if params.has(Flag::Pretty) { indent(&compact) } else { compact })
+pub(in crate::api) fn promote(call: &mut Call<'_, '_>) -> Routed {
+    assign(call, true)
 }
 
-pub(in crate::api) fn promote(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    assign(api, request, params, true)
+pub(in crate::api) fn demote(call: &mut Call<'_, '_>) -> Routed {
+    assign(call, false)
 }
 
-pub(in crate::api) fn demote(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    assign(api, request, params, false)
-}
-
-fn assign(api: &Api, request: &mut Request<'_>, params: &Params, is_voter: bool) -> Routed {
-    let body = body::read_small(request)?;
+fn assign(call: &mut Call<'_, '_>, is_voter: bool) -> Routed {
+    let body = body::read_small(call.request)?;
     let Some(id) = only_id(&body) else {
         return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
     };
-    api.lead(request, params, Carried::AsSent(&body), Task::Small)?;
-    let replica = api.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
+    call.lead(Carried::AsSent(&body), Task::Small)?;
+    let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
     // The node itself refuses a replica that does not answer.
-    let info =
-        replica.and_then(|it| api.ask_within(&it.raft_address, "info", &json!({}), ASK_MAX).ok());
-    if let Some(why) = info.and_then(|info| obstacle(&info, api.node.outbox().is_some())) {
+    let info = replica.and_then(|it| call.api.ask(&it.raft_address, "info", &json!({})).ok());
+    if let Some(why) = info.and_then(|info| obstacle(&info, call.node.outbox().is_some())) {
         return Ok(reply::text(500, &format!("node {id} stays a read replica: {why}")));
     }
-    api.node.assign(&id, is_voter)?;
-    Ok(api.served(reply::empty(200)))
+    call.node.assign(&id, is_voter)?;
+    Ok(call.served(reply::empty(200)))
 }
 
 /// What speaks against a vote for the node that gave this `info`. Older releases say nothing.
@@ -302,35 +285,33 @@ fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
     })
 }
 
-pub(in crate::api) fn takeover(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    Ok(answer(Step::Takeover, api, request, params))
+pub(in crate::api) fn takeover(call: &mut Call<'_, '_>) -> Routed {
+    Ok(answer(call, Step::Takeover))
 }
 
-pub(in crate::api) fn rejoin(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    Ok(answer(Step::Rejoin, api, request, params))
+pub(in crate::api) fn rejoin(call: &mut Call<'_, '_>) -> Routed {
+    Ok(answer(call, Step::Rejoin))
 }
 
-fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Reply {
-    let orders = request.method == Method::Post;
-    let mut plan = api.node.plan(step);
-    if let (Ok(plan), queued @ 1..) = (&mut plan, api.queue.unwritten()) {
+fn answer(call: &Call<'_, '_>, step: Step) -> Reply {
+    let orders = call.request.method == Method::Post;
+    let mut plan = call.node.plan(step);
+    if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
         plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
     }
     if orders {
-        plan = plan.and_then(|plan| api.node.order(&plan).map(|()| plan));
+        plan = plan.and_then(|plan| call.node.order(&plan).map(|()| plan));
     }
-    let mut fields = json!({ "id": api.node.cluster().id });
+    let mut fields = json!({ "id": call.node.cluster().id });
     match plan {
         Ok(plan) => {
             fields["warning"] = json!(plan.warning);
-            if let Some(file) = plan.file {
-                fields["file"] = json!(file.display().to_string());
-            }
+            fields["file"] = json!(plan.file.map(|file| file.display().to_string()));
         }
         Err(why) if orders => return reply::text(409, &why.to_string()),
         Err(why) => fields["refusal"] = json!(why.to_string()),
     }
-    match api.node.order_progress() {
+    match call.node.order_progress() {
         Some(Progress::Running) => fields["progress"] = json!("running"),
         Some(Progress::Done) => fields["progress"] = json!("done"),
         Some(Progress::Failed(why)) => {
@@ -339,7 +320,7 @@ fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Repl
         }
         None => {}
     }
-    Reply { status: if orders { 202 } else { 200 }, ..json_reply(&fields, params) }
+    Reply { status: if orders { 202 } else { 200 }, ..call.json(&without_nulls(fields)) }
 }
 
 #[cfg(test)]

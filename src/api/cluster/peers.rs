@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::api::forward::{Asked, Unanswered};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
 use crate::{db, os};
 
 /// Timeout for a probe.
-pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
+const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// How long a cached scheme is trusted. A restart can change it, which would break redirects.
 const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
@@ -51,9 +52,8 @@ impl Schemes {
 pub(in crate::api) enum Unreached {
     #[error("not asked")]
     NotAsked,
-    /// The words of the forwarder.
-    #[error("{0}")]
-    NoAnswer(String),
+    #[error(transparent)]
+    NoAnswer(Unanswered),
     #[error("node {0} answers there")]
     OtherNode(String),
 }
@@ -102,8 +102,13 @@ impl Api {
         name: &str,
         question: &Value,
         timeout: Duration,
-    ) -> Result<Value, String> {
+    ) -> Asked {
         self.remote.forwarder.ask(address, name, question, timeout)
+    }
+
+    /// Like [`Self::ask_within`], for a question that a node answers at once.
+    pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> Asked {
+        self.ask_within(address, name, question, ASK_MAX)
     }
 
     /// Probes `members` within `timeout` and returns the results by id.
@@ -139,8 +144,7 @@ impl Api {
             pages_healed = self.node.pages_healed();
             Ok(RQLITE_VERSION.to_owned())
         } else {
-            let forwarder = &self.remote.forwarder;
-            let answer = forwarder.ask(&member.raft_address, "info", &json!({}), timeout);
+            let answer = self.ask_within(&member.raft_address, "info", &json!({}), timeout);
             answer.map_err(Unreached::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());

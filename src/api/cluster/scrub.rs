@@ -10,50 +10,44 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::api::cluster::members::json_reply;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::dates::moment;
 use crate::api::encode::errors::Failure;
-use crate::api::encode::errors::Routed;
 use crate::api::encode::reply;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::api::{Api, body};
 use crate::duration;
-use crate::http::{Reply, Request};
+use crate::http::Reply;
 use crate::node::{Comparison, DigestError, ScrubReport};
 
 /// The largest page, in base64 and JSON.
 const OFFER_BYTES_MAX: u64 = 96 << 10;
 
-pub(in crate::api) fn scrub(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
-    api.node.scrub(params.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
-    Ok(answer(api, params))
+pub(in crate::api) fn scrub(call: &mut Call<'_, '_>) -> Routed {
+    call.node.scrub(call.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
+    Ok(answer(call))
 }
 
-pub(in crate::api) fn repair(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
-    api.node.repair(params.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
-    Ok(answer(api, params))
+pub(in crate::api) fn repair(call: &mut Call<'_, '_>) -> Routed {
+    call.node.repair(call.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
+    Ok(answer(call))
 }
 
 /// Heals one page with bytes that the client has taken from a backup.
-pub(in crate::api) fn offer_page(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let body = body::read_up_to(request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
+pub(in crate::api) fn offer_page(call: &mut Call<'_, '_>) -> Routed {
+    let body = body::read_up_to(call.request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
     let offer: Value = serde_json::from_slice(&body).unwrap_or_default();
     let page = offer["page"].as_u64().and_then(|page| u32::try_from(page).ok());
     let bytes = offer["bytes"].as_str().and_then(|text| STANDARD.decode(text).ok());
-    let Some((page, bytes)) = page.zip(bytes) else {
-        return Ok(reply::text(
-            400,
-            "the body must have a number as page, and its bytes in base64",
-        ));
-    };
-    let is_healed = api.node.offer_page(page, &bytes, "a client");
-    Ok(api.served(json_reply(&json!({ "healed": is_healed }), params)))
+    let needed = "the body must have a number as page, and its bytes in base64";
+    let (page, bytes) = page.zip(bytes).ok_or_else(|| reply::text(400, needed))?;
+    let is_healed = call.node.offer_page(page, &bytes, "a client");
+    Ok(call.served(call.json(&json!({ "healed": is_healed }))))
 }
 
-fn answer(api: &Api, params: &Params) -> Reply {
-    let mut reply = json_reply(&describe(api), params);
-    reply.status = if params.has(Flag::Wait) { 200 } else { 202 };
-    api.served(reply)
+fn answer(call: &Call<'_, '_>) -> Reply {
+    let status = if call.has(Flag::Wait) { 200 } else { 202 };
+    call.served(Reply { status, ..call.json(&describe(call.api)) })
 }
 
 /// Encodes the scrub status, as also shown by `/status`.
@@ -118,16 +112,16 @@ fn describe_comparison(comparison: &Comparison) -> Value {
 }
 
 /// Returns the digest at the requested index or a later one.
-pub(in crate::api) fn digest(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
-    let digest = api.node.digest(params.index, params.timeout);
-    let digest = digest.map_err(|error| digest_failure(error, params.index))?;
+pub(in crate::api) fn digest(call: &mut Call<'_, '_>) -> Routed {
+    let digest = call.node.digest(call.params.index, call.params.timeout());
+    let digest = digest.map_err(|error| digest_failure(error, call.params.index))?;
     let answer = json!({
         "index": digest.id.index,
         "term": digest.id.term,
         "digest": digest.sha256,
         "bytes": digest.bytes,
     });
-    Ok(api.served(json_reply(&answer, params)))
+    Ok(call.served(call.json(&answer)))
 }
 
 fn digest_failure(error: DigestError, index: u64) -> Failure {

@@ -19,17 +19,18 @@
 //! the end of that file to the beginning of the old one.
 
 use std::io::Read as _;
+use std::sync::atomic::Ordering;
 
 use super::conditions;
 use crate::api::Api;
-use crate::api::encode::errors::Early;
-use crate::api::encode::errors::Routed;
+use crate::api::call::{Call, Early, Routed};
 use crate::api::encode::reply;
 use crate::api::params::{self, Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::db::pages::Journal;
-use crate::http::{Content, Method, Reply, Request};
+use crate::http::{Method, Reply};
 use crate::node::{self, Backup, BackupHead, Format};
+use crate::os;
 use crate::stats::{self, Stat};
 
 /// Header with the index of the last entry in the backup.
@@ -55,90 +56,83 @@ const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resu
                         partial file and start again";
 
 /// Returns a backup for GET, and only its headers for HEAD.
-pub(in crate::api) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let format = format(params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
-    serve(api, request, params, Carried::AsSent(&[]), |request| copy(api, request, params, &format))
+pub(in crate::api) fn backup(call: &mut Call<'_, '_>) -> Routed {
+    let format = format(call.params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
+    serve(call, Carried::AsSent(&[]), &|call| copy(call, &format))
 }
 
 /// Runs `here` if this node may make the copy. Otherwise forwards or refuses the request.
 pub(in crate::api) fn serve(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
+    call: &mut Call<'_, '_>,
     body: Carried<'_>,
-    here: impl FnOnce(&mut Request<'_>) -> Routed,
+    here: &dyn Fn(&mut Call<'_, '_>) -> Routed,
 ) -> Routed {
-    if params.has(Flag::NoLeader) {
-        if params.freshness.is_some_and(|freshness| api.node.is_fresh(freshness).is_err()) {
+    if call.has(Flag::NoLeader) {
+        if call.params.freshness.is_some_and(|freshness| call.node.is_fresh(freshness).is_err()) {
             return Ok(reply::text(503, STALE));
         }
     } else {
-        api.lead(request, params, body, Task::Backup)?;
+        call.lead(body, Task::Backup)?;
     }
-    let behind = api.node.unapplied_since_start();
-    if behind > 0 && !params.has(Flag::Incomplete) {
-        return Ok(reply::text(503, &refusal(behind, api.node.has_leader())));
+    let behind = call.node.unapplied_since_start();
+    if behind > 0 && !call.has(Flag::Incomplete) {
+        return Ok(reply::text(503, &refusal(behind, call.node.has_leader())));
     }
-    let unapplied = api.node.unapplied();
-    let mut reply = api.reply(here(request), request, params);
-    reply::note(&mut reply, unapplied);
-    Ok(reply)
+    let unapplied = call.node.unapplied();
+    Ok(reply::lacking(call.run(here), unapplied))
 }
 
 /// Serves the backup from this node's database.
-fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Routed {
-    let compress = params.has(Flag::Compress);
-    check_needed(api, request, params, format)?;
-    let backup = if request.method == Method::Head {
-        let BackupHead { id, tag, length } = api.node.backup_head(format, compress)?;
+fn copy(call: &Call<'_, '_>, format: &Format) -> Routed {
+    let compress = call.has(Flag::Compress);
+    check_needed(call, format)?;
+    let backup = if call.request.method == Method::Head {
+        let BackupHead { id, tag, length } = call.node.backup_head(format, compress)?;
         Backup { id, tag, length, source: Box::new(std::io::empty()) }
-    } else if let Some(answer) = part_of(api, request, params, format) {
+    } else if let Some(answer) = part_of(call, format) {
         return Ok(answer);
     } else {
-        api.node.backup(format, compress).inspect(|_| count(api))?
+        call.node.backup(format, compress).inspect(|_| count(call.api))?
     };
-    Ok(sent(api, request, backup, format))
+    Ok(sent(call, backup, format))
 }
 
 /// Answers a request whose conditions rule a backup out, without the cost of making one.
-pub(super) fn check_needed(
-    api: &Api,
-    request: &Request<'_>,
-    params: &Params,
-    format: &Format,
-) -> Result<(), Early> {
-    if request.header("If-Match").or(request.header("If-None-Match")).is_none() {
+pub(super) fn check_needed(call: &Call<'_, '_>, format: &Format) -> Result<(), Early> {
+    if call.request.header("If-Match").or(call.request.header("If-None-Match")).is_none() {
         return Ok(());
     }
-    let head = api.node.backup_head(format, params.has(Flag::Compress))?;
-    Ok(unmet(api, request, &head).map_or(Ok(()), Err)?)
+    let head = call.node.backup_head(format, call.has(Flag::Compress))?;
+    Ok(unmet(call, &head).map_or(Ok(()), Err)?)
 }
 
 /// Answers a false condition, in the order of RFC 9110, section 13.2.2.
-fn unmet(api: &Api, request: &Request<'_>, head: &BackupHead) -> Option<Reply> {
+fn unmet(call: &Call<'_, '_>, head: &BackupHead) -> Option<Reply> {
     let tag = etag(&head.tag);
-    if !conditions::is_wanted(request, &tag) {
+    if !conditions::is_wanted(call.request, &tag) {
         return Some(reply::text(412, UNWANTED));
     }
-    conditions::is_known(request, &tag).then(|| described(304, head, Content::Empty, api))
+    conditions::is_known(call.request, &tag)
+        .then(|| call.served(described(reply::empty(304), head)))
 }
 
 /// Records a backup for `/status` and `/metrics`.
 pub(in crate::api) fn count(api: &Api) {
     stats::add(Stat::NumBackups, 1);
-    api.note_backup();
+    let now = u64::try_from(os::wall_clock().as_millis()).unwrap_or(u64::MAX);
+    api.last_backup.store(now, Ordering::Relaxed);
 }
 
 /// Builds the response that streams a backup, if the conditions hold for this very state.
-pub(super) fn sent(api: &Api, request: &Request<'_>, backup: Backup, format: &Format) -> Reply {
+pub(super) fn sent(call: &Call<'_, '_>, backup: Backup, format: &Format) -> Reply {
     let Backup { id, tag, length, source } = backup;
     let head = BackupHead { id, tag, length };
-    if let Some(answer) = unmet(api, request, &head) {
+    if let Some(answer) = unmet(call, &head) {
         return answer;
     }
-    let mut reply = described(200, &head, Content::Stream { length, source }, api);
-    reply.headers.push(("Content-Type", content_type(format).into()));
-    reply
+    let is_sql = matches!(format, Format::Sql { .. });
+    let content_type = if is_sql { "application/sql" } else { "application/octet-stream" };
+    call.served(described(reply::stream(length, source), &head)).with("Content-Type", content_type)
 }
 
 /// Returns the journal mode of a format that consists of the database's own pages.
@@ -182,20 +176,9 @@ pub(in crate::api) fn format(params: &Params) -> Option<Format> {
     }
 }
 
-fn content_type(format: &Format) -> &'static str {
-    match format {
-        Format::Binary | Format::Delete | Format::Vacuum => "application/octet-stream",
-        Format::Sql { .. } => "application/sql",
-    }
-}
-
-fn described(status: u16, head: &BackupHead, content: Content, api: &Api) -> Reply {
-    let headers = vec![
-        ("ETag", etag(&head.tag).into()),
-        (INDEX_HEADER, head.id.index.to_string().into()),
-        (TERM_HEADER, head.id.term.to_string().into()),
-    ];
-    api.served(Reply { status, headers, content })
+fn described(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
+    let reply = reply.with("ETag", etag(tag));
+    reply.with(INDEX_HEADER, id.index.to_string()).with(TERM_HEADER, id.term.to_string())
 }
 
 /// Returns the `ETag` for a backup's tag.
@@ -212,44 +195,43 @@ struct Range {
 }
 
 /// Answers a request for a part of a backup. Returns `None` if the whole backup is the answer.
-fn part_of(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Option<Reply> {
-    let range = parse(request.header("Range")?)?;
+fn part_of(call: &Call<'_, '_>, format: &Format) -> Option<Reply> {
+    let range = parse(call.request.header("Range")?)?;
     // A client that asks from the first byte on has nothing to mix.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
-    let Some(journal) = journal(format).filter(|_| !params.has(Flag::Compress)) else {
+    let Some(journal) = journal(format).filter(|_| !call.has(Flag::Compress)) else {
         return refuse(400, NO_PAGES);
     };
-    if request.header("If-Range").or(request.header("If-Match")).is_none() {
+    if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
         return refuse(428, UNNAMED);
     }
-    let rest = match api.node.backup_from(journal, range.first) {
+    let rest = match call.node.backup_from(journal, range.first) {
         Ok(Some(rest)) => rest,
         Ok(None) => return refuse(412, UNCOMPARED),
-        Err(error) => return Some(api.fail(error.into(), request, params)),
+        Err(error) => return Some(call.fail(error.into())),
     };
     // This comes before the check of the length, because curl takes status 416 for success.
     let current = etag(&rest.tag);
-    let is_other = request.headers_named("If-Range").any(|tag| tag != current);
-    if is_other || !conditions::is_wanted(request, &current) {
+    let is_other = call.request.headers_named("If-Range").any(|tag| tag != current);
+    if is_other || !conditions::is_wanted(call.request, &current) {
         return refuse(412, CHANGED);
     }
-    Some(cut(api, request, rest, range, format))
+    Some(cut(call, rest, range, format))
 }
 
 /// Sends `range` of a backup whose source stands at the first byte of that range.
-fn cut(api: &Api, request: &Request<'_>, rest: Backup, range: Range, format: &Format) -> Reply {
+fn cut(call: &Call<'_, '_>, rest: Backup, range: Range, format: &Format) -> Reply {
     let Range { first, last } = range;
     let whole = length_of(&rest);
     if first >= whole {
-        let mut refusal = reply::text(416, &format!("the backup has only {whole} bytes"));
-        refusal.headers.push(("Content-Range", format!("bytes */{whole}").into()));
-        return refusal;
+        let refusal = reply::text(416, &format!("the backup has only {whole} bytes"));
+        return refusal.with("Content-Range", format!("bytes */{whole}"));
     }
     let last = last.min(whole - 1);
     let length = last - first + 1;
     let source = Box::new(rest.source.take(length));
     let part = Backup { length: Some(length), source, ..rest };
-    let mut reply = sent(api, request, part, format);
+    let mut reply = sent(call, part, format);
     if reply.status == 200 {
         reply.status = 206;
         reply.headers.push(("Content-Range", format!("bytes {first}-{last}/{whole}").into()));

@@ -9,14 +9,13 @@ use std::io::{Cursor, Read as _};
 use std::time::{Duration, Instant};
 
 use super::{backup, conditions, load};
-use crate::api::Api;
-use crate::api::encode::errors::Routed;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::mirror::Position;
-use crate::http::{Content, Reply, Request};
+use crate::http::Reply;
 use crate::node::{Accept, Backup, Format, LoadError};
 use crate::{memory, os};
 
@@ -32,31 +31,31 @@ const TOO_MANY: &str =
     "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
 
 /// Answers the checksums of an old copy with the delta to the current database.
-pub(in crate::api) fn delta(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let format = format(params).ok_or_else(|| reply::text(400, NO_PAGES))?;
-    backup::serve(api, request, params, Carried::Unread, |request| {
-        backup::check_needed(api, request, params, &format)?;
+pub(in crate::api) fn delta(call: &mut Call<'_, '_>) -> Routed {
+    let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
+    backup::serve(call, Carried::Unread, &|call| {
+        backup::check_needed(call, &format)?;
         // The backup starts first, so the limit on backups also bounds the checksums in memory.
-        let new = api.node.backup(&format, false)?;
-        let old = Checksums::read(&mut request.body).map_err(|error| {
+        let new = call.node.backup(&format, false)?;
+        let old = Checksums::read(&mut call.request.body).map_err(|error| {
             let way_out = "use \"quorlite backup --delta\"";
             reply::text(400, &format!("the body is no list of checksums: {error}; {way_out}"))
         })?;
-        backup::count(api);
+        backup::count(call.api);
         let length = backup::length_of(&new);
         let source = Box::new(delta::difference(old, new.source, length));
-        Ok(weakened(backup::sent(api, request, Backup { length: None, source, ..new }, &format)))
+        Ok(weakened(backup::sent(call, Backup { length: None, source, ..new }, &format)))
     })
 }
 
 /// Returns the checksums of the current database.
-pub(in crate::api) fn checksums(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    backup::serve(api, request, params, Carried::AsSent(&[]), |request| {
-        let old = api.node.backup(&Format::Binary, false)?;
+pub(in crate::api) fn checksums(call: &mut Call<'_, '_>) -> Routed {
+    backup::serve(call, Carried::AsSent(&[]), &|call| {
+        let old = call.node.backup(&Format::Binary, false)?;
         let length = backup::length_of(&old);
         let source = Box::new(delta::checksums(old.source, length));
         let length = Some(delta::checksums_bytes(length));
-        Ok(weakened(backup::sent(api, request, Backup { length, source, ..old }, &Format::Binary)))
+        Ok(weakened(backup::sent(call, Backup { length, source, ..old }, &Format::Binary)))
     })
 }
 
@@ -71,17 +70,17 @@ fn weakened(mut reply: Reply) -> Reply {
 }
 
 /// Builds a file from the current database and a delta, and loads it like any upload.
-pub(in crate::api) fn patch(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+pub(in crate::api) fn patch(call: &mut Call<'_, '_>) -> Routed {
     let started = Instant::now();
-    api.lead(request, params, Carried::Unread, Task::Transfer)?;
-    let old = api.node.backup(&Format::Binary, false)?.source;
-    let mut new = Patched::new(old, &mut request.body).map_err(|error| {
+    call.lead(Carried::Unread, Task::Transfer)?;
+    let old = call.node.backup(&Format::Binary, false)?.source;
+    let origin = load::origin(call);
+    let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
         let text = format!("the body is no delta: {error}; use \"quorlite restore --delta\"");
         reply::text(400, &text)
     })?;
-    let origin = load::origin(api, params);
-    match api.node.load_from(&mut new, Accept::File, api.settings.apply_timeout, origin) {
-        Ok(answer) => Ok(load::loaded(api, &answer, started, params)),
+    match call.node.load_from(&mut new, Accept::File, call.api.settings.apply_timeout, origin) {
+        Ok(answer) => Ok(load::loaded(call, &answer, started)),
         Err(LoadError::Upload(why)) if new.is_misfit() => {
             let text = format!(
                 "the delta does not fit the current database: {why}; nothing was changed; make a \
@@ -103,41 +102,41 @@ fn format(params: &Params) -> Option<Format> {
 }
 
 /// Answers the checksums of a file with a position, and the delta that leads to it.
-pub(in crate::api) fn compare(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    backup::serve(api, request, params, Carried::Unread, |request| {
-        let (new, position) = api.node.backup_for_mirror()?;
-        let old = Checksums::read(&mut request.body).map_err(|_| reply::text(400, NO_POSITION))?;
+pub(in crate::api) fn compare(call: &mut Call<'_, '_>) -> Routed {
+    backup::serve(call, Carried::Unread, &|call| {
+        let (new, position) = call.node.backup_for_mirror()?;
+        let old =
+            Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::length_of(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        let content = Content::Stream { length: None, source: Box::new(source) };
-        Ok(Reply { content, ..reply::empty(200) })
+        Ok(reply::stream(None, Box::new(source)))
     })
 }
 
 /// Answers the position in `If-Match` with the steps after it, and waits for one up to `watch`.
-pub(in crate::api) fn follow(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    let tag = request.header("If-Match").map(|tag| tag.trim_matches('"'));
+pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
+    let tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
     let from = tag.and_then(Position::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
-    backup::serve(api, request, params, Carried::AsSent(&[]), |request| {
-        let _waiter = api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
-        let deadline = os::now() + params.watch.unwrap_or_default().min(WAIT_MAX);
+    backup::serve(call, Carried::AsSent(&[]), &|call| {
+        let _waiter = call.api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
+        let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not have applied yet what the mirror has from the last one.
-        api.node.await_own_entries(params.timeout / 2)?;
+        call.node.await_own_entries(call.params.timeout() / 2)?;
         loop {
-            let (seen, left) = (api.node.standing(), deadline.saturating_duration_since(os::now()));
-            let Some(steps) = api.node.steps_after(from) else {
+            let (seen, left) =
+                (call.node.standing(), deadline.saturating_duration_since(os::now()));
+            let Some(steps) = call.node.steps_after(from) else {
                 return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
             if steps.has_changes || left.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
-                let content = Content::Stream { length: Some(steps.length), source: steps.source };
-                return Ok(reply::holding(Reply { content, ..reply::empty(200) }, held));
+                return Ok(reply::holding(reply::stream(Some(steps.length), steps.source), held));
             }
             drop(steps);
-            api.node.await_change(seen, left)?;
-            if !api.node.is_leader() {
-                return Ok(api.not_leader(request, params));
+            call.node.await_change(seen, left)?;
+            if !call.node.is_leader() {
+                return Ok(call.not_leader());
             }
         }
     })

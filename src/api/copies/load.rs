@@ -14,15 +14,10 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::conditions;
-use crate::api::Api;
-use crate::api::cluster::members;
-use crate::api::encode::errors::Failure;
-use crate::api::encode::errors::Routed;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, Endpoint, Envelope};
-use crate::api::params::Params;
+use crate::api::encode::results::{self, Endpoint, Envelope, Form};
 use crate::api::remote::{Carried, Task};
-use crate::api::sql::statements::form;
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::db::scan::disallowed_pragma;
@@ -51,48 +46,41 @@ const OUTDATED: &str = "the previous database is not the one that was shown, bec
     load or a new leader; nothing was changed, so look at it again";
 
 /// Replaces the database by a file, or runs SQL text.
-pub(in crate::api) fn load(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
+pub(in crate::api) fn load(call: &mut Call<'_, '_>) -> Routed {
     let started = Instant::now();
-    let form = form(Endpoint::Execute, params);
-    api.lead(request, params, Carried::Unread, Task::Transfer)?;
-    let start = peek(request)?;
-    let is_file = may_be_file(&start);
-    if !is_file && is_refused(&start) {
-        return Ok(api.disallowed(form));
+    call.lead(Carried::Unread, Task::Transfer)?;
+    let start = peek(call.request)?;
+    if !may_be_file(&start) && is_refused(&start) {
+        return Ok(call.disallowed(Form::new(Endpoint::Execute, call.params)));
     }
     let answer = if start.is_empty() {
         Answer { index: 0, outcomes: Vec::new() }
     } else {
-        take(api, request, params, &start, Accept::FileOrText)?
+        take(call, &start, Accept::FileOrText)?
     };
-    Ok(loaded(api, &answer, started, params))
+    Ok(loaded(call, &answer, started))
 }
 
 /// Counts a finished load and builds its response.
-pub(in crate::api) fn loaded(
-    api: &Api,
-    answer: &Answer,
-    started: Instant,
-    params: &Params,
-) -> Reply {
+pub(in crate::api) fn loaded(call: &Call<'_, '_>, answer: &Answer, started: Instant) -> Reply {
     stats::add(Stat::NumLoads, 1);
     let envelope = Envelope { seconds: started.elapsed().as_secs_f64(), ..Envelope::default() };
-    let form = form(Endpoint::Execute, params);
-    let reply = api.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
+    let form = Form::new(Endpoint::Execute, call.params);
+    let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
     let has_failed =
         answer.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_)));
     if has_failed { form.failed(reply) } else { reply }
 }
 
 /// Replaces the database of a single-node cluster.
-pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    if !api.node.is_leader() {
+pub(in crate::api) fn boot(call: &mut Call<'_, '_>) -> Routed {
+    if !call.node.is_leader() {
         return Ok(reply::text(503, "not leader"));
     }
-    if api.node.cluster().members.len() > 1 {
+    if call.node.cluster().members.len() > 1 {
         return Ok(reply::text(503, "not single-node"));
     }
-    let start = peek(request)?;
+    let start = peek(call.request)?;
     if start.len() < BOOT_BYTES_MIN {
         return Ok(reply::text(503, "EOF"));
     }
@@ -100,7 +88,7 @@ pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
-    match take(api, request, params, &start, Accept::File) {
+    match take(call, &start, Accept::File) {
         Err(LoadError::Propose(ProposeError::NotLeader)) => {
             return Ok(reply::text(503, "not leader"));
         }
@@ -112,18 +100,11 @@ pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params
 
 /// Passes the upload to the node. A file shorter than its header claims is reported as truncated,
 /// even if the claimed size exceeds the free disk space.
-fn take(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
-    start: &[u8],
-    accept: Accept,
-) -> Result<Answer, LoadError> {
-    let announced = request.body.length();
-    let mut rest = (&mut request.body).take(u64::MAX);
+fn take(call: &mut Call<'_, '_>, start: &[u8], accept: Accept) -> Result<Answer, LoadError> {
+    let (announced, origin) = (call.request.body.length(), origin(call));
+    let mut rest = (&mut call.request.body).take(u64::MAX);
     let mut upload = start.chain(&mut rest);
-    let answer =
-        api.node.load_from(&mut upload, accept, api.settings.apply_timeout, origin(api, params));
+    let answer = call.node.load_from(&mut upload, accept, call.api.settings.apply_timeout, origin);
     if !matches!(answer, Err(LoadError::NoSpace(_))) {
         return answer;
     }
@@ -139,8 +120,9 @@ fn take(
 }
 
 /// What a loaded file descends from. Only scheduled backups need to know.
-pub(super) fn origin<'p>(api: &Api, params: &'p Params) -> Option<&'p Lineage> {
-    (api.settings.backups.is_some() || !params.ancestors.is_empty()).then_some(&params.ancestors)
+pub(super) fn origin<'a>(call: &Call<'a, '_>) -> Option<&'a Lineage> {
+    let ancestors = &call.params.ancestors;
+    (call.api.settings.backups.is_some() || !ancestors.is_empty()).then_some(ancestors)
 }
 
 /// Whether the body has only disallowed pragmas. A script with other statements skips them.
@@ -159,39 +141,33 @@ fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
 }
 
 /// GET describes the previous database. POST also loads it.
-pub(in crate::api) fn undo(api: &Api, request: &mut Request<'_>, params: &Params) -> Routed {
-    api.lead(request, params, Carried::AsSent(&[]), Task::Transfer)?;
-    Ok(api.served(answer(api, request, params)?))
-}
-
-fn answer(api: &Api, request: &Request<'_>, params: &Params) -> Result<Reply, Failure> {
-    let wait_max = api.settings.apply_timeout;
-    let previous = api.node.previous(wait_max)?;
-    let mut previous = previous.ok_or_else(|| Failure::Text(409, NOTHING_KEPT.to_owned()))?;
+pub(in crate::api) fn undo(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
+    let wait_max = call.api.settings.apply_timeout;
+    let previous = call.node.previous(wait_max)?;
+    let mut previous = previous.ok_or_else(|| reply::text(409, NOTHING_KEPT))?;
     let stamp = previous.stamp;
     let tag = format!("\"{}-{:x}-{:x}\"", previous.name, stamp.modified, stamp.bytes);
-    if !conditions::is_wanted(request, &tag) {
-        return Err(Failure::Text(412, OUTDATED.to_owned()));
+    if !conditions::is_wanted(call.request, &tag) {
+        return Ok(reply::text(412, OUTDATED));
     }
-    if request.method == Method::Post {
-        let loaded = match api.node.load(&mut previous.file, Accept::File, wait_max) {
-            Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Err(unusable(&why)),
+    if call.request.method == Method::Post {
+        let loaded = match call.node.load(&mut previous.file, Accept::File, wait_max) {
+            Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Ok(unusable(&why)),
             loaded => loaded?,
         };
         match loaded.outcomes.first().map(|outcome| &outcome.result) {
-            Some(StatementResult::Failed(why)) => return Err(unusable(why)),
-            None if stamp.bytes == 0 => return Err(unusable("its file is empty")),
+            Some(StatementResult::Failed(why)) => return Ok(unusable(why)),
+            None if stamp.bytes == 0 => return Ok(unusable("its file is empty")),
             Some(_) | None => {}
         }
     }
     let written = jiff::Timestamp::from_nanosecond(stamp.modified).unwrap_or_default();
     let described = json!({ "bytes": stamp.bytes, "last_written": format!("{written:.0}") });
-    let mut reply = members::json_reply(&described, params);
-    reply.headers.push(("ETag", tag.into()));
-    Ok(reply)
+    Ok(call.served(call.json(&described).with("ETag", tag)))
 }
 
-fn unusable(why: &str) -> Failure {
+fn unusable(why: &str) -> Reply {
     let way_out = "nothing was changed; make another node the leader, or restore a backup";
-    Failure::Text(500, format!("the leader's previous database is unusable: {why}; {way_out}"))
+    reply::text(500, &format!("the leader's previous database is unusable: {why}; {way_out}"))
 }

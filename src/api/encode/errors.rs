@@ -4,7 +4,6 @@
 //! never produces the last kind, because an SQL error is an ordinary outcome.
 
 use super::reply::NOT_DONE;
-use crate::http::Reply;
 use crate::memory::Short;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
 
@@ -26,28 +25,6 @@ pub(in crate::api) enum Failure {
     Text(u16, String),
     /// Status 503 with a plain-text message and `Retry-After`.
     Busy(String),
-}
-
-/// What a route returns.
-pub(in crate::api) type Routed = Result<Reply, Early>;
-
-/// Ends a route before its last line.
-pub(in crate::api) enum Early {
-    /// A refusal, or the leader's response.
-    Reply(Reply),
-    Failure(Failure),
-}
-
-impl From<Reply> for Early {
-    fn from(reply: Reply) -> Self {
-        Self::Reply(reply)
-    }
-}
-
-impl<E: Into<Failure>> From<E> for Early {
-    fn from(error: E) -> Self {
-        Self::Failure(error.into())
-    }
 }
 
 const STOPPING: &str = "node is stopping";
@@ -76,7 +53,8 @@ impl Failure {
 
 impl From<Short> for Failure {
     fn from(short: Short) -> Self {
-        Self::not_done(short.to_string())
+        let why = short.to_string();
+        if short == Short::Never { Self::Text(413, why) } else { Self::NotDone(why) }
     }
 }
 

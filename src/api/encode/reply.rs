@@ -3,11 +3,11 @@
 //! Text errors match those of Go's HTTP library, because scripts compare them. They end in a
 //! newline and have a `nosniff` header.
 //!
-//! Marks responses that may lack acknowledged writes.
-//!
 //! A node without a leader may not know whether its last log entries are committed. It still serves
 //! reads at level none, and adds a header as a warning.
 
+use std::borrow::Cow;
+use std::io::Read;
 use std::time::Duration;
 
 use crate::http::{Content, Push, Reply};
@@ -28,38 +28,45 @@ const HEADERS: usize = 8;
 /// Header with the number of local log entries that the response does not reflect.
 const HEADER: &str = "X-QUORLITE-UNAPPLIED";
 
+/// The value of a header.
+type Text = Cow<'static, str>;
+
+impl Reply {
+    pub(in crate::api) fn with(mut self, header: &'static str, value: impl Into<Text>) -> Self {
+        self.headers.push((header, value.into()));
+        self
+    }
+}
+
 pub(in crate::api) fn empty(status: u16) -> Reply {
     Reply { status, headers: Vec::with_capacity(HEADERS), content: Content::Empty }
 }
 
 /// A plain-text error response.
 pub(in crate::api) fn text(status: u16, sentence: &str) -> Reply {
-    let mut reply = bytes(format!("{sentence}\n").into_bytes());
-    reply.status = status;
-    reply.headers.push(("Content-Type", PLAIN.into()));
-    reply.headers.push(("X-Content-Type-Options", "nosniff".into()));
-    reply
+    let reply = Reply { status, ..bytes(format!("{sentence}\n").into_bytes()) };
+    reply.with("Content-Type", PLAIN).with("X-Content-Type-Options", "nosniff")
 }
 
 /// A 503 response that asks the client to retry in one second.
 pub(in crate::api) fn busy(sentence: &str) -> Reply {
-    let mut reply = text(503, sentence);
-    reply.headers.push(("Retry-After", "1".into()));
-    reply
+    text(503, sentence).with("Retry-After", "1")
 }
 
 /// A 429 response for an address that sent too many wrong passwords.
 pub(in crate::api) fn closed(rest: Duration) -> Reply {
     let sentence = "too many wrong passwords have come from this address: try again later";
-    let mut reply = text(429, sentence);
-    let seconds = rest.as_secs() + 1;
-    reply.headers.push(("Retry-After", seconds.to_string().into()));
-    reply
+    text(429, sentence).with("Retry-After", (rest.as_secs() + 1).to_string())
 }
 
 /// A 200 response. The route supplies the content type.
 pub(in crate::api) fn bytes(body: Vec<u8>) -> Reply {
     Reply { content: Content::Bytes(body), ..empty(200) }
+}
+
+/// A 200 response whose body is read while it is sent.
+pub(in crate::api) fn stream(length: Option<u64>, source: Box<dyn Read + Send>) -> Reply {
+    Reply { content: Content::Stream { length, source }, ..empty(200) }
 }
 
 /// A 200 response whose body is generated while it is sent.
@@ -68,14 +75,7 @@ pub(in crate::api) fn pushed(make: Push) -> Reply {
 }
 
 pub(in crate::api) fn redirect(status: u16, location: String) -> Reply {
-    let mut reply = empty(status);
-    reply.headers.push(("Location", location.into()));
-    reply
-}
-
-pub(in crate::api) fn served_by(mut reply: Reply, address: &str) -> Reply {
-    reply.headers.push(("X-RQLITE-SERVED-BY", address.to_owned().into()));
-    reply
+    empty(status).with("Location", location)
 }
 
 /// Keeps `permit` until a streamed response is sent.
@@ -93,8 +93,7 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
     Reply { content, ..reply }
 }
 
-pub(in crate::api) fn note(reply: &mut Reply, unapplied: u64) {
-    if unapplied > 0 {
-        reply.headers.push((HEADER, unapplied.to_string().into()));
-    }
+/// Warns of the entries that the response does not reflect.
+pub(in crate::api) fn lacking(reply: Reply, unapplied: u64) -> Reply {
+    if unapplied > 0 { reply.with(HEADER, unapplied.to_string()) } else { reply }
 }

@@ -15,6 +15,7 @@ use super::json::{indent, push_array, push_double, push_integer, push_string, pu
 use super::reply::SQL_FAILED;
 use super::table::Table;
 use super::text::Text;
+use crate::api::params::{Flag, Params};
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
 use crate::http::{Outlet, Reply};
@@ -50,6 +51,22 @@ pub(in crate::api) struct Form {
 }
 
 impl Form {
+    pub(in crate::api) fn new(endpoint: Endpoint, params: &Params) -> Self {
+        Self {
+            endpoint,
+            associative: params.has(Flag::Associative),
+            blob_array: params.has(Flag::BlobArray),
+            stored: params.has(Flag::Stored),
+            exact: params.has(Flag::Exact),
+            lossless: params.has(Flag::Lossless),
+            no_formulas: params.has(Flag::NoFormulas),
+            timings: params.has(Flag::Timings),
+            pretty: params.has(Flag::Pretty),
+            fails: params.has(Flag::Fail),
+            text: None,
+        }
+    }
+
     /// Gives a response that reports an error its status, if the request asks for that.
     pub(in crate::api) fn failed(self, reply: Reply) -> Reply {
         if !self.fails || reply.status != 200 {

@@ -35,10 +35,10 @@ use serde_json::Value;
 
 use crate::http::{Client, Method, Reply};
 use crate::node::Handle;
-use crate::os;
 use crate::tls::Caller;
+use crate::{os, streams};
 use attempt::{Attempt, Failed};
-use pool::{Link, Pool};
+use pool::Pool;
 use verdict::Patience;
 
 pub use gate::{Admits, Gate};
@@ -54,6 +54,9 @@ pub const PREFIX: &str = "/forward";
 const LOOK_FOR: Duration = Duration::from_secs(1);
 /// Polling interval while waiting for a new leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// Size limit for `/node/` responses, enough for the largest change event as a JSON string.
+const ANSWER_BYTES_MAX: u64 = 20 << 20;
 
 /// The leader's addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,12 +144,24 @@ impl fmt::Debug for SecretHeader {
     }
 }
 
+/// Another node's answer to a question.
+pub(crate) type Asked = Result<Value, Unanswered>;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unanswered {
+    #[error("{0}")]
+    Connection(String),
+    #[error("it answers with status {0}")]
+    Status(u16),
+    #[error("the response is not from a Quorlite node")]
+    Foreign,
+}
+
 /// Sends requests to the leader.
 #[derive(Default)]
 pub struct Forwarder {
     pool: Arc<Pool>,
     secret: Option<SecretHeader>,
-    caller: Option<Arc<Caller>>,
 }
 
 impl Forwarder {
@@ -158,7 +173,7 @@ impl Forwarder {
     /// Enables TLS for all connections if `caller` is set.
     #[must_use]
     pub fn encrypted(self, caller: Option<Arc<Caller>>) -> Self {
-        Self { pool: Arc::new(Pool::new(caller.clone())), caller, ..self }
+        Self { pool: Arc::new(Pool::new(caller)), ..self }
     }
 
     /// Forwards a request to the leader that `find` returns, retrying when that is safe.
@@ -204,16 +219,22 @@ impl Forwarder {
         }
     }
 
-    /// Sends `POST /node/<name>` to a node. `timeout` covers the whole exchange.
-    pub(super) fn ask(
-        &self,
-        raft_address: &str,
-        name: &str,
-        question: &Value,
-        timeout: Duration,
-    ) -> Result<Value, String> {
-        let link = Link::new(self.caller.clone());
-        attempt::ask(&link, raft_address, name, question, self.secret.as_ref(), timeout)
+    /// Sends `POST /node/<name>` on a connection of its own. `wait` covers the whole exchange.
+    pub(super) fn ask(&self, address: &str, name: &str, question: &Value, wait: Duration) -> Asked {
+        let mut builder = self.pool.link(false).agent.post(format!("http://{address}/node/{name}"));
+        if let Some(secret) = &self.secret {
+            builder = builder.header(secret.name, secret.value.as_str());
+        }
+        let builder = builder.header("Content-Type", "application/json");
+        let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
+        let answer = builder.build().send(question.to_string().as_bytes());
+        let answer = answer.map_err(|error| Unanswered::Connection(attempt::words(&error)))?;
+        if answer.status() != 200 {
+            return Err(Unanswered::Status(answer.status().as_u16()));
+        }
+        let text = streams::start(answer.into_body().into_reader(), ANSWER_BYTES_MAX);
+        let text = text.map_err(|error| Unanswered::Connection(error.to_string()))?;
+        serde_json::from_slice(&text).map_err(|_| Unanswered::Foreign)
     }
 }
 
@@ -260,12 +281,10 @@ impl Remote {
             }
             let cluster = self.node.cluster();
             if cluster.leader.as_ref() != Some(&cluster.id) {
-                let leader = cluster.leader();
-                return leader.map_or(Lookup::Nobody, |leader| {
-                    Lookup::There(Leader {
-                        raft_address: leader.raft_address.clone(),
-                        http_address: leader.http_address.clone(),
-                    })
+                let Some(leader) = cluster.leader() else { return Lookup::Nobody };
+                return Lookup::There(Leader {
+                    raft_address: leader.raft_address.clone(),
+                    http_address: leader.http_address.clone(),
                 });
             }
             if began.elapsed() >= TAKING_OFFICE_MAX {

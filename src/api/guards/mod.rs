@@ -1,6 +1,5 @@
 //! Refuses or delays a request before its route runs.
 
-pub(super) mod admission;
 pub(super) mod browsers;
 pub(super) mod limits;
 pub(super) mod memory;

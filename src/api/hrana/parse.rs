@@ -15,10 +15,9 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 use serde_json::value::RawValue;
 
-use crate::api::encode::results::{self, Envelope};
+use crate::api::encode::results::{self, Envelope, Form};
 use crate::api::guards::memory::BODY_COPIES;
 use crate::api::params::Params;
-use crate::api::sql::statements::form;
 use crate::command::{Parameters, Value};
 use crate::db::outcome::{Outcome, Rows, StatementResult};
 use crate::db::session::Condition;
@@ -340,8 +339,8 @@ impl HranaResult {
     /// The body that `/db/query` has for these rows and this query string. `None` if either is
     /// malformed.
     pub(crate) fn into_response(self, query: &str) -> Option<Vec<u8>> {
-        let (form, seconds) =
-            (form(results::Endpoint::Query, &Params::parse(query).ok()?), self.seconds());
+        let form = Form::new(results::Endpoint::Query, &Params::parse(query).ok()?);
+        let seconds = self.seconds();
         if self.rows.iter().any(|row| row.len() != self.cols.len()) {
             return None;
         }

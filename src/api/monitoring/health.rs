@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::api::encode::errors::Routed;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
+use crate::api::forward::Unanswered;
 use crate::api::params::{Flag, Params};
-use crate::http::{Reply, Request};
+use crate::http::Reply;
 use crate::{backup, duration, os};
 
 /// How long the node reports not ready after a disk read error. This exceeds typical probe
@@ -40,18 +41,16 @@ const FOLLOWS: &str = "[+]this node is not the leader";
 /// How long the leader's response is cached.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Timeout for a request to another node.
-const ASK_MAX: Duration = Duration::from_secs(1);
-
 /// Returns the report with status 200 if the node is ready, else 503.
-pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
+pub(in crate::api) fn readyz(call: &mut Call<'_, '_>) -> Routed {
     let mut report = vec!["[+]node ok".to_owned()];
-    let failed = if params.has(Flag::NoLeader) { None } else { check(api, params, &mut report) };
+    let failed =
+        if call.has(Flag::NoLeader) { None } else { check(call.api, call.params, &mut report) };
     let mut is_ready = failed.is_none();
     report.extend(failed);
-    if is_ready && params.has(Flag::Leader) {
+    if is_ready && call.has(Flag::Leader) {
         // A leader that was paused or cut off may not know yet that it has a successor.
-        is_ready = api.node.is_leader() && api.node.confirm_lead(params.timeout).is_ok();
+        is_ready = call.node.is_leader() && call.node.confirm_lead(call.params.timeout()).is_ok();
         report.push(if is_ready { LEADS } else { FOLLOWS }.to_owned());
     }
     let status = if is_ready { 200 } else { 503 };
@@ -61,7 +60,7 @@ pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) ->
 /// Returns the check that fails, if one does.
 pub(super) fn why_not_ready(api: &Api) -> Option<String> {
     let (mut params, mut report) = (Params::default(), Vec::new());
-    params.timeout = OVERVIEW_WAIT_MAX;
+    params.given_timeout = Some(OVERVIEW_WAIT_MAX);
     check(api, &params, &mut report).map(|line| line.trim_start_matches("[+]").to_owned())
 }
 
@@ -112,12 +111,12 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     if let Some(why) = api.node.superseded() {
         return Some(format!("[+]store not ready: {why}"));
     }
-    match api.reach_leader(params.timeout) {
+    match api.reach_leader(params.timeout()) {
         None => {
             report.push("[+]leader does not exist".to_owned());
             // A new node does not know the members before it has the database.
             return incoming(api)
-                .or_else(|| missing_voters(api, params.timeout))
+                .or_else(|| missing_voters(api, params.timeout()))
                 .or_else(|| report.pop());
         }
         Some(Err(why)) => return Some(format!("[+]leader not contactable: {why}")),
@@ -146,7 +145,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     }
     report.push("[+]store ok".to_owned());
     if params.has(Flag::Sync) {
-        if let Err(why) = api.node.wait_applied(params.timeout) {
+        if let Err(why) = api.node.wait_applied(params.timeout()) {
             return Some(format!("[+]sync {why}"));
         }
         report.push("[+]sync ok".to_owned());
@@ -161,7 +160,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     }
     report.push("[+]db ok".to_owned());
     let age_max = params.backup_max_age.or(params.backup_target.as_ref().map(|_| Duration::MAX))?;
-    if let Err(why) = api.check_backup_age(age_max, params.backup_target.as_deref()) {
+    if let Err(why) = check_age(api, age_max, params.backup_target.as_deref()) {
         return Some(format!("[+]backup not ok: {why}"));
     }
     report.push("[+]backup ok".to_owned());
@@ -195,61 +194,50 @@ pub(in crate::api) enum NoRecentBackup {
     #[error("there is no leader to ask")]
     NoLeader,
     #[error("cannot get the backup age from the leader: {0}")]
-    Unanswered(String),
+    Unanswered(Unanswered),
 }
 
 /// The leader's cached response, the time it arrived, and the label that was asked for.
 #[derive(Default)]
 pub(in crate::api) struct LastAnswer(Mutex<Option<(Instant, Option<String>, Age)>>);
 
-impl Api {
-    /// Checks that the last verified backup is at most `age_max` old, at the target with this
-    /// label or at each one.
-    fn check_backup_age(
-        &self,
-        age_max: Duration,
-        label: Option<&str>,
-    ) -> Result<(), NoRecentBackup> {
-        let (age, stalest) = self.backup_age(label);
-        let why = match age {
-            Ok(age) if age <= age_max => return Ok(()),
-            Ok(age) => NoRecentBackup::TooOld { age, age_max },
-            Err(why) => why,
-        };
-        Err(match stalest {
-            Some(label) => NoRecentBackup::At(label, Box::new(why)),
-            None => why,
-        })
-    }
+/// Checks that the last verified backup is at most `age_max` old, at the target with this
+/// label or at each one.
+fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), NoRecentBackup> {
+    let (age, stalest) = backup_age(api, label);
+    let why = match age {
+        Ok(age) if age <= age_max => return Ok(()),
+        Ok(age) => NoRecentBackup::TooOld { age, age_max },
+        Err(why) => why,
+    };
+    Err(match stalest {
+        Some(label) => NoRecentBackup::At(label, Box::new(why)),
+        None => why,
+    })
+}
 
-    fn backup_age(&self, label: Option<&str>) -> Age {
-        let question = json!({ "look": true, "label": label });
-        if self.node.is_leader() {
-            return age_in(&backup::report(self.settings.backups.as_ref(), &question), label);
-        }
-        let mut last = os::lock(&self.last_backup_answer.0);
-        if let Some((since, asked, (age, stalest))) = &*last
-            && since.elapsed() < ANSWER_AGE_MAX
-            && asked.as_deref() == label
-        {
-            return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
-        }
-        let age =
-            self.ask_leader(&question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
-        *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
-        age
+fn backup_age(api: &Api, label: Option<&str>) -> Age {
+    let question = json!({ "look": true, "label": label });
+    if api.node.is_leader() {
+        return age_in(&backup::report(api.settings.backups.as_ref(), &question), label);
     }
+    let mut last = os::lock(&api.last_backup_answer.0);
+    if let Some((since, asked, (age, stalest))) = &*last
+        && since.elapsed() < ANSWER_AGE_MAX
+        && asked.as_deref() == label
+    {
+        return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
+    }
+    let age =
+        ask_leader(api, &question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
+    *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
+    age
+}
 
-    fn ask_leader(&self, question: &Value) -> Result<Value, NoRecentBackup> {
-        let cluster = self.node.cluster();
-        let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
-        self.ask_node(&leader.raft_address, "backups", question).map_err(NoRecentBackup::Unanswered)
-    }
-
-    /// Sends `POST /node/<name>` to another node and returns its JSON response.
-    pub fn ask_node(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
-        self.ask_within(address, name, question, ASK_MAX)
-    }
+fn ask_leader(api: &Api, question: &Value) -> Result<Value, NoRecentBackup> {
+    let cluster = api.node.cluster();
+    let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
+    api.ask(&leader.raft_address, "backups", question).map_err(NoRecentBackup::Unanswered)
 }
 
 /// Reads the leader's report.

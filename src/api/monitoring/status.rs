@@ -10,38 +10,32 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::metrics;
-use crate::api::cluster::members::json_reply;
+use crate::api::call::{Call, Routed};
 use crate::api::cluster::scrub;
 use crate::api::encode::dates::moment;
-use crate::api::encode::errors::Routed;
 use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
-use crate::api::params::Params;
+use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
-use crate::http::Request;
 use crate::node::{DatabaseStatus, Status};
-use crate::utc;
-use crate::{auth, db, duration, os, stats};
+use crate::{auth, db, duration, os, stats, utc};
 
 /// Timeout for probing the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the status tree, or the part that `key` selects.
-pub(in crate::api) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Routed {
-    let tree = tree(api);
-    Ok(match &params.key {
-        None => json_reply(&tree, params),
+pub(in crate::api) fn status(call: &mut Call<'_, '_>) -> Routed {
+    let tree = tree(call.api);
+    Ok(match &call.params.key {
+        None => call.json(&tree),
         Some(key) => reply::bytes(select(&tree, key).to_string().into_bytes()),
     })
 }
 
 /// Returns the value at a dotted path, or an empty object if there is none.
 fn select(tree: &Value, key: &str) -> Value {
-    let mut found = Some(tree);
-    for name in key.split('.') {
-        found = found.and_then(|value| value.get(name));
-    }
+    let found = key.split('.').try_fold(tree, |value, name| value.get(name));
     found.cloned().unwrap_or_else(|| json!({}))
 }
 
@@ -53,7 +47,7 @@ fn tree(api: &Api) -> Value {
     put("cluster", cluster(api, &status));
     put("extensions", json!({ "dir": "", "names": [] }));
     put("http", http(api));
-    put("memory", api.memory.status(metrics::resident_bytes()));
+    put("memory", memory::status(&api.requests, metrics::resident_bytes()));
     put("node", node(api));
     put("os", operating_system());
     put("runtime", runtime());
@@ -118,7 +112,7 @@ fn http(api: &Api) -> Value {
         "routes": ROUTES.iter().map(|route| json!({
             "method": route.method.as_str(),
             "path": route.path.text(),
-            "permissions": route.permission.names(),
+            "permissions": route.permission_names(),
         })).collect::<Vec<_>>(),
         "tls": tls(api),
         "users": api.settings.users.as_ref().map(|all| users(&all.state())),
@@ -208,7 +202,7 @@ fn store(api: &Api, status: &Status) -> Value {
         "nodes": status.cluster.members.values().map(|member| json!({
             "id": member.id,
             "addr": member.raft_address,
-            "suffrage": suffrage(member.is_voter),
+            "suffrage": if member.is_voter { "voter" } else { "nonvoter" },
         })).collect::<Vec<_>>(),
         "open": true,
         "quorlite": quorlite(api, status),
@@ -278,15 +272,10 @@ fn written() -> Value {
 
 fn raft(api: &Api, status: &Status) -> Value {
     let is_voter = status.cluster.own().is_some_and(|member| member.is_voter);
-    let configuration: Vec<String> = status
-        .cluster
-        .members
-        .values()
-        .map(|member| {
-            let suffrage = if member.is_voter { "Voter" } else { "Nonvoter" };
-            format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.raft_address)
-        })
-        .collect();
+    let members = status.cluster.members.values().map(|member| {
+        let suffrage = if member.is_voter { "Voter" } else { "Nonvoter" };
+        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.raft_address)
+    });
     json!({
         "applied_index": status.applied.index,
         "bytes_in_flight": status.bytes_in_flight,
@@ -296,7 +285,7 @@ fn raft(api: &Api, status: &Status) -> Value {
         "last_log_term": status.last.term,
         "last_snapshot_index": status.checkpoint.index,
         "last_snapshot_term": status.checkpoint.term,
-        "latest_configuration": format!("[{}]", configuration.join(" ")),
+        "latest_configuration": format!("[{}]", members.collect::<Vec<_>>().join(" ")),
         "latest_configuration_index": status.membership_index,
         "log_size": status.log_bytes,
         "log_size_friendly": friendly(status.log_bytes),
@@ -364,10 +353,6 @@ fn sqlite3(database: &DatabaseStatus) -> Value {
 
 fn raft_address<'s>(status: &'s Status, id: &str) -> &'s str {
     status.cluster.members.get(id).map_or("", |member| member.raft_address.as_str())
-}
-
-fn suffrage(is_voter: bool) -> &'static str {
-    if is_voter { "voter" } else { "nonvoter" }
 }
 
 fn unix_moment(milliseconds: i64) -> String {

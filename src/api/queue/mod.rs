@@ -35,6 +35,7 @@ use crate::command::{Statement, parse_statements};
 use crate::os;
 use crate::stats::{self, Stat};
 
+pub(super) use enqueue::enqueue;
 #[cfg(any(test, fuzzing))]
 pub(super) use pending::inside;
 /// Delay before retrying a batch.
