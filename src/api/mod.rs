@@ -209,14 +209,13 @@ impl Api {
         os::lock(&self.sections).push((key, Box::new(section)));
     }
 
-    /// Keeps some of the listener's `connections_max` free of queries that wait for a change.
-    pub(crate) fn limit_waiters_by(&self, connections_max: usize) {
+    /// Keeps some of the listener's `connections_max` free of queries that wait for a change. If it
+    /// `spares`, also keeps some free of all requests for the database.
+    pub(crate) fn share_connections(&self, connections_max: usize, spares: bool) {
         self.waiters.set_max(sql::watch::waiters_max(connections_max));
-    }
-
-    /// Keeps some of the listener's `connections_max` free of requests for the database.
-    pub(crate) fn spare_connections_of(&self, connections_max: usize) {
-        self.at_work.set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
+        if spares {
+            self.at_work.set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
+        }
     }
 
     /// Adds the counters of the listener on the Raft address.

@@ -11,6 +11,7 @@ use super::cluster::{members, scrub};
 use super::console;
 use super::copies::{backup, delta, inspect, load};
 use super::encode::reply::{self, JSON, PLAIN};
+use super::hrana::parse::Endpoint;
 use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, overview, status};
 use super::sql::{analyze, statements, watch};
@@ -19,6 +20,7 @@ use crate::auth::Permission::{
     Backup, Execute, Join, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
 use crate::http::{Content, Method, Reply};
+use crate::node::Step;
 use crate::stats::Stat;
 
 /// The route checks which of the two each statement needs.
@@ -109,11 +111,11 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
     route(Post, Exact("/db/once/execute"), All(&[Execute]), statements::execute, None, Some(JSON)),
     route(Post, Exact("/db/once/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
-    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, hrana::pipeline, None, None),
-    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, hrana::pipeline, None, None),
-    route(Post, Exact("/v3/cursor"), BY_STATEMENT, hrana::cursor, None, None),
-    route(Post, Exact("/v1/execute"), BY_STATEMENT, hrana::execute, None, None),
-    route(Post, Exact("/v1/batch"), BY_STATEMENT, hrana::batch, None, None),
+    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Pipeline), None, None),
+    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Pipeline), None, None),
+    route(Post, Exact("/v3/cursor"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Cursor), None, None),
+    route(Post, Exact("/v1/execute"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Execute), None, None),
+    route(Post, Exact("/v1/batch"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Batch), None, None),
     route(Get, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Post, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Get, Prefix("/db/backup"), All(&[Backup]), backup::backup, Some(Stat::Backups), None),
@@ -144,12 +146,12 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), All(&[Load]), inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), All(&[Snapshot]), members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),
-    route(Post, Exact("/promote"), All(&[Join]), members::promote, None, None),
-    route(Post, Exact("/demote"), All(&[Remove]), members::demote, None, None),
-    route(Get, Exact("/takeover"), All(&[Remove]), members::takeover, None, Some(JSON)),
-    route(Post, Exact("/takeover"), All(&[Remove]), members::takeover, None, Some(JSON)),
-    route(Get, Exact("/rejoin"), All(&[Remove]), members::rejoin, None, Some(JSON)),
-    route(Post, Exact("/rejoin"), All(&[Remove]), members::rejoin, None, Some(JSON)),
+    route(Post, Exact("/promote"), All(&[Join]), |call| members::assign(call, true), None, None),
+    route(Post, Exact("/demote"), All(&[Remove]), |call| members::assign(call, false), None, None),
+    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::order(call, Step::Takeover), None, Some(JSON)),
+    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::order(call, Step::Takeover), None, Some(JSON)),
+    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, Step::Rejoin), None, Some(JSON)),
+    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, Step::Rejoin), None, Some(JSON)),
     route(Get, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Head, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), All(&[Status]), status::status, Some(Stat::StatusRequests), Some(JSON)),

@@ -69,12 +69,9 @@ impl Scratch {
         directory: &Path,
         free_bytes_min: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let scratch = Arc::new(Self {
-            directory: directory.to_owned(),
-            free_bytes_min: Box::new(free_bytes_min),
-            folder: directory.join(FOLDER),
-            free: bounded(1),
-        });
+        let (directory, folder) = (directory.to_owned(), directory.join(FOLDER));
+        let free_bytes_min = Box::new(free_bytes_min);
+        let scratch = Arc::new(Self { directory, free_bytes_min, folder, free: bounded(1) });
         drop(Turn { scratch: Arc::clone(&scratch), kept: None });
         scratch
     }

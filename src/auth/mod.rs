@@ -38,4 +38,5 @@ mod users;
 pub use credentials::Credentials;
 pub use password::{HashError, Scheme, hash};
 pub use permission::{Needed, Permission};
+pub(crate) use users::CLOSED;
 pub use users::{State, Users, Verdict};

@@ -87,18 +87,6 @@ pub(super) enum Stored {
     Bcrypt { cost: u32, salt: [u8; SALT_BYTES], hash: Box<[u8]> },
 }
 
-impl Stored {
-    /// What only a reader of the users file can know.
-    pub(super) fn proof(&self) -> String {
-        let stored = match self {
-            Self::Plain(text) => text.as_bytes().to_vec(),
-            Self::Argon2id(hash) => hash.to_string().into_bytes(),
-            Self::Bcrypt { salt, hash, .. } => [&salt[..], hash].concat(),
-        };
-        crate::hex::encode(&Sha256::new_with_prefix("voucher").chain_update(stored).finalize())
-    }
-}
-
 /// Why a stored password cannot be used. It never quotes the password.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(super) enum BadPassword {
@@ -142,6 +130,16 @@ impl Stored {
             return Err(BadPassword::Empty);
         }
         Ok(Self::Plain(text.into()))
+    }
+
+    /// What only a reader of the users file can know.
+    pub(super) fn proof(&self) -> String {
+        let stored = match self {
+            Self::Plain(text) => text.as_bytes().to_vec(),
+            Self::Argon2id(hash) => hash.to_string().into_bytes(),
+            Self::Bcrypt { salt, hash, .. } => [&salt[..], hash].concat(),
+        };
+        crate::hex::encode(&Sha256::new_with_prefix("voucher").chain_update(stored).finalize())
     }
 
     /// Returns the hash algorithm, or `None` for plain text.

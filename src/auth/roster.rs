@@ -130,8 +130,7 @@ impl Roster {
         let entries: Vec<&RawValue> = serde_json::from_str(text)?;
         let mut roster = Self::default();
         let mut has_everybody = false;
-        for (place, entry) in entries.iter().enumerate() {
-            let place = place + 1;
+        for (place, entry) in (1..).zip(entries) {
             let entry = Entry::read(entry).map_err(|why| BadRoster::Entry { place, why })?;
             let name = entry.name.clone();
             let called = |why| BadRoster::User { place, name: name.clone(), why };
@@ -153,30 +152,28 @@ impl Roster {
     }
 
     fn add(&mut self, entry: Entry) -> Result<(), BadEntry> {
-        let permissions = entry.permissions;
-        for hash in entry.tokens {
-            if self.tokens.insert(hash, entry.name.clone()).is_some() || entry.name == EVERYBODY {
+        let Entry { name, password, tokens, permissions } = entry;
+        for hash in tokens {
+            if self.tokens.insert(hash, name.clone()).is_some() || name == EVERYBODY {
                 return Err(BadEntry::SharedToken);
             }
         }
-        if entry.name == EVERYBODY {
+        if name == EVERYBODY {
             self.everybody = permissions;
             return Ok(());
         }
-        let text = entry.password.ok_or(BadEntry::Missing("password"))?;
+        let text = password.ok_or(BadEntry::Missing("password"))?;
         let password = Stored::read(&text)?;
-        if entry.name.contains(':') {
-            let name = &entry.name;
+        if name.contains(':') {
             self.notices.push(format!("user {name:?} can never log in: its name contains a colon"));
         }
-        if entry.name.trim() != entry.name || entry.name.contains(char::is_control) {
-            let name = &entry.name;
+        if name.trim() != name || name.contains(char::is_control) {
             self.notices.push(format!(
                 "user {name:?} has blanks around its name or control characters in it, and logs in only \
                  with them"
             ));
         }
-        self.users.insert(entry.name, User { password, permissions });
+        self.users.insert(name, User { password, permissions });
         Ok(())
     }
 
@@ -266,21 +263,14 @@ impl Entry {
 }
 
 fn text(value: Value, field: &'static str) -> Result<String, BadEntry> {
-    match value {
-        Value::String(text) => Ok(text),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-            Err(BadEntry::NoText(field))
-        }
-    }
+    if let Value::String(text) = value { Ok(text) } else { Err(BadEntry::NoText(field)) }
 }
 
 fn names(value: Value) -> Result<Vec<String>, BadEntry> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Array(values) => values.into_iter().map(|value| text(value, "permission")).collect(),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-            Err(BadEntry::NoPermissions)
-        }
+        _ => Err(BadEntry::NoPermissions),
     }
 }
 

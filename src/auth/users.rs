@@ -26,6 +26,10 @@ use crate::os;
 /// Shown to clients that waited too long for a password check.
 const BUSY: &str = "too many passwords are being checked: try again later";
 
+/// Explains [`Verdict::Closed`] to a client.
+pub(crate) const CLOSED: &str =
+    "too many wrong passwords have come from this address: try again later";
+
 /// The read permission bits for group and others.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
@@ -69,6 +73,9 @@ pub struct Users {
     throttle: Mutex<Throttle>,
     turns: Turns,
 }
+
+/// Whether a password is right, or what to tell a client whose password cannot be checked now.
+type Compared = Result<bool, &'static str>;
 
 /// State for detecting changes to the file.
 struct Seen {
@@ -207,12 +214,7 @@ impl Users {
     }
 
     /// Verifies a password. An unknown user takes as long as a wrong password.
-    fn is_right(
-        &self,
-        generation: &Generation,
-        guess: &Guess<'_>,
-        turn: &Turn<'_>,
-    ) -> Result<bool, &'static str> {
+    fn is_right(&self, generation: &Generation, guess: &Guess<'_>, turn: &Turn<'_>) -> Compared {
         let Some(decoy) = generation.roster.decoy() else { return Ok(false) };
         let stored = guess.user.map_or(decoy, |(_, user)| &user.password);
         let is_same = self.compare(stored, guess.password, turn)?;
@@ -226,12 +228,7 @@ impl Users {
         Ok(false)
     }
 
-    fn compare(
-        &self,
-        stored: &Stored,
-        password: &[u8],
-        turn: &Turn<'_>,
-    ) -> Result<bool, &'static str> {
+    fn compare(&self, stored: &Stored, password: &[u8], turn: &Turn<'_>) -> Compared {
         let _place = stored.scheme().map(|_| turn.hash().ok_or(BUSY)).transpose()?;
         let _memory = memory::reserve(stored.memory_bytes()).map_err(Short::sentence)?;
         let compared = stored.is(password, &self.key);
@@ -350,23 +347,23 @@ fn announce(path: &Path, roster: &Roster, metadata: &Metadata) {
 }
 
 /// A login attempt.
-pub(super) struct Guess<'g> {
+struct Guess<'g> {
     /// The user, if there is one of that name.
-    pub(super) user: Option<(&'g str, &'g User)>,
-    pub(super) password: &'g [u8],
-    pub(super) digest: Keyed,
+    user: Option<(&'g str, &'g User)>,
+    password: &'g [u8],
+    digest: Keyed,
 }
 
 /// One loaded version of the users file.
-pub(super) struct Generation {
-    pub(super) roster: Roster,
+struct Generation {
+    roster: Roster,
     /// Each user's verified password digest and the time of its last use.
-    pub(super) remembered: Mutex<BTreeMap<String, (Keyed, Instant)>>,
-    pub(super) loaded: Duration,
+    remembered: Mutex<BTreeMap<String, (Keyed, Instant)>>,
+    loaded: Duration,
 }
 
 impl Generation {
-    pub(super) fn new(roster: Roster) -> Self {
+    fn new(roster: Roster) -> Self {
         Self { roster, remembered: Mutex::default(), loaded: os::wall_clock() }
     }
 
@@ -381,7 +378,7 @@ impl Generation {
     }
 
     /// Whether the password is in the cache. A hit renews the entry.
-    pub(super) fn remembers(&self, guess: &Guess<'_>, now: Instant) -> bool {
+    fn remembers(&self, guess: &Guess<'_>, now: Instant) -> bool {
         let Some((name, _)) = guess.user else { return false };
         let mut remembered = os::lock(&self.remembered);
         let Some((right, used)) = remembered.get_mut(name) else { return false };
@@ -393,7 +390,7 @@ impl Generation {
         is_known
     }
 
-    pub(super) fn remember(&self, guess: &Guess<'_>) {
+    fn remember(&self, guess: &Guess<'_>) {
         if let Some((name, _)) = guess.user {
             let right = (guess.digest, Instant::now());
             os::lock(&self.remembered).insert(name.to_owned(), right);

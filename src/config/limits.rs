@@ -3,24 +3,8 @@
 use std::time::Duration;
 
 use super::arguments::Values;
-use crate::duration::Span;
 
-/// With fewer connections, a browser could not load its first page.
-const CONNECTIONS_MIN: u64 = 8;
-
-/// Each connection may cost a thread and two memory maps. A process gets about 65,000 maps.
-const CONNECTIONS_MAX: u64 = 30_000;
-
-/// A lower body limit would reject ordinary requests.
-const BODY_BYTES_MIN: u64 = 64 << 10;
-
-/// A larger body would not fit in the budget for writes waiting on the disk.
-const BODY_BYTES_MAX: u64 = 400 << 20;
-
-/// Bounds the number of backup threads.
-const BACKUPS_MAX: u64 = 1000;
-
-/// The default of both flags.
+/// The default of `-disk-free-min` and `-disk-reserve`.
 pub(super) const DEFAULT_BYTES: u64 = 16 << 20;
 
 /// Each default takes at most this part of the disk, so that half of a small one is left for data.
@@ -56,40 +40,14 @@ impl ClientLimits {
             connections_max: number("http-max-conns"),
             connections_per_address_max: number("http-max-conns-per-addr"),
             body_bytes_max: values.count("http-max-body"),
-            held_bytes_max: Some(values.count("http-max-bodies")).filter(|max| *max > 0),
+            held_bytes_max: values.limit("http-max-bodies"),
             statements_max: number("http-max-statements"),
             query_time_max: values.span("db-query-timeout").if_positive(),
             write_time_max: values.span("db-write-timeout").if_positive(),
-            result_bytes_max: Some(values.count("db-max-result")).filter(|max| *max > 0),
+            result_bytes_max: values.limit("db-max-result"),
             backups_max: number("backup-max"),
         }
     }
-}
-
-/// Validates the limit flags and returns the first error.
-pub(super) fn check(values: &Values) -> Result<(), String> {
-    let range = |name: &str, min: u64, max: u64| {
-        let is_in = (min..=max).contains(&values.count(name));
-        if is_in { Ok(()) } else { Err(format!("-{name} must be from {min} to {max}")) }
-    };
-    range("http-max-conns", CONNECTIONS_MIN, CONNECTIONS_MAX)?;
-    range("http-max-conns-per-addr", CONNECTIONS_MIN, CONNECTIONS_MAX)?;
-    range("backup-max", 1, BACKUPS_MAX)?;
-    if values.count("http-max-statements") == 0 {
-        return Err("-http-max-statements must be at least 1".to_owned());
-    }
-    if (1..BODY_BYTES_MIN).contains(&values.count("http-max-bodies")) {
-        return Err("-http-max-bodies must be 0 or at least 64K".to_owned());
-    }
-    if !(BODY_BYTES_MIN..=BODY_BYTES_MAX).contains(&values.count("http-max-body")) {
-        return Err("-http-max-body must be from 64K to 400M".to_owned());
-    }
-    for name in ["db-query-timeout", "db-write-timeout"] {
-        if values.span(name) < Span::default() {
-            return Err(format!("-{name} must not be negative"));
-        }
-    }
-    Ok(())
 }
 
 /// Disk space thresholds.
@@ -102,13 +60,6 @@ pub struct DiskLimits {
 }
 
 impl DiskLimits {
-    pub(super) fn new(values: &Values) -> Self {
-        Self {
-            free_bytes_min: values.count("disk-free-min"),
-            reserve_bytes: values.count("disk-reserve"),
-        }
-    }
-
     /// Lowers the defaults to what suits a disk of this size.
     pub(crate) fn on_disk_of(self, disk_bytes: u64) -> Self {
         let fit = |bytes| {
@@ -125,13 +76,4 @@ pub struct Scrub {
     pub interval: Option<Duration>,
     /// Bytes read per second; `None` is no limit.
     pub rate: Option<u64>,
-}
-
-impl Scrub {
-    pub(super) fn new(values: &Values) -> Self {
-        Self {
-            interval: values.span("scrub-interval").if_positive(),
-            rate: Some(values.count("scrub-rate")).filter(|rate| *rate > 0),
-        }
-    }
 }

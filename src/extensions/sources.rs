@@ -22,14 +22,16 @@ use rawzip::{CompressionMethod, ZipArchive};
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
 
 /// The first bytes of every library.
-pub(super) const MAGIC: &[u8] = b"\x7fELF";
+const MAGIC: &[u8] = b"\x7fELF";
 
 /// The size of the header on 64 bits, which is the larger one.
-pub(super) const HEADER_BYTES: u64 = 64;
+const HEADER_BYTES: u64 = 64;
 
 /// Values of `e_machine`, with Rust's names.
 const MACHINES: [(u64, &str); 5] =
     [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
+
+const UNKNOWN_COMPRESSION: &str = "its compression is unknown: unpack it into a folder";
 
 /// Why a path gives no libraries.
 #[derive(Debug, thiserror::Error)]
@@ -70,11 +72,8 @@ pub(super) fn libraries(
             } else {
                 Err(io::Error::other("two libraries have this name: remove one"))
             };
-            checked.map_err(|why| BadSource::Library {
-                name: name.into(),
-                path: path.clone(),
-                why,
-            })?;
+            let (name, path) = (name.into(), path.clone());
+            checked.map_err(|why| BadSource::Library { name, path, why })?;
             all.push(library);
         }
     }
@@ -126,11 +125,7 @@ fn from_zip(bytes: &[u8], folder: &Path) -> io::Result<Vec<PathBuf>> {
         let content: Box<dyn Read> = match entry.compression_method() {
             CompressionMethod::STORE => Box::new(stored.data()),
             CompressionMethod::DEFLATE => Box::new(DeflateDecoder::new(stored.data())),
-            _ => {
-                return Err(io::Error::other(
-                    "its compression is unknown: unpack it into a folder",
-                ));
-            }
+            _ => return Err(io::Error::other(UNKNOWN_COMPRESSION)),
         };
         let name = Path::new(OsStr::from_bytes(entry.file_path().as_bytes()));
         found.extend(unpack(name, &mut stored.verifying_reader(content), folder)?);
@@ -171,13 +166,12 @@ fn is_library(path: &Path, header: &[u8]) -> bool {
 }
 
 fn header(content: impl Read) -> io::Result<Vec<u8>> {
-    let mut start = Vec::new();
-    content.take(HEADER_BYTES).read_to_end(&mut start).map(|_| start)
+    crate::streams::start(content, HEADER_BYTES)
 }
 
 /// Why a library cannot run here.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BadLibrary {
+enum BadLibrary {
     #[error("it is no library for Linux: get the build for Linux")]
     NotElf,
     #[error("it is cut short: copy it again")]

@@ -24,8 +24,9 @@ use serde_json::{Value, json};
 use crate::duration;
 use crate::os::{self, Worker};
 use crate::stats::Sample;
-pub(crate) use collector::Collector;
 use collector::PushError;
+
+pub(crate) use collector::Collector;
 
 /// How long a shutdown waits for the last push. A working collector needs a few round trips.
 const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
@@ -52,12 +53,11 @@ impl Pusher {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
             let result = collector.send(&request);
             let is_news = os::lock(&shared).note(result.clone());
+            let endpoint = &collector.endpoint;
             match result {
-                Ok(how) if is_news => log::info!("metrics reach {} ({how})", collector.endpoint),
-                Err(why) if is_news => {
-                    log::warn!("cannot push metrics to {}: {why}", collector.endpoint);
-                }
-                Ok(_) | Err(_) => {}
+                _ if !is_news => {}
+                Ok(how) => log::info!("metrics reach {endpoint} ({how})"),
+                Err(why) => log::warn!("cannot push metrics to {endpoint}: {why}"),
             }
         };
         let worker = Worker::spawn("otlp", LAST_PUSH_MAX, move |sleeper| {

@@ -7,8 +7,10 @@
 //! |---|---|
 //! | `archive` | reading an archive, with the error of four variants |
 //! | `methods` | methods that have a newer form or name |
+//! | `server` | reading a command line and running a node as two steps |
 //! | `targets` | the traits for targets and sources of backups |
 
 pub(crate) mod archive;
 mod methods;
+pub(crate) mod server;
 pub(crate) mod targets;

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use self::raft_db::Effect;
 use crate::backup::Restore;
-use crate::config::Config;
+use crate::config::{self, Config};
 use crate::db::{load, mark};
 use crate::extensions;
 use crate::storage::durable;
@@ -137,10 +137,8 @@ pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
 #[must_use]
 pub fn adopt(arguments: &[OsString]) -> (u8, String) {
     let directory = match arguments {
-        [word] if matches!(word.to_str(), Some("-h" | "-help" | "--help")) => {
-            return (0, USAGE.to_owned());
-        }
-        [word] if !word.is_empty() && !word.as_encoded_bytes().starts_with(b"-") => Path::new(word),
+        [word] if config::is_help(word) => return (0, USAGE.to_owned()),
+        [word] if config::is_path(word) => Path::new(word),
         _ => return (2, USAGE.to_owned()),
     };
     match take_over(directory) {

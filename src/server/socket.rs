@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::error::failed_to;
 use super::{GRACE, ServerError};
 use crate::api::Api;
 use crate::auth::{Credentials, Users};
@@ -56,8 +57,7 @@ impl Socket {
             None => Err("-http-socket-user needs -auth".to_owned()),
         });
         let user = user.transpose().map_err(ServerError)?;
-        let failed =
-            |error| ServerError(format!("failed to listen on {}: {error}", path.display()));
+        let failed = &failed_to(format!("listen on {}", path.display()));
         remove_stale(path).map_err(failed)?;
         // The umask keeps everybody out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;

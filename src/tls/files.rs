@@ -5,6 +5,7 @@
 //! The files are checked on access, at most once a second, so no thread is needed. If rebuilding
 //! fails, the error is logged and the previous value stays in use.
 
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,8 +39,8 @@ impl Unusable {
         Self { what: format!("cannot use {}", path.display()), why: io::Error::other(why) }
     }
 
-    fn unread(path: &Path, why: io::Error) -> Self {
-        Self { what: format!("cannot read {}", path.display()), why }
+    pub(super) fn unread(what: impl Display, why: io::Error) -> Self {
+        Self { what: format!("cannot read {what}"), why }
     }
 }
 
@@ -54,11 +55,7 @@ pub(super) fn stamp(path: &Path) -> Option<Stamp> {
 }
 
 /// Builds a root store from `named`. `path` is used only in errors.
-pub(super) fn roots(
-    named: &[CertificateDer<'static>],
-    path: Option<&Path>,
-) -> Result<RootCertStore, Unusable> {
-    let path = path.unwrap_or(Path::new("-"));
+pub(super) fn roots(named: &[CertificateDer<'_>], path: &Path) -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     for certificate in named {
         roots.add(certificate.clone()).map_err(|error| Unusable::new(path, &error.to_string()))?;
@@ -69,7 +66,7 @@ pub(super) fn roots(
 /// Reads a PEM file and drops non-ASCII and NUL bytes. This handles byte order marks, and the
 /// UTF-16 that PowerShell writes.
 fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
-    let mut text = fs::read(path).map_err(|error| Unusable::unread(path, error))?;
+    let mut text = fs::read(path).map_err(|error| Unusable::unread(path.display(), error))?;
     text.retain(|byte| byte.is_ascii() && *byte != 0);
     Ok(text)
 }
@@ -106,9 +103,12 @@ pub(super) fn identity(
     })
 }
 
+type Make<T> = Box<dyn Fn() -> Result<T, Unusable> + Send + Sync>;
+
 /// A value built from the files in `paths`.
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
+    make: Make<T>,
     state: Mutex<Loaded<T>>,
 }
 
@@ -119,40 +119,38 @@ struct Loaded<T> {
 }
 
 impl<T> Watched<T> {
-    pub(super) fn new(
-        paths: Vec<PathBuf>,
-        make: impl FnOnce() -> Result<T, Unusable>,
-    ) -> Result<Self, Unusable> {
+    pub(super) fn new(paths: Vec<PathBuf>, make: Make<T>) -> Result<Self, Unusable> {
         // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(make()?);
-        Ok(Self { paths, state: Mutex::new(Loaded { looked: Instant::now(), stamps, value }) })
+        let state = Mutex::new(Loaded { looked: Instant::now(), stamps, value });
+        Ok(Self { paths, make, state })
     }
 
     /// Returns the value, rebuilding it first if the files have changed.
-    pub(super) fn get(&self, make: impl FnOnce() -> Result<T, Unusable>) -> Arc<T> {
+    pub(super) fn get(&self) -> Arc<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.looked.elapsed() >= POLL_EVERY {
             state.looked = Instant::now();
             let stamps = stamps(&self.paths);
             if stamps != state.stamps {
                 state.stamps = stamps;
-                self.remake(&mut state, make);
+                self.remake(&mut state);
             }
         }
         Arc::clone(&state.value)
     }
 
     /// Rebuilds the value even if the files appear unchanged.
-    pub(super) fn renew(&self, make: impl FnOnce() -> Result<T, Unusable>) {
+    pub(super) fn renew(&self) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.looked = Instant::now();
         state.stamps = stamps(&self.paths);
-        self.remake(&mut state, make);
+        self.remake(&mut state);
     }
 
-    fn remake(&self, state: &mut Loaded<T>, make: impl FnOnce() -> Result<T, Unusable>) {
-        match make() {
+    fn remake(&self, state: &mut Loaded<T>) {
+        match (self.make)() {
             Ok(value) => {
                 state.value = Arc::new(value);
                 if let Some(first) = self.paths.first() {

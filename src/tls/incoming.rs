@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -74,20 +74,20 @@ impl Doorkeeper {
         warn_of_mode(&demands.key);
         let mut paths = vec![demands.certificate.clone(), demands.key.clone()];
         paths.extend(demands.authorities.clone());
-        let config = Watched::new(paths, || config(&demands))?;
+        let wanted = demands.clone();
+        let config = Watched::new(paths, Box::new(move || config(&wanted)))?;
         Ok(Self { demands, config, complained: Mutex::default() })
     }
 
     /// Creates the session for a new connection.
     pub fn welcome(&self) -> io::Result<Session> {
-        let config = self.config.get(|| config(&self.demands));
-        let connection = ServerConnection::new(config).map_err(io::Error::other)?;
+        let connection = ServerConnection::new(self.config.get()).map_err(io::Error::other)?;
         Ok(Session::new(connection.into()))
     }
 
     /// Reloads the files even if they appear unchanged.
     pub(crate) fn reload(&self) {
-        self.config.renew(|| config(&self.demands));
+        self.config.renew();
     }
 
     /// Logs a failed handshake. Warnings are rate-limited.
@@ -113,13 +113,15 @@ fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions");
     let builder = if demands.verifies_callers {
-        let roots = match &named {
-            Some(named) => files::roots(named, demands.authorities.as_deref())?,
+        let roots = match named.as_ref().zip(demands.authorities.as_ref()) {
+            Some((named, path)) => files::roots(named, path)?,
             None => system_roots()?,
         };
-        let checks = verifier(roots, provider)?;
-        let callers = Callers::new(checks, named.unwrap_or_default(), demands.common_name.clone());
-        builder.with_client_cert_verifier(Arc::new(callers))
+        let checks = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let what = "cannot check the certificates of callers".to_owned();
+        let checks = checks.map_err(|error| Unusable { what, why: io::Error::other(error) })?;
+        let (named, common_name) = (named.unwrap_or_default(), demands.common_name.clone());
+        builder.with_client_cert_verifier(Arc::new(Callers { checks, named, common_name }))
     } else {
         builder.with_no_client_auth()
     };
@@ -128,28 +130,14 @@ fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
     Ok(config)
 }
 
-fn verifier(
-    roots: RootCertStore,
-    provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, Unusable> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    builder.build().map_err(|error| Unusable {
-        what: "cannot check the certificates of callers".to_owned(),
-        why: io::Error::other(error),
-    })
-}
-
 fn system_roots() -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        let why = match found.errors.into_iter().next() {
-            Some(error) => io::Error::other(error),
-            None => io::Error::from(io::ErrorKind::NotFound),
-        };
-        let what = "cannot read the system's certificates".to_owned();
-        return Err(Unusable { what, why });
+        let why = found.errors.into_iter().next().map(io::Error::other);
+        let why = why.unwrap_or_else(|| io::ErrorKind::NotFound.into());
+        return Err(Unusable::unread("the system's certificates", why));
     }
     Ok(roots)
 }
@@ -163,21 +151,11 @@ fn warn_of_mode(key: &Path) {
 
 /// The client certificate verifier.
 #[derive(Debug)]
-pub(super) struct Callers {
+struct Callers {
     checks: Arc<dyn ClientCertVerifier>,
     /// The CA file's certificates, which are also accepted as client certificates.
     named: Vec<CertificateDer<'static>>,
     common_name: Option<String>,
-}
-
-impl Callers {
-    pub(super) fn new(
-        checks: Arc<dyn ClientCertVerifier>,
-        named: Vec<CertificateDer<'static>>,
-        common_name: Option<String>,
-    ) -> Self {
-        Self { checks, named, common_name }
-    }
 }
 
 impl ClientCertVerifier for Callers {

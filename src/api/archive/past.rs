@@ -95,7 +95,7 @@ pub(in crate::api) fn query(call: &mut Call<'_, '_>) -> Routed {
     let answering = Answering { reading, statements, form, started, shows_index: false };
     Ok(call.served(reply::pushed(Box::new(move |outlet| {
         let _until_the_last_row = (readers, turn, held);
-        job.run(|| answering.run(outlet, drop))
+        job.run(|| answering.run(outlet, None, drop))
     }))))
 }
 

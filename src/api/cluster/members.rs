@@ -249,15 +249,8 @@ pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
     fields.get("id")?.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 
-pub(in crate::api) fn promote(call: &mut Call<'_, '_>) -> Routed {
-    assign(call, true)
-}
-
-pub(in crate::api) fn demote(call: &mut Call<'_, '_>) -> Routed {
-    assign(call, false)
-}
-
-fn assign(call: &mut Call<'_, '_>, is_voter: bool) -> Routed {
+/// Makes the member that the body names a voter or a read replica.
+pub(in crate::api) fn assign(call: &mut Call<'_, '_>, is_voter: bool) -> Routed {
     let body = body::read_small(call.request)?;
     let Some(id) = only_id(&body) else {
         return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
@@ -285,15 +278,8 @@ fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
     })
 }
 
-pub(in crate::api) fn takeover(call: &mut Call<'_, '_>) -> Routed {
-    Ok(answer(call, Step::Takeover))
-}
-
-pub(in crate::api) fn rejoin(call: &mut Call<'_, '_>) -> Routed {
-    Ok(answer(call, Step::Rejoin))
-}
-
-fn answer(call: &Call<'_, '_>, step: Step) -> Reply {
+/// Describes a takeover or a rejoin. POST also orders it.
+pub(in crate::api) fn order(call: &Call<'_, '_>, step: Step) -> Routed {
     let orders = call.request.method == Method::Post;
     let mut plan = call.node.plan(step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
@@ -308,7 +294,7 @@ fn answer(call: &Call<'_, '_>, step: Step) -> Reply {
             fields["warning"] = json!(plan.warning);
             fields["file"] = json!(plan.file.map(|file| file.display().to_string()));
         }
-        Err(why) if orders => return reply::text(409, &why.to_string()),
+        Err(why) if orders => return Ok(reply::text(409, &why.to_string())),
         Err(why) => fields["refusal"] = json!(why.to_string()),
     }
     match call.node.order_progress() {
@@ -320,7 +306,7 @@ fn answer(call: &Call<'_, '_>, step: Step) -> Reply {
         }
         None => {}
     }
-    Reply { status: if orders { 202 } else { 200 }, ..call.json(&without_nulls(fields)) }
+    Ok(Reply { status: if orders { 202 } else { 200 }, ..call.json(&without_nulls(fields)) })
 }
 
 #[cfg(test)]

@@ -83,23 +83,12 @@ fn parse(text: &str) -> Option<Moment<'_>> {
     is_good.then_some(moment)
 }
 
+/// Whether these ten bytes are a day that exists, as `2020-01-02`.
 fn is_date(text: &str) -> bool {
-    let parts: Vec<&str> = text.split('-').collect();
-    let [year, month, day] = parts[..] else { return false };
-    if (year.len(), month.len(), day.len()) != (4, 2, 2) {
-        return false;
-    }
-    let (Some(year), Some(month), Some(day)) = (number(year), number(month), number(day)) else {
-        return false;
+    let is_in_place = |(byte, shape): (u8, &u8)| {
+        if *shape == b'-' { byte == b'-' } else { byte.is_ascii_digit() }
     };
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days = match month {
-        2 => 28 + u32::from(is_leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => 0,
-    };
-    (1..=days).contains(&day)
+    text.bytes().zip(b"YYYY-MM-DD").all(is_in_place) && text.parse::<jiff::civil::Date>().is_ok()
 }
 
 fn is_offset(text: &str) -> bool {

@@ -64,16 +64,10 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 const MAY_NEED_ESCAPE: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
-    while byte < 0x20 {
-        table[byte] = true;
+    while byte < u8::MAX {
+        table[byte as usize] = matches!(byte, ..0x20 | b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2);
         byte += 1;
     }
-    table[b'"' as usize] = true;
-    table[b'\\' as usize] = true;
-    table[b'<' as usize] = true;
-    table[b'>' as usize] = true;
-    table[b'&' as usize] = true;
-    table[0xe2] = true;
     table
 };
 
@@ -194,39 +188,22 @@ impl Indenter {
     }
 
     fn next(&mut self, byte: u8, out: &mut Vec<u8>) -> Place {
-        match (self.place, byte) {
-            (Place::InString, b'\\') => {
-                out.push(byte);
-                return Place::Escaped;
-            }
-            (Place::InString, b'"') => {
-                out.push(byte);
-                return Place::Between;
-            }
-            (Place::InString | Place::Escaped, _) => {
-                out.push(byte);
-                return Place::InString;
-            }
-            (Place::Opened, b'}' | b']') => {
-                out.push(byte);
-                return Place::Between;
-            }
-            (Place::Opened, _) => {
-                self.depth += 1;
-                new_line(out, self.depth);
-            }
-            (Place::Between, b'}' | b']') => {
-                self.depth = self.depth.saturating_sub(1);
-                new_line(out, self.depth);
-            }
-            (Place::Between, _) => {}
+        let closes = matches!(byte, b'}' | b']');
+        if self.place == Place::Opened && !closes {
+            self.depth += 1;
+            new_line(out, self.depth);
+        } else if self.place == Place::Between && closes {
+            self.depth = self.depth.saturating_sub(1);
+            new_line(out, self.depth);
         }
         out.push(byte);
-        match byte {
-            b'"' => return Place::InString,
-            b'{' | b'[' => return Place::Opened,
-            b',' => new_line(out, self.depth),
-            b':' => out.push(b' '),
+        match (self.place, byte) {
+            (Place::InString, b'\\') => return Place::Escaped,
+            (Place::InString, b'"') => {}
+            (Place::InString | Place::Escaped, _) | (_, b'"') => return Place::InString,
+            (_, b'{' | b'[') => return Place::Opened,
+            (_, b',') => new_line(out, self.depth),
+            (_, b':') => out.push(b' '),
             _ => {}
         }
         Place::Between

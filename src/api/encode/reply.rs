@@ -55,8 +55,7 @@ pub(in crate::api) fn busy(sentence: &str) -> Reply {
 
 /// A 429 response for an address that sent too many wrong passwords.
 pub(in crate::api) fn closed(rest: Duration) -> Reply {
-    let sentence = "too many wrong passwords have come from this address: try again later";
-    text(429, sentence).with("Retry-After", (rest.as_secs() + 1).to_string())
+    text(429, crate::auth::CLOSED).with("Retry-After", (rest.as_secs() + 1).to_string())
 }
 
 /// A 200 response. The route supplies the content type.

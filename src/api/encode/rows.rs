@@ -42,7 +42,7 @@ pub(in crate::api) struct Answering {
 }
 
 /// How many outcomes there were, and how many of them were errors.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(in crate::api) struct Counted {
     pub(in crate::api) outcomes: u64,
     pub(in crate::api) failures: u64,
@@ -50,17 +50,8 @@ pub(in crate::api) struct Counted {
 
 impl Answering {
     /// Runs the queries, streams the response to `outlet` and returns its final bytes unsent. Fails
-    /// if the client is gone or sending was abandoned.
+    /// if the client is gone or sending was abandoned. Adds the results to `tag`.
     pub(in crate::api) fn run(
-        self,
-        outlet: &mut Outlet<'_>,
-        count: impl FnOnce(Counted),
-    ) -> io::Result<Vec<u8>> {
-        self.run_tagged(outlet, None, count)
-    }
-
-    /// Like `run`, and adds the results to `tag`.
-    pub(in crate::api) fn run_tagged(
         self,
         outlet: &mut dyn Sink,
         tag: Option<&mut Tag>,
@@ -80,7 +71,7 @@ impl Answering {
         }
         let mut printed = Printed::new(outlet, form);
         let ran = run(&mut printed);
-        count(Counted { outcomes: printed.outcomes, failures: printed.failures });
+        count(printed.counted);
         let seconds = started.elapsed().as_secs_f64();
         let envelope = Envelope { seconds, raft_index, ..Envelope::default() };
         match ran {
@@ -129,8 +120,7 @@ struct Printed<'o> {
     is_marked: bool,
     /// An error that the status should tell, but that came too late.
     late: Option<String>,
-    outcomes: u64,
-    failures: u64,
+    counted: Counted,
 }
 
 impl<'o> Printed<'o> {
@@ -138,21 +128,17 @@ impl<'o> Printed<'o> {
         let mut kept = Vec::with_capacity(CAPACITY);
         kept.extend(HEAD);
         kept.push(b'[');
-        let (table, indenter) = (None, Indenter::default());
-        let statement_at = Some(kept.len());
-        let (is_lost, outcomes, failures) = (false, 0, 0);
         Self {
             outlet,
             form,
+            statement_at: Some(kept.len()),
             kept,
-            indenter,
-            statement_at,
-            table,
-            is_lost,
+            indenter: Indenter::default(),
+            table: None,
+            is_lost: false,
             is_marked: false,
             late: None,
-            outcomes,
-            failures,
+            counted: Counted::default(),
         }
     }
 
@@ -170,7 +156,7 @@ impl<'o> Printed<'o> {
 
     /// Opens a statement's result object.
     fn open(&mut self) {
-        if self.outcomes > 0 {
+        if self.counted.outcomes > 0 {
             self.kept.push(b',');
         }
         self.kept.push(b'{');
@@ -199,7 +185,12 @@ impl<'o> Printed<'o> {
         }
         self.kept.push(b']');
         push_envelope(&mut self.kept, envelope, self.form);
-        Ok(self.take_kept())
+        if !self.form.pretty {
+            return Ok(self.kept);
+        }
+        let mut indented = Vec::with_capacity(self.kept.len() * 2);
+        self.indenter.feed(&self.kept, &mut indented);
+        Ok(indented)
     }
 
     fn fail(mut self, error: ReadError) -> io::Result<Vec<u8>> {
@@ -236,17 +227,6 @@ impl<'o> Printed<'o> {
         part.clear();
         // Release the memory that long names or a long error may have needed.
         part.shrink_to(2 * KEPT_BYTES_MAX);
-    }
-
-    /// Takes the buffered bytes, indented if requested.
-    fn take_kept(&mut self) -> Vec<u8> {
-        let kept = std::mem::take(&mut self.kept);
-        if !self.form.pretty {
-            return kept;
-        }
-        let mut indented = Vec::with_capacity(kept.len() * 2);
-        self.indenter.feed(&kept, &mut indented);
-        indented
     }
 }
 
@@ -289,7 +269,7 @@ impl Receiver for Printed<'_> {
                 results::push_written(out, last_insert_id, rows_affected, seconds, form);
             }
             StatementResult::Failed(error) => {
-                self.failures += 1;
+                self.counted.failures += 1;
                 if self.form.fails {
                     self.note_failure(SQL_FAILED, &error);
                 }
@@ -297,7 +277,7 @@ impl Receiver for Printed<'_> {
                 push_end(&mut self.kept, seconds);
             }
         }
-        self.outcomes += 1;
+        self.counted.outcomes += 1;
         self.statement_at = Some(self.kept.len());
         self.is_enough()
     }

@@ -74,7 +74,7 @@ type Spills<'w> = Option<&'w dyn Fn() -> bool>;
 
 impl<'s> Written<'s> {
     pub(super) fn new(sink: &'s mut dyn Sink, text: Text, form: Form) -> Self {
-        let counted = Counted { outcomes: 0, failures: 0 };
+        let counted = Counted::default();
         Self { sink, text, form, kept: Vec::new(), width: 0, error: None, is_lost: false, counted }
     }
 

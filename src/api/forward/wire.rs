@@ -42,6 +42,10 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 /// Idle time before TCP keepalive probes, and the interval between them.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
+/// The errors of a connection that the other side has closed.
+const CUT: [ErrorKind; 3] =
+    [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted];
+
 /// A cancellation check, called with the target node's address. An error cancels the request.
 pub type Watch = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
@@ -120,10 +124,8 @@ impl Connector for Dial {
         let stream = first_reached(authority.as_str(), deadline)?;
         let config = details.config;
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        let session = match &self.caller {
-            Some(caller) => Some(Box::new(caller.session(authority.host())?)),
-            None => None,
-        };
+        let session = self.caller.as_ref().map(|caller| caller.session(authority.host()));
+        let session = session.transpose()?.map(Box::new);
         let mut line = Line { stream, session, buffers, signals: Arc::clone(&self.signals) };
         line.shake_hands(deadline).map_err(|error| tls::not_begun(&error))?;
         Ok(Some(line))
@@ -192,19 +194,6 @@ impl Line {
         }
     }
 
-    /// Whether data or the end of the stream is available.
-    fn has_input(&mut self) -> io::Result<bool> {
-        match self.session {
-            None => self.is_ready(PollFlags::IN, Duration::ZERO),
-            Some(_) => self.has_encrypted_input(),
-        }
-    }
-
-    fn receive(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
-        self.wait(PollFlags::IN, timeout)?;
-        (&self.stream).read(self.buffers.input_append_buf()).map_err(Error::Io)
-    }
-
     pub(super) fn is_ready(&self, flags: PollFlags, wait: Duration) -> io::Result<bool> {
         let mut polled = [PollFd::new(&self.stream, flags)];
         let wait = Timespec::try_from(wait).expect("half a second at most");
@@ -216,12 +205,14 @@ impl Line {
     }
 
     fn send(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        if self.session.is_some() {
-            return self.send_encrypted(amount, timeout);
-        }
         let mut sent = 0;
         while sent < amount {
             let rest = &self.buffers.output()[sent..amount];
+            if let Some(session) = &mut self.session {
+                sent += session.write(&[IoSlice::new(rest)])?;
+                self.flush(timeout)?;
+                continue;
+            }
             match rustix::net::send(&self.stream, rest, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
                 Ok(count) => {
                     self.signals.has_sent.store(true, Ordering::Relaxed);
@@ -234,63 +225,7 @@ impl Line {
         }
         Ok(())
     }
-}
 
-impl Transport for Line {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        &mut self.buffers
-    }
-
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let signals = Arc::clone(&self.signals);
-        let is_under_way = signals.is_upload.load(Ordering::Relaxed) && signals.has_sent();
-        if is_under_way && !signals.has_stopped_sending() && self.has_input()? {
-            signals.has_stopped_sending.store(true, Ordering::Relaxed);
-        }
-        if signals.has_stopped_sending() {
-            return Ok(());
-        }
-        let sent = self.send(amount, timeout);
-        if let Err(error) = sent {
-            signals.has_failed_to_send.store(true, Ordering::Relaxed);
-            // The leader may have sent an error response before it closed the connection.
-            let is_cut = matches!(&error, Error::Io(error) if is_cut(error.kind()));
-            if !is_cut || !signals.has_sent() {
-                return Err(error);
-            }
-            signals.has_stopped_sending.store(true, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        let received = match self.session {
-            None => self.receive(timeout),
-            Some(_) => self.receive_encrypted(timeout),
-        };
-        // On this timeout ureq would send the body anyway, so return a different error.
-        if matches!(received, Err(Error::Timeout(Timeout::Await100))) {
-            return Err(Error::Io(ErrorKind::TimedOut.into()));
-        }
-        let count = received?;
-        self.buffers.input_appended(count);
-        Ok(count > 0)
-    }
-
-    /// Whether the connection is reusable: not closed, and without unexpected input.
-    fn is_open(&mut self) -> bool {
-        !self.signals.has_stopped_sending() && self.has_input().is_ok_and(|has| !has)
-    }
-}
-
-fn is_cut(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted
-    )
-}
-
-impl Line {
     /// Completes the TLS handshake, if TLS is on, before `deadline`. Sends no request data.
     fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
         let Some(mut session) = self.session.take() else { return Ok(()) };
@@ -314,16 +249,6 @@ impl Line {
         Ok(())
     }
 
-    fn send_encrypted(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let mut taken = 0;
-        while taken < amount {
-            let Some(session) = &mut self.session else { return Ok(()) };
-            taken += session.write(&[IoSlice::new(&self.buffers.output()[taken..amount])])?;
-            self.flush(timeout)?;
-        }
-        Ok(())
-    }
-
     /// Sends all pending TLS records.
     fn flush(&mut self, timeout: NextTimeout) -> Result<(), Error> {
         loop {
@@ -340,8 +265,10 @@ impl Line {
     }
 
     /// Receives without blocking. Returns whether data or the end of the stream is available.
-    fn has_encrypted_input(&mut self) -> io::Result<bool> {
-        let Some(session) = &mut self.session else { return Ok(true) };
+    fn has_input(&mut self) -> io::Result<bool> {
+        let Some(session) = &mut self.session else {
+            return self.is_ready(PollFlags::IN, Duration::ZERO);
+        };
         let socket = &mut Socket { stream: &self.stream, has_sent: None };
         while !session.has_input() {
             match session.receive(socket) {
@@ -354,9 +281,12 @@ impl Line {
         Ok(true)
     }
 
-    fn receive_encrypted(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
+    fn receive(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
         loop {
-            let Some(session) = &mut self.session else { return Ok(0) };
+            let Some(session) = &mut self.session else {
+                self.wait(PollFlags::IN, timeout)?;
+                return (&self.stream).read(self.buffers.input_append_buf()).map_err(Error::Io);
+            };
             match session.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 done => return done.map_err(Error::Io),
@@ -369,6 +299,49 @@ impl Line {
                 Err(error) => return Err(Error::Io(error)),
             }
         }
+    }
+}
+
+impl Transport for Line {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
+        let signals = Arc::clone(&self.signals);
+        let is_under_way = signals.is_upload.load(Ordering::Relaxed) && signals.has_sent();
+        if is_under_way && !signals.has_stopped_sending() && self.has_input()? {
+            signals.has_stopped_sending.store(true, Ordering::Relaxed);
+        }
+        if signals.has_stopped_sending() {
+            return Ok(());
+        }
+        if let Err(error) = self.send(amount, timeout) {
+            signals.has_failed_to_send.store(true, Ordering::Relaxed);
+            // The leader may have sent an error response before it closed the connection.
+            let is_cut = matches!(&error, Error::Io(error) if CUT.contains(&error.kind()));
+            if !is_cut || !signals.has_sent() {
+                return Err(error);
+            }
+            signals.has_stopped_sending.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
+        let received = self.receive(timeout);
+        // On this timeout ureq would send the body anyway, so return a different error.
+        if matches!(received, Err(Error::Timeout(Timeout::Await100))) {
+            return Err(Error::Io(ErrorKind::TimedOut.into()));
+        }
+        let count = received?;
+        self.buffers.input_appended(count);
+        Ok(count > 0)
+    }
+
+    /// Whether the connection is reusable: not closed, and without unexpected input.
+    fn is_open(&mut self) -> bool {
+        !self.signals.has_stopped_sending() && self.has_input().is_ok_and(|has| !has)
     }
 }
 

@@ -140,19 +140,17 @@ fn push_response(out: &mut Vec<u8>, response: &Response, spill: Spill<'_>) {
 fn push_batch(out: &mut Vec<u8>, all: &[Done], spill: Spill<'_>) {
     out.extend(br#"{"step_results":"#);
     push_array(out, all, |out, done| {
-        if let Done::Ran(ran) = done {
-            push_yield(out, ran, spill);
-        } else {
-            out.extend(b"null");
+        match done {
+            Done::Ran(ran) => push_yield(out, ran, spill),
+            _ => out.extend(b"null"),
         }
         spill(out);
     });
     out.extend(br#","step_errors":"#);
     push_array(out, all, |out, done| {
-        if let Done::Failed(it) = done {
-            push_failure(out, it);
-        } else {
-            out.extend(b"null");
+        match done {
+            Done::Failed(failure) => push_failure(out, failure),
+            _ => out.extend(b"null"),
         }
         spill(out);
     });

@@ -4,8 +4,6 @@
 //!
 //! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the
 //! whole object a second time. serde_json's limit on nesting also bounds the conditions.
-//!
-//! Reads a statement's result for our own client, and gives it the form of `/db/query`.
 
 use std::borrow::Cow;
 
@@ -263,7 +261,7 @@ struct NamedArgument {
     value: Argument,
 }
 
-pub(super) struct Argument(pub(super) Value);
+struct Argument(Value);
 
 #[derive(Deserialize)]
 struct WireValue<'b> {

@@ -40,22 +40,6 @@ const KNEX_AGENT: &str = "node-fetch";
 const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
                           lead to an upgraded node";
 
-pub(in crate::api) fn pipeline(call: &mut Call<'_, '_>) -> Routed {
-    serve_stream(call, Endpoint::Pipeline)
-}
-
-pub(in crate::api) fn cursor(call: &mut Call<'_, '_>) -> Routed {
-    serve_stream(call, Endpoint::Cursor)
-}
-
-pub(in crate::api) fn execute(call: &mut Call<'_, '_>) -> Routed {
-    serve_stream(call, Endpoint::Execute)
-}
-
-pub(in crate::api) fn batch(call: &mut Call<'_, '_>) -> Routed {
-    serve_stream(call, Endpoint::Batch)
-}
-
 /// Tells a probing client that this version of the protocol exists.
 pub(in crate::api) fn probe(_: &mut Call<'_, '_>) -> Routed {
     Ok(reply::text(200, "Hrana over HTTP, in JSON"))
@@ -86,14 +70,15 @@ pub(in crate::api) fn in_json(mut reply: Reply) -> Reply {
         Content::Bytes(bytes) => String::from_utf8_lossy(bytes),
         _ => "the leader has refused the request".into(),
     };
+    let said = said.trim_end();
     let (code, message) = match reply.status {
-        _ if reply.is_of_unknown_outcome() => ("OUTCOME_UNKNOWN", said.trim_end()),
-        400 | 405 => ("BAD_REQUEST", said.trim_end()),
+        _ if reply.is_of_unknown_outcome() => ("OUTCOME_UNKNOWN", said),
+        400 | 405 => ("BAD_REQUEST", said),
         401 => ("UNAUTHORIZED", "the token or password is missing, wrong, or has no permission"),
         404 => ("UNAVAILABLE", OLD_LEADER),
-        413 => ("REQUEST_TOO_LARGE", said.trim_end()),
-        507 => ("SQLITE_FULL", said.trim_end()),
-        _ => ("UNAVAILABLE", said.trim_end()),
+        413 => ("REQUEST_TOO_LARGE", said),
+        507 => ("SQLITE_FULL", said),
+        _ => ("UNAVAILABLE", said),
     };
     reply.content = Content::Bytes(encode::refusal(&Failure::new(code, message)));
     reply.status = if reply.status == 404 { 501 } else { reply.status };
@@ -112,7 +97,8 @@ fn failed(status: u16, failure: &Failure) -> Reply {
 /// A body, and the endpoint that it was sent to.
 type Sent<'b> = (&'b [u8], Endpoint);
 
-fn serve_stream(call: &mut Call<'_, '_>, endpoint: Endpoint) -> Routed {
+/// Runs the SQL of a request to any of the endpoints.
+pub(in crate::api) fn serve(call: &mut Call<'_, '_>, endpoint: Endpoint) -> Routed {
     let mut caller = caller(call)?;
     let Body { bytes, held } = call.body()?;
     caller.held = held;

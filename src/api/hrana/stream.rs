@@ -113,7 +113,6 @@ impl Caller<'_> {
     pub(super) fn answer_unserved(
         &mut self,
         Pipeline { baton, requests }: Pipeline,
-
         said: &str,
         may_have_run: bool,
     ) -> Option<Answered> {
@@ -183,7 +182,6 @@ impl Caller<'_> {
         &mut self,
         mut session: Session,
         requests: Vec<Request>,
-
         run: Runner<'_>,
     ) -> Result<Answered, StreamError> {
         let closes = matches!(requests.last(), Some(Request::Close));

@@ -3,9 +3,7 @@
 //! This file classifies the outcome, and the queue decides when to retry. A batch that may have
 //! been written is never retried.
 //!
-//! Extracts statement errors from the leader's response to a queued batch.
-//!
-//! The response may contain many rows, so it is parsed as a stream and only the errors are kept.
+//! The leader's response may contain many rows, so it is parsed as a stream. Only errors are kept.
 
 use std::io::{BufReader, Read};
 use std::time::Duration;
@@ -43,8 +41,6 @@ pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<Fail
 /// Why a batch is not known to be written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Undelivered {
-    /// There is no leader. A retry is safe.
-    NoLeader,
     /// Not written. A retry is safe.
     Refused(String),
     /// It may have been written.
@@ -98,7 +94,7 @@ impl Delivery {
             }
             Err(ProposeError::NotLeader) => {
                 stats::add(Stat::QueuedNotLeader, 1);
-                Err(Undelivered::NoLeader)
+                Err(Undelivered::Refused("no leader".to_owned()))
             }
             Err(ProposeError::Refused(why)) if Short::named_in(&why) == Some(Short::Never) => {
                 Err(Undelivered::Lost(413, why))
@@ -132,7 +128,7 @@ impl Delivery {
             Passed::Here => return None,
             Passed::NoLeader => {
                 stats::add(Stat::QueuedNoLeader, 1);
-                Err(Undelivered::NoLeader)
+                Err(Undelivered::Refused("no leader".to_owned()))
             }
             Passed::Answer(reply) => judge(reply),
             Passed::Failed { fate: Fate::Unknown, why } => Err(Undelivered::Unknown(why)),

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
+use super::Message;
 use super::pending::{Item, Unwritten, must_be_alone};
-use super::{Message, count};
 use crate::api::body::{self, Submission};
 use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
@@ -46,7 +46,7 @@ pub(in crate::api) fn enqueue(call: &mut Call<'_, '_>) -> Routed {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
     }
-    stats::add(Stat::QueuedStatementsIn, count(&submission.statements));
+    stats::add(Stat::QueuedStatementsIn, submission.statements.len() as u64);
     put(call, submission, form, started)
 }
 
@@ -55,7 +55,7 @@ fn put(call: &Call<'_, '_>, submission: Submission, form: Form, started: Instant
     stats::add(Stat::QueuedWaits, call.has(Flag::Wait).into());
     let (waiter, result) = call.has(Flag::Wait).then(|| bounded(1)).unzip();
     let is_alone = must_be_alone(&submission.statements);
-    let (unwritten, number) = (&call.api.queue.signs.unwritten, count(&submission.statements));
+    let (unwritten, number) = (&call.api.queue.signs.unwritten, submission.statements.len() as u64);
     unwritten.fetch_add(number, Ordering::Relaxed);
     let message = Message::Write(Item { submission, credentials, is_alone, waiter });
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {

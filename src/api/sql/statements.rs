@@ -181,7 +181,7 @@ fn read(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed {
     let reply = reply::pushed(Box::new(move |outlet| {
         // Keep the statements' memory reserved until the last row is sent.
         let _held = held;
-        job.run(|| answering.run(outlet, count))
+        job.run(|| answering.run(outlet, None, count))
     }));
     Ok(call.served(form.labelled(reply::lacking(reply, unapplied))))
 }

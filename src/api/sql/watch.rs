@@ -150,7 +150,7 @@ fn look(call: &mut Call<'_, '_>, submission: &Submission, mode: Mode) -> Routed 
         return Ok(reply::holding(call.retry_elsewhere(&submission.payload, mode.form), job));
     };
     let (mut whole, mut tag) = (Whole::default(), Tag::default());
-    let ran = job.run(|| answering.run_tagged(&mut whole, Some(&mut tag), drop));
+    let ran = job.run(|| answering.run(&mut whole, Some(&mut tag), drop));
     let Whole { mut bytes, status, refused } = whole;
     refused.map_or(Ok(()), Err)?;
     bytes.extend(ran.map_err(|why| reply::text(status.unwrap_or(SQL_FAILED), &why.to_string()))?);

@@ -114,11 +114,8 @@ impl Token {
         // A terminal or a mail may have folded the line.
         let text: String = text.split_whitespace().collect();
         let (version, rest) = text.split_once('.').ok_or(SetupError::Garbled)?;
-        if version
-            .strip_prefix(TOKEN_NAME)
-            .and_then(|it| it.parse::<u8>().ok())
-            .is_some_and(|it| it > 1)
-        {
+        let number = version.strip_prefix(TOKEN_NAME).and_then(|it| it.parse::<u8>().ok());
+        if number.is_some_and(|it| it > 1) {
             return Err(SetupError::Newer);
         }
         let read = || {

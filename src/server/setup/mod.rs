@@ -10,8 +10,6 @@
 //! | `calls` | the commands' requests to a node; the token and its secret |
 //! | `desk` | a running node's answers, and its list of members |
 //! | `contents` | what a directory holds already, and who runs in it |
-//!
-//! Why `init` or `join` fails. No message holds a token or a part of one.
 
 mod calls;
 mod commands;
@@ -27,7 +25,7 @@ use crate::config::{Address, Config, Failure};
 use crate::storage::durable;
 use crate::{node, tls};
 
-pub use commands::set_up;
+pub(super) use commands::set_up;
 pub(super) use desk::Desk;
 
 const AUTHORITY: &str = "ca.pem";
@@ -150,6 +148,7 @@ pub(super) fn host_name() -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-.".contains(letter), "")
 }
 
+/// Why `init` or `join` fails. No message holds a token or a part of one.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum SetupError {
     #[error("{}", .0.text.trim_end())]
