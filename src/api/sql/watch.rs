@@ -64,16 +64,14 @@ const REST_MIN: Duration = Duration::from_millis(10);
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
 fn watch(call: &mut Call<'_, '_>, mode: Mode, wait: Duration) -> Routed {
     let submission = watched(call, mode)?;
+    let is_forwarded = call.params.origin == Origin::Node;
     // A follower may have applied a change before its leader has. It asks only once for each.
-    if call.params.origin == Origin::Node
-        && call.node.wait_applied(call.params.timeout() / 2).is_err()
-    {
+    if is_forwarded && call.node.wait_applied(call.params.timeout() / 2).is_err() {
         return Ok(reply::busy(BEHIND));
     }
     if call.request.header("If-None-Match").is_none() {
         return look(call, &submission, mode);
     }
-    let is_forwarded = call.params.origin == Origin::Node;
     let Some(_place) = call.api.waiters.enter() else {
         return if is_forwarded {
             look(call, &submission, mode)
@@ -220,10 +218,11 @@ pub(in crate::api) fn query(call: &mut Call<'_, '_>) -> Routed {
     let fails = call.has(Flag::Fail) || text.is_some() || call.params.watch.is_some();
     let form = Form { fails, text, ..Form::new(Endpoint::Query, call.params) };
     let mode = Mode::new(form, level(call));
-    let reply = match call.params.watch {
+    // A follower's route ends early with the leader's response, which must be checked too.
+    let reply = call.run(|call| match call.params.watch {
         Some(wait) => watch(call, mode, wait),
         None => read_once(call, mode),
-    }?;
+    });
     // An older leader ignores the parameters that it does not know.
     let header = |wanted| reply.headers.iter().find(|(name, _)| *name == wanted);
     let lacks_text = text.is_some() && header("Content-Type").is_none_or(|it| it.1 == reply::JSON);
