@@ -182,7 +182,7 @@ impl Call<'_, '_> {
 /// A request waits for its `timeout`, and no longer than its client.
 fn patience(node: Handle, client: Client, params: &Params) -> Patience {
     let is_wanted = move || {
-        node.end_stalled_read();
+        node.readers().expel_stillest();
         !client.is_gone()
     };
     let time_max = params.timeout().min(params.db_timeout.unwrap_or(Duration::MAX));

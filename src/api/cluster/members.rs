@@ -281,12 +281,12 @@ fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
 /// Describes a takeover or a rejoin. POST also orders it.
 pub(in crate::api) fn order(call: &Call<'_, '_>, step: Step) -> Routed {
     let orders = call.request.method == Method::Post;
-    let mut plan = call.node.plan(step);
+    let mut plan = call.node.desk().plan(call.node, step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
         plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
     }
     if orders {
-        plan = plan.and_then(|plan| call.node.order(&plan).map(|()| plan));
+        plan = plan.and_then(|plan| call.node.desk().order(&plan).map(|()| plan));
     }
     let mut fields = json!({ "id": call.node.cluster().id });
     match plan {
@@ -297,7 +297,7 @@ pub(in crate::api) fn order(call: &Call<'_, '_>, step: Step) -> Routed {
         Err(why) if orders => return Ok(reply::text(409, &why.to_string())),
         Err(why) => fields["refusal"] = json!(why.to_string()),
     }
-    match call.node.order_progress() {
+    match call.node.desk().order_progress() {
         Some(Progress::Running) => fields["progress"] = json!("running"),
         Some(Progress::Done) => fields["progress"] = json!("done"),
         Some(Progress::Failed(why)) => {

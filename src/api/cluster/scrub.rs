@@ -41,7 +41,7 @@ pub(in crate::api) fn offer_page(call: &mut Call<'_, '_>) -> Routed {
     let bytes = offer["bytes"].as_str().and_then(|text| STANDARD.decode(text).ok());
     let needed = "the body must have a number as page, and its bytes in base64";
     let (page, bytes) = page.zip(bytes).ok_or_else(|| reply::text(400, needed))?;
-    let is_healed = call.node.offer_page(page, &bytes, "a client");
+    let is_healed = call.node.readers().offer_page(page, &bytes, "a client");
     Ok(call.served(call.json(&json!({ "healed": is_healed }))))
 }
 

@@ -16,7 +16,7 @@ use crate::api::remote::{Carried, Task};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::mirror::Position;
 use crate::http::Reply;
-use crate::node::{Accept, Backup, Format, LoadError};
+use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
 use crate::{memory, os};
 
 const NO_PAGES: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
@@ -104,7 +104,7 @@ fn format(params: &Params) -> Option<Format> {
 /// Answers the checksums of a file with a position, and the delta that leads to it.
 pub(in crate::api) fn compare(call: &mut Call<'_, '_>) -> Routed {
     backup::serve(call, Carried::Unread, &|call| {
-        let (new, position) = call.node.backup_for_mirror()?;
+        let (new, position) = Steps::first_backup(call.node)?;
         let old =
             Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::length_of(&new);
@@ -122,11 +122,11 @@ pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
         let _waiter = call.api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
         let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not have applied yet what the mirror has from the last one.
-        call.node.await_own_entries(call.params.timeout() / 2)?;
+        call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
         loop {
             let (seen, left) =
                 (call.node.standing(), deadline.saturating_duration_since(os::now()));
-            let Some(steps) = call.node.steps_after(from) else {
+            let Some(steps) = Steps::after(call.node, from) else {
                 return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
             if steps.has_changes || left.is_zero() {

@@ -93,7 +93,7 @@ impl Caller<'_> {
         if requests.iter().map(steps).sum::<usize>() > steps_max {
             return Err(StreamError::TooManyStatements);
         }
-        let run: Runner<'_> = &|session, steps, it| node.run_steps(session, steps, it, wait_max);
+        let run: Runner<'_> = &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
             let session = Session::new(Context::new(self.foreign_keys));
             return self.run_requests(session, requests, run);
@@ -212,7 +212,7 @@ impl Caller<'_> {
         }
         let wait_max = self.api.settings.apply_timeout;
         if closes {
-            self.api.node.close_session(session, &mut self.visit, wait_max);
+            session.close(&self.api.node, &mut self.visit, wait_max);
             return Ok((None, responses));
         }
         // A client that has gone would keep others waiting until its time is up. One that has only
@@ -221,7 +221,7 @@ impl Caller<'_> {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
             let whole = std::mem::replace(&mut session, rest);
-            self.api.node.close_session(whole, &mut self.visit, wait_max);
+            whole.close(&self.api.node, &mut self.visit, wait_max);
         }
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
         let kept = (!session.is_portable()).then(|| Kept {

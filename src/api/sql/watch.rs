@@ -133,7 +133,7 @@ fn watched(call: &mut Call<'_, '_>, mode: Mode) -> Result<Submission, Reply> {
 
 /// Sleeps through all changes, unless the client leaves or the node stops.
 fn rest(call: &Call<'_, '_>, until: Instant) {
-    while os::now() < until && !call.request.client.is_gone() && !call.node.has_ended_watches() {
+    while os::now() < until && !call.request.client.is_gone() && !call.node.changes().is_ended() {
         std::thread::sleep(until.saturating_duration_since(os::now()).min(CHECK_EVERY));
     }
 }
