@@ -4,8 +4,6 @@
 //!
 //! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the
 //! whole object a second time. serde_json's limit on nesting also bounds the conditions.
-//!
-//! Reads a statement's result for our own client, and gives it the form of `/db/query`.
 
 use std::borrow::Cow;
 
@@ -15,10 +13,9 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 use serde_json::value::RawValue;
 
-use crate::api::encode::results::{self, Envelope};
+use crate::api::encode::results::{self, Envelope, Form};
 use crate::api::guards::memory::BODY_COPIES;
 use crate::api::params::Params;
-use crate::api::sql::statements::form;
 use crate::command::{Parameters, Value};
 use crate::db::outcome::{Outcome, Rows, StatementResult};
 use crate::db::session::Condition;
@@ -264,7 +261,7 @@ struct NamedArgument {
     value: Argument,
 }
 
-pub(super) struct Argument(pub(super) Value);
+struct Argument(Value);
 
 #[derive(Deserialize)]
 struct WireValue<'b> {
@@ -340,8 +337,8 @@ impl HranaResult {
     /// The body that `/db/query` has for these rows and this query string. `None` if either is
     /// malformed.
     pub(crate) fn into_response(self, query: &str) -> Option<Vec<u8>> {
-        let (form, seconds) =
-            (form(results::Endpoint::Query, &Params::parse(query).ok()?), self.seconds());
+        let form = Form::new(results::Endpoint::Query, &Params::parse(query).ok()?);
+        let seconds = self.seconds();
         if self.rows.iter().any(|row| row.len() != self.cols.len()) {
             return None;
         }
