@@ -296,6 +296,26 @@ fn a_name_in_latin_1_is_accepted() {
 }
 
 #[test]
+fn latin_1_in_a_virtual_table_is_no_damage() {
+    for sql in [
+        "CREATE VIRTUAL TABLE f USING fts5(caf_); INSERT INTO f VALUES('x')",
+        "CREATE TABLE c(caf_); CREATE VIRTUAL TABLE f USING fts4(caf_, content=c);
+         INSERT INTO c VALUES('late')",
+    ] {
+        let home = folder();
+        load::check(&make_latin_1(home.path(), sql), || true).expect(sql);
+    }
+}
+
+#[test]
+fn latin_1_does_not_hide_a_table_of_pages() {
+    let home = folder();
+    let path = make_latin_1(home.path(), "CREATE VIRTUAL TABLE caf_ USING sqlite_dbpage");
+    let error = load::check(&path, || true).unwrap_err();
+    assert!(matches!(&error, LoadError::OfPages(name) if name == "caf\u{fffd}"), "{error}");
+}
+
+#[test]
 fn pages_are_checked_behind_a_collation_in_latin_1() {
     let home = folder();
     let sql = "CREATE TABLE t(a UNIQUE COLLATE NOCASE); INSERT INTO t VALUES('x'), ('y');

@@ -9,7 +9,6 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::untrusted::{Watch, distrust};
 use super::{schema, soundness};
-use crate::db::copies::dump::Module;
 use crate::db::run::authorizer;
 use crate::db::run::schema_size::SchemaSize;
 use crate::memory;
@@ -129,15 +128,6 @@ pub(crate) fn large_schema(path: &Path) -> Result<Option<LargeSchema>, LoadError
 
 /// Finds a virtual table that gives access to the raw pages.
 fn find_table_of_pages(connection: &Connection) -> rusqlite::Result<Option<String>> {
-    let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
-    let mut statement = connection.prepare(sql)?;
-    let mut rows = statement.query([])?;
-    while let Some(row) = rows.next()? {
-        let text: Option<String> = row.get(1)?;
-        let module = text.as_deref().and_then(Module::parse);
-        if module.is_some_and(|module| authorizer::shows_pages(&module.name)) {
-            return row.get(0).map(Some);
-        }
-    }
-    Ok(None)
+    let mut tables = soundness::virtual_tables(connection)?.into_iter();
+    Ok(tables.find(|(_, module)| authorizer::shows_pages(&module.name)).map(|(name, _)| name))
 }

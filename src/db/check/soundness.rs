@@ -9,14 +9,14 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, ErrorCode, Params};
+use rusqlite::{Connection, ErrorCode, Params, Row};
 
 use super::error::LoadError;
 use super::ownership;
 use super::scan::{self, Doubts};
 use super::untrusted::Watch;
 use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Module, Rows};
+use crate::db::copies::dump::{Module, Rows, lossy};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -88,9 +88,8 @@ struct Findings {
 
 impl Findings {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
-        let is_external = |module: Module| module.name == "fts4" && module.rows() != Rows::Own;
-        let mut tables = definitions(connection, "type = 'table' AND rootpage = 0", [])?;
-        tables.retain(|(_, sql)| Module::parse(sql).is_some_and(is_external));
+        let mut tables = virtual_tables(connection)?;
+        tables.retain(|(_, module)| module.name == "fts4" && module.rows() != Rows::Own);
         Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
     }
 
@@ -283,6 +282,14 @@ fn count_partial(
     Ok(())
 }
 
+/// Returns the name and module of each virtual table. Its SQL need not be UTF-8.
+pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(String, Module)>> {
+    let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
+    let read = |row: &Row<'_>| lossy(row, 0).ok().zip(Module::parse(&lossy(row, 1).ok()?));
+    let mut statement = connection.prepare(sql)?;
+    statement.query_map([], |row| Ok(read(row)))?.filter_map(Result::transpose).collect()
+}
+
 /// Returns the name and SQL of the rows of the schema that meet `condition`. It leaves out those
 /// without text, which are for `schema` to judge.
 fn definitions(
@@ -324,7 +331,7 @@ fn ask(
     let mut rows = statement.query([])?;
     let (mut messages, mut of_damage) = (0, 0);
     while let Some(row) = rows.next()? {
-        let message: String = row.get(0)?;
+        let message = lossy(row, 0)?;
         if message != "ok" {
             messages += 1;
             of_damage += usize::from(found.add(&message.replace('\n', ", ")));

@@ -62,7 +62,7 @@ enum Affinity {
 }
 
 /// Reads text of the schema. An old file may have it in Latin-1, but a script must be UTF-8.
-pub(super) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<String> {
+pub(in crate::db) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<String> {
     Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
 }
 

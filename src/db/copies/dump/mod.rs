@@ -43,7 +43,7 @@ use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 use crate::memory::{Job, Patience};
 
-pub(in crate::db) use column::Loosened;
+pub(in crate::db) use column::{Loosened, lossy};
 pub(crate) use module::Shadows;
 pub(in crate::db) use module::{Module, Rows};
 
