@@ -81,8 +81,7 @@ impl<R: Read> Utf8<R> {
 
     fn begin(&mut self) -> io::Result<()> {
         let Stage::New(expected) = &mut self.state else { return Ok(()) };
-        let mut start = Vec::new();
-        self.source.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+        let mut start = crate::streams::start(&mut self.source, START_BYTES)?;
         let (mark, decoding) = match encoding_of(&start) {
             Some((mark, utf16)) => (mark, utf16.map(Decoding::of_utf16)),
             None => (0, expected.take()),

@@ -100,7 +100,7 @@ fn parse(body: &[u8], reading: Reading) -> Result<(Vec<Statement>, usize), BadBo
     }
     let mut refusal = Refusal::Body;
     let mut reader = serde_json::Deserializer::from_slice(body);
-    let request = RequestSeed { refusal: &mut refusal, reading }.deserialize(&mut reader);
+    let request = reader.deserialize_any(RequestSeed { refusal: &mut refusal, reading });
     match request {
         Ok(Request { elements: 0, .. }) => Err(BadBody::NoStatements),
         Ok(request) => Ok((request.statements, reader.into_iter::<IgnoredAny>().byte_offset())),
@@ -146,6 +146,17 @@ fn number_at(body: &[u8], line: usize, column: usize) -> String {
     String::from_utf8_lossy(&body[start..end]).into_owned()
 }
 
+/// Gives the next value to a visitor, whatever its type.
+struct Any<V>(V);
+
+impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
+    type Value = V::Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<V::Value, D::Error> {
+        input.deserialize_any(self.0)
+    }
+}
+
 struct Request {
     statements: Vec<Statement>,
     elements: usize,
@@ -154,14 +165,6 @@ struct Request {
 struct RequestSeed<'s> {
     refusal: &'s mut Refusal,
     reading: Reading,
-}
-
-impl<'de> DeserializeSeed<'de> for RequestSeed<'_> {
-    type Value = Request;
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Request, D::Error> {
-        input.deserialize_any(self)
-    }
 }
 
 impl<'de> Visitor<'de> for RequestSeed<'_> {
@@ -180,7 +183,7 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
         let Reading { statements_max, ends_with_names } = self.reading;
         let mut request = Request { statements: Vec::new(), elements: 0 };
         while let Some(statement) = array
-            .next_element_seed(StatementSeed { refusal: &mut *self.refusal, ends_with_names })?
+            .next_element_seed(Any(StatementSeed { refusal: self.refusal, ends_with_names }))?
         {
             request.elements += 1;
             if request.elements > statements_max {
@@ -197,14 +200,6 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
 struct StatementSeed<'s> {
     refusal: &'s mut Refusal,
     ends_with_names: bool,
-}
-
-impl<'de> DeserializeSeed<'de> for StatementSeed<'_> {
-    type Value = Statement;
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Statement, D::Error> {
-        input.deserialize_any(self)
-    }
 }
 
 impl<'de> Visitor<'de> for StatementSeed<'_> {
@@ -226,7 +221,7 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
         let (mut values, mut names, mut objects) = (Vec::new(), BTreeMap::new(), 0);
         loop {
             let seed = ParameterSeed { refusal: &mut *slot, allows_names: true };
-            match array.next_element_seed(seed)? {
+            match array.next_element_seed(Any(seed))? {
                 None => break,
                 Some(Parameter::Value(value)) => values.push(value),
                 Some(Parameter::Names(more)) => {
@@ -285,14 +280,6 @@ pub(super) struct ParameterSeed<'s> {
     pub(super) allows_names: bool,
 }
 
-impl<'de> DeserializeSeed<'de> for ParameterSeed<'_> {
-    type Value = Parameter;
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Parameter, D::Error> {
-        input.deserialize_any(self)
-    }
-}
-
 impl<'de> Visitor<'de> for ParameterSeed<'_> {
     type Value = Parameter;
 
@@ -328,7 +315,7 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Parameter, A::Error> {
         let mut bytes = Vec::new();
-        while let Some(byte) = array.next_element_seed(ByteSeed { refusal: &mut *self.refusal })? {
+        while let Some(byte) = array.next_element_seed(Any(ByteSeed { refusal: self.refusal }))? {
             bytes.push(byte);
         }
         Ok(Parameter::Value(Value::Blob(bytes)))
@@ -340,8 +327,8 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
         }
         let mut names = BTreeMap::new();
         while let Some(name) = object.next_key::<String>()? {
-            let seed = ParameterSeed { refusal: &mut *self.refusal, allows_names: false };
-            match object.next_value_seed(seed)? {
+            let seed = ParameterSeed { refusal: self.refusal, allows_names: false };
+            match object.next_value_seed(Any(seed))? {
                 // If a name occurs twice, the last value wins.
                 Parameter::Value(value) => drop(names.insert(name, value)),
                 Parameter::Names(_) => unreachable!("only the outermost object holds names"),
@@ -356,14 +343,6 @@ struct ByteSeed<'s> {
     refusal: &'s mut Refusal,
 }
 
-impl<'de> DeserializeSeed<'de> for ByteSeed<'_> {
-    type Value = u8;
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<u8, D::Error> {
-        input.deserialize_any(self)
-    }
-}
-
 impl<'de> Visitor<'de> for ByteSeed<'_> {
     type Value = u8;
 
@@ -372,10 +351,7 @@ impl<'de> Visitor<'de> for ByteSeed<'_> {
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<u8, E> {
-        match u8::try_from(value) {
-            Ok(byte) => Ok(byte),
-            Err(_) => refuse(self.refusal, Refusal::Byte),
-        }
+        u8::try_from(value).or_else(|_| refuse(self.refusal, Refusal::Byte))
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<u8, E> {
@@ -408,7 +384,7 @@ impl<'de> Visitor<'de> for ByteSeed<'_> {
 }
 
 /// The bytes of text that looks like a blob literal, with an even number of hex digits.
-fn hex_literal(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn hex_literal(text: &str) -> Option<Vec<u8>> {
     let quoted = text.trim().strip_prefix(['x', 'X'])?;
     hex::decode(quoted.strip_prefix('\'')?.strip_suffix('\'')?)
 }

@@ -117,10 +117,9 @@ impl Command {
             KIND_READ => "read",
             KIND_PAGES | KIND_PAGES_IN_BODY => {
                 let (_, end) = pages::decode(head, payload)?;
-                let asked = payload.get(end + 4..).unwrap_or_default();
-                let length = payload.get(end..end + 4).map_or(0, length);
+                let asked = pages::take_bytes(&mut &payload[end..]).unwrap_or_default();
                 let kind = if head[2] & FLAG_RETURNS_ROWS == 0 { "execute" } else { "request" };
-                let payload = pages::split_user(asked.get(..length).unwrap_or_default()).0;
+                let payload = pages::split_user(asked).0;
                 return Ok(Outline { kind, stamp: stamp(head), transaction: false, payload });
             }
             KIND_BEGIN => {
@@ -209,10 +208,6 @@ pub(super) fn head(kind: u8, flags: u8, stamp: Stamp, instructions_max: u64) -> 
     bytes
 }
 
-fn length(bytes: &[u8]) -> usize {
-    bytes.iter().rev().fold(0, |length, byte| length << 8 | usize::from(*byte))
-}
-
 fn flags(batch: &Batch) -> u8 {
     let transaction = if batch.transaction { FLAG_TRANSACTION } else { 0 };
     let qualify_columns = if batch.qualify_columns { FLAG_QUALIFY_COLUMNS } else { 0 };
@@ -255,10 +250,8 @@ fn field(head: &[u8; HEAD_LENGTH], offset: usize) -> [u8; 8] {
 fn digest(payload: &[u8]) -> Result<String, BadEntry> {
     let fields: serde_json::Value =
         serde_json::from_slice(payload).map_err(|_| BadEntry::Digest)?;
-    let text = fields["sha256"].as_str().ok_or(BadEntry::Digest)?;
-    let is_digest =
-        text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    if is_digest { Ok(text.to_owned()) } else { Err(BadEntry::Digest) }
+    let name = fields["sha256"].as_str().filter(|name| crate::hex::sha256(name).is_some());
+    name.map(str::to_owned).ok_or(BadEntry::Digest)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::{fmt, io};
 use rusqlite::{Connection, ErrorCode};
 
 use super::soundness;
-use crate::db::copies::snapshot::Snapshot;
+use crate::db::copies::snapshot::{Snapshot, read_page};
 use crate::db::files::page_check::Witness;
 use crate::db::files::{seal, wal};
 
@@ -144,11 +144,8 @@ impl Slice {
                 let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
                 // SQL cannot name a table whose name is not UTF-8. Its pages are checked anyway.
                 let name = |row: &rusqlite::Row<'_>| Ok(row.get(0).ok());
-                connection
-                    .prepare(sql)?
-                    .query_map([], name)?
-                    .filter_map(Result::transpose)
-                    .collect()
+                let mut statement = connection.prepare(sql)?;
+                statement.query_map([], name)?.filter_map(Result::transpose).collect()
             };
             let whole = |error: rusqlite::Error| Finding {
                 page: None,
@@ -189,16 +186,6 @@ impl Slice {
             })
         })
     }
-}
-
-fn read_page<T>(
-    connection: &Connection,
-    page: u32,
-    read: impl FnOnce(&[u8]) -> T,
-) -> rusqlite::Result<T> {
-    let mut statement =
-        connection.prepare_cached("SELECT data FROM sqlite_dbpage WHERE pgno = ?1")?;
-    statement.query_row([page], |row| Ok(read(row.get_ref(0)?.as_blob()?)))
 }
 
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {

@@ -16,7 +16,7 @@ use super::ownership;
 use super::scan::{self, Doubts};
 use super::untrusted::Watch;
 use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Module, Rows, lossy};
+use crate::db::copies::dump::{Module, Rows, lossy, quote};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -196,7 +196,7 @@ fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
 fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result<()> {
     let mut unknown = Vec::new();
     for (table, has_pages) in tables(connection)? {
-        match ask(connection, PAGES, &quoted(&table), found) {
+        match ask(connection, PAGES, &quote(&table), found) {
             Ok(_) => {}
             Err(error) if needs_an_application(&error) => {
                 found.needs_application(&table, &error);
@@ -208,7 +208,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
     // The page check ignores index order, so any collation will do.
     raw::feign_collations(connection);
     for table in unknown {
-        match ask(connection, PAGES, &quoted(&table), found) {
+        match ask(connection, PAGES, &quote(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -234,7 +234,7 @@ fn check_indexes(
     };
     let mut is_cut = false;
     for table in doubted {
-        match ask(connection, INDEXES, &quoted(&table), found) {
+        match ask(connection, INDEXES, &quote(&table), found) {
             Ok(messages) => is_cut |= messages >= TABLE_MESSAGES_MAX,
             Err(error) if needs_an_application(&error) => found.needs_application(&table, &error),
             Err(error) => return Err(error),
@@ -350,8 +350,4 @@ fn needs_an_application(error: &rusqlite::Error) -> bool {
         rusqlite::Error::SqlInputError { .. } => true,
         error => error.sqlite_error_code() == Some(ErrorCode::Unknown),
     }
-}
-
-fn quoted(name: &str) -> String {
-    format!("'{}'", name.replace('\'', "''"))
 }

@@ -2,10 +2,10 @@
 //!
 //! Lets the caller of a check, or one of its threads, stop all its connections and scans.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 
@@ -39,17 +39,9 @@ pub(super) fn distrust(connection: Connection) -> rusqlite::Result<Connection> {
 }
 
 pub(in crate::db) fn immutable_uri(path: &Path) -> String {
-    use std::os::unix::ffi::OsStrExt as _;
-    let mut uri = "file:".to_owned();
-    for byte in path.as_os_str().as_bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'-' | b'_' => {
-                uri.push(char::from(*byte));
-            }
-            _ => write!(uri, "%{byte:02x}").expect("a String takes everything"),
-        }
-    }
-    uri + "?immutable=1"
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+    format!("file:{}?immutable=1", percent_encode(path.as_os_str().as_encoded_bytes(), ESCAPED))
 }
 
 type GoesOn = Box<dyn FnMut() -> bool + Send>;

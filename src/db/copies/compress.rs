@@ -77,9 +77,7 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
             jobs.send(Job { block, packed }).map_err(|_| gone())?;
             under_way.push_back(result);
         }
-        let Some(result): Option<Receiver<io::Result<Vec<u8>>>> = under_way.pop_front() else {
-            break;
-        };
+        let Some(result) = under_way.pop_front() else { break };
         sink.write_all(&result.recv().map_err(|_| gone())??)?;
     }
     Ok(())

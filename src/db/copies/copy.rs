@@ -108,7 +108,7 @@ fn of_step(path: &Path, error: &rusqlite::Error) -> io::Error {
     io::Error::new(kind, format!("{}: {error}", path.display()))
 }
 
-fn given_up() -> io::Error {
+pub(super) fn given_up() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the copy was given up")
 }
 

@@ -167,12 +167,14 @@ fn open(database: &Path) -> rusqlite::Result<Connection> {
 }
 
 /// Reads a page through SQLite, which knows its place in the WAL.
-fn select_page(connection: &Connection, page: u32, bytes: &mut [u8]) -> rusqlite::Result<()> {
-    let sql = "SELECT data FROM sqlite_dbpage WHERE pgno = ?1";
-    connection.prepare_cached(sql)?.query_row([page], |row| {
-        bytes.copy_from_slice(row.get_ref(0)?.as_blob()?);
-        Ok(())
-    })
+pub(in crate::db) fn read_page<T>(
+    connection: &Connection,
+    page: u32,
+    read: impl FnOnce(&[u8]) -> T,
+) -> rusqlite::Result<T> {
+    let mut statement =
+        connection.prepare_cached("SELECT data FROM sqlite_dbpage WHERE pgno = ?1")?;
+    statement.query_row([page], |row| Ok(read(row.get_ref(0)?.as_blob()?)))
 }
 
 impl Snapshot {
@@ -232,11 +234,11 @@ impl Snapshot {
             // One bad sector fails the large read, and each page is then read by itself.
             let is_read = raw::read_main_file(connection, offset, bytes).is_ok();
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
+                let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
                 match self.witness_of(page).filter(|_| is_read) {
                     Some(witness) => witness.sums.check(Place::Main(page), bytes)?,
-                    None => select_page(connection, page, bytes).map_err(|error| {
-                        io::Error::other(format!("page {page} cannot be read: {error}"))
-                    })?,
+                    None => read_page(connection, page, |data| bytes.copy_from_slice(data))
+                        .map_err(failed)?,
                 }
             }
             Ok(())

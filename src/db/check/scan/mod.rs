@@ -144,7 +144,8 @@ impl Scans<'_> {
 
     /// Sums the entries that an index holds, and checks that each follows the one before.
     fn held(&self, index: &Index) -> Result<Sum, Unproven> {
-        let (mut sum, mut record, mut last) = (Sum::default(), Record::new(), Record::new());
+        let (mut sum, mut record, mut last) =
+            (Sum::default(), Record::default(), Record::default());
         self.trees.walk(index.root, self.watch, &mut |bytes, is_whole| {
             record.read(bytes, is_whole, index)?;
             if sum.entries > 0 {

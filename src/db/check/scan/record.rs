@@ -52,16 +52,13 @@ enum Field {
 }
 
 /// The columns that order an entry. It is reused, so that a scan does not allocate for each entry.
+#[derive(Default)]
 pub(super) struct Record {
     bytes: Vec<u8>,
     fields: Vec<Field>,
 }
 
 impl Record {
-    pub(super) fn new() -> Self {
-        Self { bytes: Vec::new(), fields: Vec::new() }
-    }
-
     /// Decodes an entry of `index`. Unless `is_whole`, `bytes` are only its beginning.
     pub(super) fn read(
         &mut self,

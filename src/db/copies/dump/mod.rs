@@ -33,7 +33,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rusqlite::Connection;
 
-use self::literal::{push_text, push_value};
+use self::literal::{literal_of, push_value};
 use self::plan::{Element, Plan, Virtual};
 use self::rows::Form;
 use super::compress;
@@ -240,7 +240,7 @@ fn on_schema(statement: &str) -> String {
 }
 
 /// A text as one literal, which is the only form that a load accepts for the schema table.
-fn quote(text: &str) -> String {
+pub(in crate::db) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
@@ -256,9 +256,7 @@ impl Writer<'_> {
         let rows = selected_rows(self.connection, "sqlite_sequence", "name, seq", &plan.selection)?;
         let mut names = BTreeSet::new();
         for table in plan.tables.iter().filter(|table| table.says("AUTOINCREMENT")) {
-            let mut name = Vec::new();
-            push_text(&mut name, table.name.as_bytes());
-            names.insert(name);
+            names.insert(literal_of(table.name.as_str()).into_bytes());
         }
         if names.is_empty() && (plan.selection.is_all() || !rows.is_empty()) {
             let mut helper = HELPER.to_owned();

@@ -167,31 +167,30 @@ impl Writer<'_> {
 
     /// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
     fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
-        let (begin, pieces, push_piece, end) = match value {
+        type Push = fn(&mut Vec<u8>, &[u8]);
+        let (begin, pieces, push_piece, end): (_, _, Push, _) = match value {
             ValueRef::Text(text) if self.is_utf16 && is_lost_in_utf16(text) => {
                 push_encoded(self.sink.chunk(), text);
                 return Ok(());
             }
-            ValueRef::Blob(bytes) if is_large(value) => {
-                (&b"X'"[..], bytes, push_digits as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
-            }
+            ValueRef::Blob(bytes) if is_large(value) => ("X'", bytes, push_digits, "'"),
             ValueRef::Text(text) if is_large(value) && is_plain(text) => {
-                (&b"'"[..], text, push_doubled as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
+                ("'", text, push_doubled, "'")
             }
             ValueRef::Text(text) if is_large(value) && std::str::from_utf8(text).is_err() => {
-                (&b"CAST(X'"[..], text, push_digits as fn(&mut Vec<u8>, &[u8]), &b"' AS TEXT)"[..])
+                ("CAST(X'", text, push_digits, "' AS TEXT)")
             }
             other => {
                 push_value(self.sink.chunk(), other);
                 return Ok(());
             }
         };
-        self.sink.chunk().extend_from_slice(begin);
+        self.sink.chunk().extend_from_slice(begin.as_bytes());
         for piece in pieces.chunks(PIECE_BYTES) {
             push_piece(self.sink.chunk(), piece);
             self.sink.turn(self.may_go_on)?;
         }
-        self.sink.chunk().extend_from_slice(end);
+        self.sink.chunk().extend_from_slice(end.as_bytes());
         Ok(())
     }
 }
