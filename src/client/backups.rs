@@ -92,7 +92,7 @@ fn ask(is_order: bool, session: &mut Session) -> Result<Value, Failure> {
     if answer.lacks_route() {
         return Err(Failure::refused(format!("the server is too old for this command{advice}")));
     }
-    serde_json::from_slice(&answer.successful()?.bytes()?).map_err(|_| Failure::not_of_this_api())
+    answer.json()
 }
 
 fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
@@ -193,7 +193,7 @@ impl Verify {
         };
         let allowed = duration::print(age_max);
         let text = format!("the newest state {text}, and --max-age is {allowed}. Check the node");
-        Err(Failure::new(Status::NotReady, text))
+        Err(Failure::not_ready(text))
     }
 }
 

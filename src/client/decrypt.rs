@@ -9,9 +9,9 @@ use std::path::Path;
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::local::unwritable;
-use super::private;
 use super::session::Session;
 use super::sidecar::Sidecar;
+use super::{inspect, private};
 use crate::encrypt::{self, KeyError, OpenError};
 use crate::streams;
 
@@ -20,9 +20,8 @@ const COPY_BYTES: usize = 64 << 10;
 
 /// Whether `path` is a regular file that can be read and is encrypted.
 pub(super) fn is_encrypted(path: &Path) -> bool {
-    let mut start = Vec::new();
-    let read = |file: File| file.take(encrypt::START_BYTES as u64).read_to_end(&mut start);
-    path.is_file() && File::open(path).and_then(read).is_ok() && encrypt::is_encrypted(&start)
+    let start = || inspect::start_of(path, encrypt::START_BYTES as u64);
+    path.is_file() && start().is_ok_and(|start| encrypt::is_encrypted(&start))
 }
 
 /// Checks an encrypted file against its sidecar, and decrypts it. Returns `None` for other files.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::local::Local;
 use super::past::Origin;
 use super::screen;
@@ -70,7 +70,7 @@ impl From<DiffError> for Failure {
     fn from(error: DiffError) -> Failure {
         match error {
             DiffError::NoTable(_) => Failure::refused(error.to_string()),
-            DiffError::Unreadable(why) => Failure::new(Status::BadFile, why),
+            DiffError::Unreadable(why) => Failure::bad_file(why),
             DiffError::Output(error) => error.into(),
         }
     }

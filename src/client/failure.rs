@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// The exit status of the program.
@@ -77,6 +78,26 @@ impl Failure {
     /// The command line is invalid.
     pub(super) fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Status::Usage, text)
+    }
+
+    pub(super) fn unreachable(text: impl Into<String>) -> Failure {
+        Failure::new(Status::Unreachable, text)
+    }
+
+    pub(super) fn bad_file(text: impl Into<String>) -> Failure {
+        Failure::new(Status::BadFile, text)
+    }
+
+    pub(super) fn local_file(text: impl Into<String>) -> Failure {
+        Failure::new(Status::LocalFile, text)
+    }
+
+    pub(super) fn unreadable(name: impl fmt::Display, error: &io::Error) -> Failure {
+        Failure::local(format!("cannot read {name}"), error)
+    }
+
+    pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+        Failure::local(format!("cannot write {}", path.display()), error)
     }
 
     /// A local I/O error. `what` names the file and the operation.

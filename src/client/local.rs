@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::connection::{Call, Patience};
 use super::decrypt;
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::past::{Origin, PastState};
@@ -106,7 +106,7 @@ impl Local {
         let (mut reader, mut buffer) = (answer.reader(), vec![0; COPY_BYTES]);
         let cut = |error| {
             let text = format!("the copy of the database was cut short: {error}; try again");
-            Failure::new(Status::Unreachable, text)
+            Failure::unreachable(text)
         };
         while let count @ 1.. = streams::read(&mut reader, &mut buffer).map_err(cut)? {
             file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
@@ -135,8 +135,7 @@ fn refuse_stream(path: &Path) -> Result<(), Failure> {
 /// The failure for a temporary file that cannot be written.
 pub(super) fn unwritable(file: &Unfinished, error: &io::Error) -> Failure {
     let path = file.path().display();
-    let text = format!("cannot write {path}: {error}; set TMPDIR to a folder with room");
-    Failure::new(Status::LocalFile, text)
+    Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
 }
 
 /// What becomes of a database whose indexes disagree with its tables.
@@ -162,7 +161,7 @@ pub(super) fn check_reindexed(
     // An unpacked file is a temporary copy already.
     if found.scratch.is_empty() {
         let (mut file, copy) = inspect::make_scratch(&folder)?;
-        let unreadable = |error| Failure::local(format!("cannot read {name}"), &error);
+        let unreadable = |error| Failure::unreadable(name, &error);
         let mut original = File::open(path).map_err(unreadable)?;
         io::copy(&mut original, &mut file).map_err(|error| unwritable(&copy, &error))?;
         found.contents = copy.path().to_owned();

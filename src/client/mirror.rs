@@ -78,6 +78,15 @@ pub(super) struct Mirror {
     age: bool,
 }
 
+/// The state of a running `mirror`.
+struct Keeper<'a> {
+    file: &'a Path,
+    record: Record,
+    following: Option<Following>,
+    /// Whether the file can be mended, and need not be made anew.
+    is_fit: bool,
+}
+
 /// A file that has a state of the database.
 struct Following {
     file: file::Mirror,
@@ -92,13 +101,13 @@ impl Mirror {
     }
 
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let mut record = Record::claim(&self.file)?;
-        let (mut following, mut failures, mut is_fit) = (None, 0, true);
+        let (record, mut failures) = (Record::claim(&self.file)?, 0);
+        let mut keeper = Keeper { file: &self.file, record, following: None, is_fit: true };
         loop {
             let asked = Instant::now();
-            let pause = match self.step(session, &mut record, &mut following, &mut is_fit) {
+            let pause = match keeper.step(session) {
                 Ok(current) => {
-                    current.inspect(|at| record.note_current(at.elapsed()));
+                    current.inspect(|at| keeper.record.note_current(at.elapsed()));
                     if self.once && current.is_some() {
                         return Ok(());
                     } else if current.is_some() && std::mem::take(&mut failures) > 0 {
@@ -111,7 +120,7 @@ impl Mirror {
                     if self.once || !self.file.exists() || !(is_local || failure.may_pass()) {
                         return Err(failure);
                     } else if failures == 0 {
-                        terminal::warn(format_args!("quorlite: {failure}; still trying"));
+                        terminal::complain(format_args!("{failure}; still trying"));
                     }
                     session.client.move_on();
                     failures += 1;
@@ -122,33 +131,31 @@ impl Mirror {
             std::thread::sleep(pause);
         }
     }
+}
 
+impl Keeper<'_> {
     /// Makes one request. Returns the moment at which the file is now known to have been current.
-    fn step(
-        &self,
-        session: &mut Session,
-        record: &mut Record,
-        following: &mut Option<Following>,
-        is_fit: &mut bool,
-    ) -> Result<Option<Instant>, Failure> {
-        let Some(Following { file, at, compared }) = following else {
+    fn step(&mut self, session: &mut Session) -> Result<Option<Instant>, Failure> {
+        let Some(Following { file, at, compared }) = &mut self.following else {
             let asked = Instant::now();
-            *following = self.compare(session, record, is_fit)?;
-            return Ok(following.as_ref().map(|_| asked));
+            self.following = self.compare(session)?;
+            return Ok(self.following.as_ref().map(|_| asked));
         };
         let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
         let headers = &[("If-Match", format!("\"{}\"", at.text()))];
         let call = Call::get(target).waiting(Patience::Moving(2 * WAIT));
-        let answer = session.client.send(Call { headers, ..call })?;
+        let answer = session.client.send(call.with(headers))?;
         if answer.status != NO_WAY && compared.elapsed() < COMPARE_EVERY {
             let (answered, mut answer) = (Instant::now(), accepted(answer)?);
             match file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader())) {
                 Ok(is_current) => return Ok(is_current.then_some(answered)),
-                Err(MirrorError::Changed | MirrorError::Unusable) => terminal::warn(format_args!(
-                    "quorlite: {}: {}; putting it right",
-                    self.file.display(),
-                    MirrorError::Changed
-                )),
+                Err(MirrorError::Changed | MirrorError::Unusable) => {
+                    terminal::complain(format_args!(
+                        "{}: {}; putting it right",
+                        self.file.display(),
+                        MirrorError::Changed
+                    ));
+                }
                 Err(error) => {
                     // On a full disk, the WAL may hold all the room.
                     file.checkpoint("TRUNCATE").ok();
@@ -156,35 +163,29 @@ impl Mirror {
                 }
             }
         }
-        *is_fit = following.take().is_some_and(|it| it.file.close());
+        self.is_fit = self.following.take().is_some_and(|it| it.file.close());
         Ok(None)
     }
 
     /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
-    fn compare(
-        &self,
-        session: &mut Session,
-        record: &mut Record,
-        is_fit: &mut bool,
-    ) -> Result<Option<Following>, Failure> {
-        if !*is_fit || !self.file.exists() {
-            let following = self.make(session, record)?;
-            *is_fit = true;
+    fn compare(&mut self, session: &mut Session) -> Result<Option<Following>, Failure> {
+        if !self.is_fit || !self.file.exists() {
+            let following = self.make(session)?;
+            self.is_fit = true;
             return Ok(Some(following));
         }
-        let opened = file::Mirror::open(&self.file).and_then(|file| Ok((file.checksums()?, file)));
+        let opened = file::Mirror::open(self.file).and_then(|file| Ok((file.checksums()?, file)));
         let mended = match opened {
             Ok((sums, mut file)) => {
                 let (at, mut answer) = ask_for_delta(session, sums)?;
-                let mended =
-                    file.mend(&mut BufReader::with_capacity(BUFFER_BYTES, answer.reader()));
-                mended.map(|()| Following { file, at, compared: Instant::now() })
+                let mut delta = BufReader::with_capacity(BUFFER_BYTES, answer.reader());
+                file.mend(&mut delta).map(|()| Following { file, at, compared: Instant::now() })
             }
             Err(error) => Err(error),
         };
         match mended {
             Err(MirrorError::Unusable) => {
-                *is_fit = false;
+                self.is_fit = false;
                 Ok(None)
             }
             mended => mended.map(Some).map_err(|error| self.failure(&error)),
@@ -192,11 +193,11 @@ impl Mirror {
     }
 
     /// Makes a new file, which gets its name when it is whole.
-    fn make(&self, session: &mut Session, record: &mut Record) -> Result<Following, Failure> {
+    fn make(&mut self, session: &mut Session) -> Result<Following, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let mut sums = Vec::new();
         delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
-        let path = beside(&self.file, "-mirror-new");
+        let path = beside(self.file, "-mirror-new");
         let (unfinished, mut new) =
             Unfinished::made(&path, || File::create(&path)).map_err(local)?;
         if let Ok(old) = self.file.metadata() {
@@ -216,23 +217,21 @@ impl Mirror {
         }
         durable::sync_open(&new, &path).map_err(local)?;
         drop(new);
-        record.mark(&self.file)?;
+        self.record.mark(self.file)?;
         if self.file.exists() {
             let name = self.file.display();
-            terminal::warn(format_args!(
-                "quorlite: {name} is made anew: its readers must open it again"
-            ));
-            file::Mirror::open(&self.file).map(file::Mirror::retire).ok();
+            terminal::complain(format_args!("{name} is made anew: its readers must open it again"));
+            file::Mirror::open(self.file).map(file::Mirror::retire).ok();
         }
         // The new file must never meet the WAL of the old one.
         let publish = || {
-            let mut old = ["", "-wal", "-shm"].into_iter().map(|ending| beside(&self.file, ending));
+            let mut old = ["", "-wal", "-shm"].into_iter().map(|ending| beside(self.file, ending));
             old.try_for_each(|path| durable::unlink(&path).map(drop))?;
-            fs::rename(&path, &self.file)
+            fs::rename(&path, self.file)
         };
-        unfinished.publish(&self.file, publish).map_err(local)?;
+        unfinished.publish(self.file, publish).map_err(local)?;
         interrupt::forget_published();
-        let file = file::Mirror::open(&self.file).map_err(|error| self.failure(&error))?;
+        let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
         Ok(Following { file, at, compared: Instant::now() })
     }
 

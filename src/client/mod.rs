@@ -80,6 +80,7 @@ mod terminal;
 mod values;
 mod witness;
 
+use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -110,25 +111,7 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let arguments = match Arguments::try_parse_from(&given) {
         Ok(arguments) => arguments,
-        Err(error) if !error.use_stderr() => {
-            let printed = match manual::topic(&given, &error).and_then(pages::find) {
-                Some(page) => io::stdout().write_all(page.text.as_bytes()),
-                None => error.print(),
-            };
-            return status(printed.and_then(|()| io::stdout().flush()).map_err(Failure::from));
-        }
-        Err(error) => {
-            let topic = manual::topic(&given, &error);
-            if let Some(page) = topic.and_then(pages::find) {
-                return status(io::stdout().write_all(page.text.as_bytes()).map_err(Failure::from));
-            }
-            let text = connection::without_users(error).to_string();
-            let mut text = text.strip_prefix("error: ").unwrap_or(&text).trim_end().to_owned();
-            if topic.is_some() {
-                text.push_str(&format!("\n\nPages of the manual:\n{}", pages::topics().trim_end()));
-            }
-            return status(Err(Failure::usage(&text)));
-        }
+        Err(error) => return status(explain(&given, error)),
     };
     let performed = perform(arguments);
     private::leave();
@@ -136,12 +119,27 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     status(performed)
 }
 
+/// Prints the help or the page that was asked for, or fails for a wrong command line.
+fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
+    let topic = manual::topic(given, &error);
+    match topic.and_then(pages::find) {
+        Some(page) => io::stdout().write_all(page.text.as_bytes())?,
+        None if !error.use_stderr() => error.print()?,
+        None => {
+            let text = connection::without_users(error).to_string();
+            let text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
+            let pages = topic.map(|_| format!("\n\nPages of the manual:\n{}", pages::topics()));
+            return Err(Failure::usage(text.to_owned() + pages.unwrap_or_default().trim_end()));
+        }
+    }
+    Ok(io::stdout().flush()?)
+}
+
 /// Prints any failure, and returns the exit status.
 fn status(outcome: Result<(), Failure>) -> ExitCode {
     let Err(failure) = outcome else { return ExitCode::SUCCESS };
     if !failure.text.is_empty() {
-        // An error on stderr cannot be reported.
-        writeln!(io::stderr(), "quorlite: {}", screen::message(&failure)).ok();
+        terminal::complain(&failure);
     }
     failure.status.into()
 }
@@ -161,7 +159,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     extensions::load_for_client()
         .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
     let client = Client::new(Settings::from(&arguments.connection, terminal)?)?;
-    let session = &mut Session::new(client, terminal, output);
+    let session = &mut Session { client, terminal, output, identities: OnceCell::new() };
     match arguments.command {
         None => shell::run_default(arguments.batch, session),
         Some(command) => dispatch(command, session),

@@ -372,7 +372,7 @@ fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
     let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
     if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
         let text = format!("{} exists already: give a new name", found.display());
-        return Err(Failure::new(Status::LocalFile, text));
+        return Err(Failure::local_file(text));
     }
     let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
     let file = std::path::absolute(file).map_err(failed)?;
@@ -414,9 +414,9 @@ impl From<ArchiveError> for Failure {
     fn from(error: ArchiveError) -> Self {
         match error {
             ArchiveError::Usage(text) | ArchiveError::Locked(text) => Self::usage(text),
-            ArchiveError::Target(text) => Self::new(Status::Unreachable, text),
-            ArchiveError::Damaged(text) => Self::new(Status::BadFile, text),
-            ArchiveError::Local(text) => Self::new(Status::LocalFile, text),
+            ArchiveError::Target(text) => Self::unreachable(text),
+            ArchiveError::Damaged(text) => Self::bad_file(text),
+            ArchiveError::Local(text) => Self::local_file(text),
         }
     }
 }

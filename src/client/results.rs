@@ -85,7 +85,7 @@ impl Received {
             if error.is_eof() && self.place.is_later() {
                 self.place.explain(connection::cut_short(self.effect, &"it ends within a result"))
             } else {
-                self.odd(ODD)
+                self.odd(&Failure::not_of_this_api().text)
             }
         })?;
         said.map(|results| results.at(self.place)).map_err(|failure| {
@@ -122,8 +122,6 @@ impl Received {
         })
     }
 }
-
-const ODD: &str = "the answer is not what a server of this API gives; is the port right?";
 
 /// The parsed response to one request, or one part of it.
 #[derive(Debug, Default)]
@@ -260,15 +258,6 @@ impl<'a> Values<'a> {
     /// The rows in order.
     pub(super) fn iter(&self) -> ChunksExact<'_, &'a RawValue> {
         self.cells.chunks_exact(self.width.max(1))
-    }
-}
-
-impl<'v, 'a> IntoIterator for &'v Values<'a> {
-    type Item = &'v [&'a RawValue];
-    type IntoIter = ChunksExact<'v, &'a RawValue>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
     }
 }
 

@@ -103,6 +103,19 @@ pub(super) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, s
     escaped.into()
 }
 
+/// Reads backslash escapes. A letter that `meanings` lacks stands for itself.
+pub(super) fn unescaped<'t>(text: &'t str, meanings: &[(char, char)]) -> Cow<'t, str> {
+    if !text.contains('\\') {
+        return text.into();
+    }
+    let meant = |letter| meanings.iter().find(|it| it.0 == letter).map_or(letter, |it| it.1);
+    let (mut plain, mut letters) = (String::with_capacity(text.len()), text.chars());
+    while let Some(letter) = letters.next() {
+        plain.push(if letter == '\\' { letters.next().map_or(letter, meant) } else { letter });
+    }
+    plain.into()
+}
+
 /// Whether this is a control character other than newline and tab.
 pub(super) fn is_order(letter: char) -> bool {
     letter.is_control() && !matches!(letter, '\n' | '\t')

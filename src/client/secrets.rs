@@ -63,10 +63,9 @@ impl Keygen {
         }
         let shown = self.output.display();
         save(&self.output, &text).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => Failure::new(
-                Status::LocalFile,
-                format!("{shown} exists, and may be the only key to old backups: use another name"),
-            ),
+            io::ErrorKind::AlreadyExists => Failure::local_file(format!(
+                "{shown} exists, and may be the only key to old backups: use another name"
+            )),
             _ => Failure::local(format!("cannot write {shown}"), &error),
         })?;
         terminal.remark(format_args!("The secret key is in {shown}."));

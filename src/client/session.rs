@@ -4,11 +4,9 @@ use std::cell::OnceCell;
 use std::io::{self, BufRead as _, IsTerminal as _, StdoutLock, Write as _};
 
 use super::connection::Client;
-use super::failure::Failure;
-use super::screen::Screen;
+use super::failure::{Failure, Status};
+use super::screen::{self, Screen};
 use super::terminal::Terminal;
-use crate::client::failure::Status;
-use crate::client::screen;
 use crate::encrypt::Identities;
 
 /// The state shared by all commands.
@@ -17,18 +15,10 @@ pub(super) struct Session {
     pub(super) terminal: Terminal,
     /// Standard output; data only.
     pub(super) output: Screen<StdoutLock<'static>>,
-    identities: OnceCell<Identities>,
+    pub(super) identities: OnceCell<Identities>,
 }
 
 impl Session {
-    pub(super) fn new(
-        client: Client,
-        terminal: Terminal,
-        output: Screen<StdoutLock<'static>>,
-    ) -> Session {
-        Session { client, terminal, output, identities: OnceCell::new() }
-    }
-
     /// The secret keys. They are read when first needed, and only once, as a file may be a pipe.
     pub(super) fn identities(&self) -> Result<&Identities, Failure> {
         if let Some(identities) = self.identities.get() {

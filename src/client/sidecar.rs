@@ -13,7 +13,7 @@ use rustix::fs::OFlags;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::terminal::{Progress, Terminal};
 use crate::db::mirror::beside;
 use crate::hex;
@@ -82,25 +82,23 @@ impl Sidecar {
     /// Returns the sidecar, if any, after checking the backup's size and hash against it.
     ///
     /// # Errors
-    /// [`Status::BadFile`] if the backup has changed, which a structural check might miss.
-    /// [`Status::LocalFile`] if it is unreadable.
+    /// `Status::BadFile` if the backup has changed, which a structural check might miss.
+    /// `Status::LocalFile` if it is unreadable.
     pub(super) fn proven(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
         let Some(sidecar) = Sidecar::read(backup) else { return Ok(None) };
         let found = backup.metadata().and_then(|found| {
             Ok(sidecar.fits(found.len()) && sidecar.describes(backup, terminal)?)
         });
-        let unreadable =
-            |error| Failure::local(format!("cannot read {}", backup.display()), &error);
+        let unreadable = |error| Failure::unreadable(backup.display(), &error);
         if found.map_err(unreadable)? {
             return Ok(Some(sidecar));
         }
         let (shown, beside) = (backup.display(), path_of(backup));
-        let text = format!(
+        Err(Failure::bad_file(format!(
             "{shown} is not the file that {0} describes: it has changed since it was taken \
              (remove {0} if that was on purpose)",
             beside.display()
-        );
-        Err(Failure::new(Status::BadFile, text))
+        )))
     }
 
     fn parse(text: &[u8]) -> Option<Sidecar> {
@@ -191,6 +189,7 @@ fn digest(path: &Path, progress: &Progress) -> io::Result<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::failure::Status;
 
     const QUIET: Terminal = Terminal { is_quiet: true };
 

@@ -62,11 +62,6 @@ impl Reason {
             Reason::Unknown => "of-unknown-origin",
         }
     }
-
-    /// Whether the file's sidecar describes it, and so stays with it.
-    fn is_described(self, path: &Path) -> bool {
-        self != Reason::Changed && Sidecar::read(path).is_some()
-    }
 }
 
 impl Old {
@@ -74,17 +69,14 @@ impl Old {
     /// `cluster` is `None` if the server is not quorlited.
     pub(super) fn examine(path: &Path, cluster: Option<&str>, terminal: Terminal) -> Old {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
-        let reason = found.as_ref().and_then(|found| reason(path, found, cluster, terminal));
+        let reason = found.as_ref().and_then(|found| reason(path, found.len(), cluster, terminal));
         Old { path: path.to_owned(), found, reason }
     }
 
-    /// Whether the file was replaced or modified since `look`.
+    /// Whether the file was replaced or modified since `examine`.
     pub(super) fn has_changed(&self) -> bool {
-        let identity = |found: &Metadata| {
-            (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec())
-        };
         let now = fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file);
-        now.as_ref().map(identity) != self.found.as_ref().map(identity)
+        now.as_ref().map(inspect::Mark::of) != self.found.as_ref().map(inspect::Mark::of)
     }
 
     /// Hard-links the file to its new name if it must be kept, so that the target is never missing.
@@ -137,7 +129,8 @@ impl Kept {
             return Err(io::Error::other(text));
         }
         name_also(&self.old, &self.path)?;
-        if self.reason.is_described(&self.old) {
+        // A sidecar stays with the file that it describes.
+        if self.reason != Reason::Changed && Sidecar::read(&self.old).is_some() {
             let (old, new) = self.sidecars();
             name_also(&old, &new).inspect_err(|_| self.take_back())?;
         }
@@ -158,16 +151,11 @@ impl Kept {
 }
 
 /// Why this file must be kept, if it must.
-fn reason(
-    path: &Path,
-    found: &Metadata,
-    cluster: Option<&str>,
-    terminal: Terminal,
-) -> Option<Reason> {
+fn reason(path: &Path, bytes: u64, cluster: Option<&str>, terminal: Terminal) -> Option<Reason> {
     let Some(sidecar) = Sidecar::read(path) else {
         return may_hold_database(path).then_some(Reason::Unknown);
     };
-    if !sidecar.fits(found.len()) || !sidecar.describes(path, terminal).unwrap_or(false) {
+    if !sidecar.fits(bytes) || !sidecar.describes(path, terminal).unwrap_or(false) {
         return may_hold_database(path).then_some(Reason::Changed);
     }
     match (sidecar.etag().and_then(cluster_in), cluster) {

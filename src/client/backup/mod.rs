@@ -10,7 +10,6 @@
 //! | download  | checks of length, digest and first bytes         |
 //! | delta     | builds the backup from an old one                |
 //! | target    | the destination, its lock and the temporary file |
-//! | pipe      | standard output and pipes as the destination     |
 //! | seal      | encrypts the backup                              |
 //! | aside     | preserves files that must not be overwritten     |
 //! | publish   | renames the backup into place; recovers after a kill |
@@ -28,7 +27,6 @@ mod download;
 mod fetch;
 mod names;
 mod options;
-mod pipe;
 mod publish;
 mod report;
 mod retention;

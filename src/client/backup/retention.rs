@@ -8,7 +8,7 @@
 //! Backups are ordered by the sequence numbers in their sidecars, so clock changes do not matter.
 
 use std::borrow::Cow;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
@@ -30,7 +30,6 @@ pub(super) struct Backups<'a> {
 
 struct Backup {
     path: PathBuf,
-    name: OsString,
     bytes: u64,
     modified: SystemTime,
     sidecar: Sidecar,
@@ -86,13 +85,8 @@ impl<'a> Backups<'a> {
             if metadata.is_file()
                 && let Some(sidecar) = Sidecar::read(&path)
             {
-                self.backups.push(Backup {
-                    sidecar,
-                    bytes: metadata.len(),
-                    modified: metadata.modified()?,
-                    name: name.to_owned(),
-                    path,
-                });
+                let (bytes, modified) = (metadata.len(), metadata.modified()?);
+                self.backups.push(Backup { path, bytes, modified, sidecar });
             }
         } else if let Some(of) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
             let of = PathBuf::from(of);
@@ -144,17 +138,9 @@ impl<'a> Backups<'a> {
         let fitting = self.backups.iter().filter(|backup| backup.sidecar.fits(backup.bytes));
         let (own, others): (Vec<_>, Vec<_>) = fitting.partition(|backup| backup.is_of(cluster));
         pruning.others = others.len();
-        let found = own.into_iter().map(|backup| Found {
-            name: backup.name.clone(),
-            sequence: backup.sidecar.sequence(),
-            is_verified: backup.sidecar.is_verified(),
-            modified: backup.modified,
-        });
-        let surplus = surplus(found.collect(), keep);
-        let named = |name: &OsString| self.backups.iter().find(|backup| backup.name == *name);
+        let mut old = surplus(own, keep);
         // Hash the files before taking the lock.
-        let old = surplus.iter().filter_map(named).filter(|backup| backup.is_described(terminal));
-        let old: Vec<&Backup> = old.collect();
+        old.retain(|backup| backup.is_described(terminal));
         let _folder = Folder::lock(self.place.folder());
         let remove = |path: &Path| {
             copies::remove(path)
@@ -177,27 +163,15 @@ impl<'a> Backups<'a> {
     }
 }
 
-/// An existing backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Found {
-    pub(super) name: OsString,
-    /// The sequence number from its sidecar.
-    pub(super) sequence: Option<u64>,
-    pub(super) is_verified: bool,
-    pub(super) modified: SystemTime,
-}
-
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
-pub(super) fn surplus(mut found: Vec<Found>, keep: usize) -> Vec<OsString> {
+fn surplus(mut found: Vec<&Backup>, keep: usize) -> Vec<&Backup> {
     // The name breaks ties.
-    crate::sorting::by(&mut found, |a, b| {
-        (a.sequence, a.modified, &a.name).cmp(&(b.sequence, b.modified, &b.name))
-    });
-    let newest_verified = found.iter().rposition(|backup| backup.is_verified);
+    crate::sorting::by_key(&mut found, |it| (it.sidecar.sequence(), it.modified, it.path.clone()));
+    let newest_verified = found.iter().rposition(|backup| backup.sidecar.is_verified());
     let old = found.len().saturating_sub(keep);
     found.truncate(old);
     let numbered = found.into_iter().enumerate();
-    numbered.filter(|(at, _)| Some(*at) != newest_verified).map(|(_, backup)| backup.name).collect()
+    numbered.filter(|(at, _)| Some(*at) != newest_verified).map(|(_, backup)| backup).collect()
 }
 
 #[cfg(test)]
@@ -206,31 +180,37 @@ mod tests {
 
     use super::*;
 
-    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> Found {
+    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> Backup {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        Found { name: name.into(), sequence, is_verified, modified }
+        let sidecar =
+            Sidecar::new(serde_json::json!({ "sequence": sequence, "verified": is_verified }));
+        Backup { path: name.into(), bytes: 0, modified, sidecar }
+    }
+
+    fn removed(found: &[Backup], keep: usize) -> Vec<&OsStr> {
+        surplus(found.iter().collect(), keep).iter().map(|it| it.path.as_os_str()).collect()
     }
 
     #[test]
     fn the_sequence_decides_and_not_the_clock() {
-        let found = vec![
+        let found = [
             backup("2030", Some(1), true, 900),
             backup("1970", Some(3), true, 1),
             backup("2029", Some(2), true, 800),
         ];
-        assert_eq!(surplus(found.clone(), 1), ["2030", "2029"]);
-        assert_eq!(surplus(found.clone(), 2), ["2030"]);
-        assert!(surplus(found, 3).is_empty());
+        assert_eq!(removed(&found, 1), ["2030", "2029"]);
+        assert_eq!(removed(&found, 2), ["2030"]);
+        assert!(removed(&found, 3).is_empty());
     }
 
     #[test]
     fn the_newest_verified_one_stays() {
-        let found = vec![
+        let found = [
             backup("a", Some(1), true, 1),
             backup("b", Some(2), true, 2),
             backup("c", Some(3), false, 3),
             backup("d", Some(4), false, 4),
         ];
-        assert_eq!(surplus(found, 1), ["a", "c"]);
+        assert_eq!(removed(&found, 1), ["a", "c"]);
     }
 }

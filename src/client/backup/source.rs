@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::client::connection::{BadAddress, Client, Scheme, Settings, read_url};
+use crate::client::connection::{BadAddress, Client, Scheme, Settings, read_url, with_query};
 use crate::client::failure::Failure;
+use crate::client::values::name_of;
 use crate::db::load::LoadError;
 use crate::db::upload;
 
@@ -77,16 +78,6 @@ impl Origin {
     }
 }
 
-impl Origin {
-    /// The read level that sees the backup's data. `None` is the default, which asks the leader.
-    pub(super) fn level(&self) -> Option<&'static str> {
-        match self {
-            Origin::Leader => None,
-            Origin::Any | Origin::Node(..) => Some("none"),
-        }
-    }
-}
-
 impl Form {
     /// Returns an error message if the options are invalid or conflict.
     pub(super) fn fault(&self) -> Option<&'static str> {
@@ -109,17 +100,11 @@ impl Form {
     /// Path and query of the request.
     pub(super) fn request(&self, from: Option<&Origin>, age_max: Option<Duration>) -> String {
         let mut words = Vec::new();
-        match self.format {
-            Format::Binary => {}
-            Format::Delete => words.push("fmt=delete".to_owned()),
-            Format::Sql => words.push("fmt=sql".to_owned()),
+        if self.format != Format::Binary {
+            words.push(format!("fmt={}", name_of(&self.format)));
         }
-        if self.vacuum {
-            words.push("vacuum".to_owned());
-        }
-        if self.compress {
-            words.push("compress".to_owned());
-        }
+        words.extend(self.vacuum.then(|| "vacuum".to_owned()));
+        words.extend(self.compress.then(|| "compress".to_owned()));
         if !self.tables.is_empty() {
             let names = self.tables.iter().map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC));
             let names: Vec<String> = names.map(|name| name.to_string()).collect();
@@ -133,8 +118,7 @@ impl Form {
         if let Some(age_max) = age_max {
             words.push(format!("freshness={}ns&freshness_strict", age_max.as_nanos()));
         }
-        let query = words.join("&");
-        if query.is_empty() { "db/backup".to_owned() } else { format!("db/backup?{query}") }
+        with_query("db/backup", &words)
     }
 
     /// Names the expected file type, for error messages.

@@ -6,7 +6,7 @@
 //! The address of a server: `http://[user:password@]host[:port]`, or just `host:port`.
 
 use std::io::{self, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
 use crate::client::connection::{PORT, Scheme, Settings, host_and_port, without_user};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::streams;
 
 /// Applies to each address of a server.
@@ -73,20 +73,6 @@ enum Body {
     Trailer { is_empty: bool },
 }
 
-/// Resolves the server's host name.
-pub(super) fn resolve(url: &Url) -> Result<Vec<SocketAddr>, Failure> {
-    let found = (url.host.as_str(), url.port).to_socket_addrs();
-    let found: Vec<_> = found
-        .map_err(|error| {
-            Failure::new(Status::Unreachable, format!("cannot find {}: {error}", url.host))
-        })?
-        .collect();
-    if found.is_empty() {
-        return Err(Failure::new(Status::Unreachable, format!("{} has no address", url.host)));
-    }
-    Ok(found)
-}
-
 /// The bytes of a request.
 pub(super) fn request(url: &Url, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = head(url, method, target, body.len() as u64);
@@ -137,11 +123,11 @@ impl Connection {
         let head = self.receive_head()?;
         body.clear();
         self.receive_body(&head, |bytes| {
-            let fits = body.len() + bytes.len() <= BODY_BYTES_MAX;
-            if fits {
-                body.extend_from_slice(bytes);
+            if body.len() + bytes.len() > BODY_BYTES_MAX {
+                return Err(Broken::Malformed("the reply is too large"));
             }
-            if fits { Ok(()) } else { Err(Broken::Malformed("the reply is too large")) }
+            body.extend_from_slice(bytes);
+            Ok(())
         })?;
         Ok(head)
     }
@@ -248,28 +234,20 @@ impl Body {
         input: &[u8],
         take: &mut impl FnMut(&[u8]) -> Result<(), Broken>,
     ) -> Result<usize, Broken> {
-        match self {
-            Body::UntilClosed => {
-                take(input)?;
-                Ok(input.len())
-            }
-            Body::Bytes(left) => {
-                let piece = &input[..shorter(*left, input.len())];
-                take(piece)?;
-                *left -= piece.len() as u64;
-                Ok(piece.len())
-            }
-            Body::Chunk { left } if *left > 2 => {
-                let piece = &input[..shorter(*left - 2, input.len())];
-                take(piece)?;
-                *left -= piece.len() as u64;
-                Ok(piece.len())
-            }
+        let count = match self {
+            Body::UntilClosed => input.len(),
+            Body::Bytes(left) => shorter(*left, input.len()),
+            Body::Chunk { left } if *left > 2 => shorter(*left - 2, input.len()),
             Body::Chunk { .. } | Body::ChunkSize { .. } | Body::Trailer { .. } => {
                 *self = self.after(input[0])?;
-                Ok(1)
+                return Ok(1);
             }
+        };
+        take(&input[..count])?;
+        if let Body::Bytes(left) | Body::Chunk { left } = self {
+            *left -= count as u64;
         }
+        Ok(count)
     }
 
     /// Returns the state after one byte of chunk framing.
@@ -357,9 +335,7 @@ impl Url {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         Ok(Url { host: host.to_owned(), port, authority, authorization: user.map(basic) })
     }
-}
 
-impl Url {
     /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
     pub(super) fn of(settings: &Settings) -> Result<Url, Failure> {
         if settings.scheme != Scheme::Http || settings.prefix != "/" || settings.socket.is_some() {

@@ -107,23 +107,9 @@ pub(super) struct Arguments {
 /// More connections would measure the client rather than the server.
 const CLIENTS_MAX: i64 = 4096;
 
-struct Settings {
-    clients: Vec<usize>,
-    time: Duration,
-    workloads: Vec<&'static Workload>,
-    size: u64,
-    shop: Shop,
-}
-
 impl Arguments {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let settings = Settings {
-            clients: self.clients.iter().copied().map(usize::from).collect(),
-            time: self.seconds,
-            workloads: workload::select(self.workload.as_deref())?,
-            size: self.size,
-            shop: Shop { customers: self.customers },
-        };
+        let workloads = workload::select(self.workload.as_deref())?;
         let url = match &self.url {
             Some(text) => Url::parse(text)?,
             None => Url::of(session.client.settings())?,
@@ -131,45 +117,40 @@ impl Arguments {
         let server = Server::find(url)?;
         let mut lines = Vec::new();
         let progress = Progress(!session.terminal.is_quiet && io::stderr().is_terminal());
-        let measured = measure_all(&server, &settings, &progress, &mut lines);
+        let measured = measure_all(&server, self, &workloads, &progress, &mut lines);
         progress.show("");
         // Even after a failure, drop the tables and show the results so far.
-        let cleaned = clean_up(&server, &settings);
+        let cleaned = clean_up(&server, &workloads);
         let output = &mut session.output;
         if self.json {
-            let seconds = settings.time.as_secs_f64();
-            report::write_json(output, &server.url.authority, seconds, &lines)?;
+            report::write_json(output, &server.url.authority, self.seconds.as_secs_f64(), &lines)?;
         } else {
             report::write_tables(output, &lines)?;
         }
         measured.and(cleaned)?;
         let failed: Vec<_> = lines.iter().filter_map(Line::failed).collect();
-        match failed.first() {
-            None => Ok(()),
-            Some(first) => {
-                let text = format!("nothing succeeded in {} of the lines", failed.len());
-                Err(Failure::new(*first, text))
-            }
-        }
+        let Some(first) = failed.first() else { return Ok(()) };
+        Err(Failure::new(*first, format!("nothing succeeded in {} of the lines", failed.len())))
     }
 }
 
 fn measure_all(
     server: &Server,
-    settings: &Settings,
+    settings: &Arguments,
+    workloads: &[&Workload],
     progress: &Progress,
     lines: &mut Vec<Line>,
 ) -> Result<(), Failure> {
     let (mut ready, mut foreign_keys) = (None, None);
-    for workload in &settings.workloads {
+    for workload in workloads {
         let is_copy = matches!(workload.kind, Kind::Backup(_) | Kind::Load);
         let clients = if is_copy { &[1] } else { settings.clients.as_slice() };
-        for &clients in clients {
+        for clients in clients.iter().copied().map(usize::from) {
             let need = workload.need();
             if need == Need::Empty || ready != Some(need) {
                 progress.show(&format!("{}: preparing", workload.name));
                 foreign_keys = if need == Need::Shop {
-                    Some(server.open_shop(settings.shop)?)
+                    Some(server.open_shop(Shop { customers: settings.customers })?)
                 } else {
                     server.prepare(need, settings.size)?;
                     None
@@ -184,8 +165,8 @@ fn measure_all(
 }
 
 /// Drops the tables of the selected workloads, and no others.
-fn clean_up(server: &Server, settings: &Settings) -> Result<(), Failure> {
-    let needs = || settings.workloads.iter().map(|workload| workload.need());
+fn clean_up(server: &Server, workloads: &[&Workload]) -> Result<(), Failure> {
+    let needs = || workloads.iter().map(|workload| workload.need());
     let table = if needs().any(|need| need != Need::Shop) { server.clean_up() } else { Ok(()) };
     let shop = if needs().any(|need| need == Need::Shop) { server.close_shop() } else { Ok(()) };
     table.and(shop)
@@ -194,33 +175,26 @@ fn clean_up(server: &Server, settings: &Settings) -> Result<(), Failure> {
 /// Measures one line. Its `number` keeps it from asking for the rows that earlier ones have cached.
 fn measure(
     server: &Server,
-    settings: &Settings,
+    settings: &Arguments,
     workload: &Workload,
     clients: usize,
     number: usize,
     foreign_keys: Option<bool>,
 ) -> Result<Line, Failure> {
-    let workload_name = workload.name;
+    let shop = Shop { customers: settings.customers };
     let figures = match workload.kind {
         Kind::Backup(parameters) => copies::measure_backup(server, parameters)?,
         Kind::Load => copies::measure_load(server)?,
         kind => {
             let requests = match kind {
                 Kind::Shop(action) => Requests::Made(&move |client, count| {
-                    settings.shop.request(&server.url, action, [number, client, count])
+                    shop.request(&server.url, action, [number, client, count])
                 }),
                 _ => Requests::Prebuilt(&workload.requests(&server.url)),
             };
-            let plan = rounds::Plan {
-                server,
-                requests,
-                is_bulk: matches!(kind, Kind::Bulk | Kind::HranaBulk | Kind::Shop(_)),
-                is_transaction: kind == Kind::HranaTransaction,
-                clients,
-                time: settings.time,
-            };
+            let plan = rounds::Plan { server, requests, kind, clients, time: settings.seconds };
             return Ok(Line::Requests {
-                workload: workload_name,
+                workload: workload.name,
                 clients,
                 rows_per_request: workload.rows_per_request(),
                 foreign_keys,
@@ -228,7 +202,7 @@ fn measure(
             });
         }
     };
-    Ok(Line::Copies { workload: workload_name, figures })
+    Ok(Line::Copies { workload: workload.name, figures })
 }
 
 fn read_seconds(text: &str) -> Result<Duration, BadValue> {

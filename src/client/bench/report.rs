@@ -116,12 +116,6 @@ pub(super) fn write_json(
 
 fn to_json(line: &Line) -> Value {
     let errors = line.errors();
-    let errors = json!({
-        "status": errors.status,
-        "sql": errors.sql,
-        "broken": errors.broken,
-        "first": errors.first,
-    });
     let mut fields = match line {
         Line::Requests { workload, clients, rows_per_request, figures, .. } => json!({
             "workload": workload,
@@ -165,26 +159,15 @@ fn write_columns(
         cells.chain([headings[column].len()]).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..headings.len()).map(width).collect();
-    write_row(output, &widths, headings.iter().copied())?;
-    for row in rows {
-        write_row(output, &widths, row.iter().map(String::as_str))?;
-    }
-    Ok(())
-}
-
-fn write_row<'a>(
-    output: &mut dyn Write,
-    widths: &[usize],
-    cells: impl Iterator<Item = &'a str>,
-) -> io::Result<()> {
-    for (column, (cell, &width)) in cells.zip(widths).enumerate() {
-        if column == 0 {
-            write!(output, "{cell:<width$}")?;
-        } else {
+    let headings = headings.iter().map(|&heading| heading.to_owned()).collect();
+    for row in [&headings].into_iter().chain(rows) {
+        write!(output, "{:<1$}", row[0], widths[0])?;
+        for (cell, width) in row.iter().zip(&widths).skip(1) {
             write!(output, "  {cell:>width$}")?;
         }
+        writeln!(output)?;
     }
-    writeln!(output)
+    Ok(())
 }
 
 #[cfg(test)]

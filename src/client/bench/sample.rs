@@ -20,7 +20,7 @@ pub(super) struct Histogram {
 }
 
 /// Error counts by kind.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Errors {
     /// Replies whose status was not 200.
     pub(super) status: u64,

@@ -124,6 +124,13 @@ pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failu
     Ok(ALL.iter().filter(is_meant).collect())
 }
 
+impl Kind {
+    /// Whether a reply has several results, of which any may have failed.
+    pub(super) fn has_several_results(self) -> bool {
+        matches!(self, Kind::Bulk | Kind::HranaBulk | Kind::HranaTransaction | Kind::Shop(_))
+    }
+}
+
 impl Workload {
     fn is_meant_by(&self, name: &str) -> bool {
         let rest = self.name.strip_prefix(name);

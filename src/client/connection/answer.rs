@@ -69,6 +69,11 @@ impl Answer {
         read.map(|_| bytes).map_err(|error| cut_short(effect, &error))
     }
 
+    /// Fails on an error response, and parses the body of any other.
+    pub(in crate::client) fn json(self) -> Result<Value, Failure> {
+        serde_json::from_slice(&self.successful()?.bytes()?).map_err(|_| Failure::not_of_this_api())
+    }
+
     /// Returns a function that reads more of the body.
     pub(in crate::client) fn into_source(
         self,
@@ -146,9 +151,7 @@ impl Answer {
 pub(in crate::client) fn cut_short(effect: Effect, why: &dyn Display) -> Failure {
     match effect {
         Effect::Some => lost::unknown(&why.to_string()),
-        Effect::None => {
-            Failure::new(Status::Unreachable, format!("the answer was cut short: {why}"))
-        }
+        Effect::None => Failure::unreachable(format!("the answer was cut short: {why}")),
     }
 }
 

@@ -19,7 +19,7 @@ use super::answer::{self, Answer, TOO_MANY};
 use super::lost::{self, Lost};
 use super::settings::{Scheme, Settings};
 use super::wire::{Local, Watch, Wire};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::interrupt::Doubt;
 use crate::streams;
 use crate::{duration, outbound, proxy, tls};
@@ -105,6 +105,10 @@ impl<'a> Call<'a> {
         Self { method: "POST", target, headers: &[], body, effect, patience: Patience::Whole }
     }
 
+    pub(in crate::client) fn with(self, headers: &'a [(&'static str, String)]) -> Self {
+        Self { headers, ..self }
+    }
+
     pub(in crate::client) fn waiting(self, patience: Patience) -> Self {
         Self { patience, ..self }
     }
@@ -143,7 +147,7 @@ impl Client {
         let config =
             outbound::config().timeout_connect(Some(CONNECT_MAX)).max_idle_age(IDLE_MAX).build();
         let wire = Arc::new(Wire::default());
-        let layer = tls::Layer::new(&settings.trust())
+        let layer = tls::Layer::new(&settings.trust)
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
         let chain = Local(settings.socket.clone(), outbound::connector(layer))
             .chain(Watch(Arc::clone(&wire)));
@@ -177,6 +181,11 @@ impl Client {
         self.send(Call::get(target))
     }
 
+    /// Sends a GET request, and parses the JSON of a successful response.
+    pub(in crate::client) fn fetch(&mut self, target: &str) -> Result<serde_json::Value, Failure> {
+        self.get(target)?.json()
+    }
+
     /// Sends JSON.
     pub(in crate::client) fn post(
         &mut self,
@@ -192,7 +201,7 @@ impl Client {
     /// same address can cause that status.
     ///
     /// # Errors
-    /// [`Status::Unreachable`] if no node took the request, [`Status::Unknown`] if one may have.
+    /// `Status::Unreachable` if no node took the request, `Status::Unknown` if one may have.
     /// HTTP errors are returned as `Ok`; see [`Answer::successful`].
     pub(in crate::client) fn send(&mut self, mut call: Call<'_>) -> Result<Answer, Failure> {
         let mut left = match call.patience {
@@ -282,7 +291,7 @@ impl Client {
             [reason] => format!("cannot reach {reason}"),
             reasons => format!("cannot reach any node: {}", reasons.join("; ")),
         };
-        Err(Failure::new(Status::Unreachable, text))
+        Err(Failure::unreachable(text))
     }
 
     fn follow(&self, node: &str, call: &mut Call<'_>) -> Result<Answer, Lost> {
@@ -319,24 +328,23 @@ impl Client {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
             request = request.header("Authorization", format!("Basic {encoded}"));
         }
+        let unread = |error| Lost::Here(Failure::local("cannot read the data to send", &error));
         let terms = (call.patience, call.effect);
         let is_bare = matches!(call.body, Body::Empty) && call.effect == Effect::Some;
         let _doubt = is_bare.then(Doubt::begin);
-        let (kind, mut source) = match &mut call.body {
+        let (kind, inner, length): (_, Box<dyn Read + '_>, _) = match &mut call.body {
             Body::Empty => return self.run(request, SendBody::none(), url, terms),
-            Body::Json(bytes) => (
-                "application/json",
-                self.source(Box::new(*bytes), Some(bytes.len() as u64), call.effect),
-            ),
+            Body::Json(bytes) => ("application/json", Box::new(*bytes), Some(bytes.len() as u64)),
             Body::Stream(open) => {
-                let (opened, length) = open().map_err(|error| {
-                    Lost::Here(Failure::local("cannot read the data to send", &error))
-                })?;
+                let (opened, length) = open().map_err(unread)?;
                 // Lets the server refuse before the upload starts.
                 request = request.header("Expect", "100-continue");
-                ("application/octet-stream", self.source(opened, length, call.effect))
+                ("application/octet-stream", opened, length)
             }
         };
+        let (wire, effect, doubt) = (&*self.wire, call.effect, None);
+        let mut source =
+            Source { inner, length, wire, read: 0, is_whole: false, effect, doubt, failed: None };
         request = request.header("Content-Type", kind);
         if let Some(length) = source.length {
             request = request.header("Content-Length", length);
@@ -355,21 +363,9 @@ impl Client {
         });
         match source.failed {
             // The server cannot have taken a body that ends too early.
-            Some(error) if answered.is_err() => {
-                Err(Lost::Here(Failure::local("cannot read the data to send", &error)))
-            }
+            Some(error) if answered.is_err() => Err(unread(error)),
             _ => answered,
         }
-    }
-
-    fn source<'a>(
-        &'a self,
-        inner: Box<dyn Read + 'a>,
-        length: Option<u64>,
-        effect: Effect,
-    ) -> Source<'a> {
-        let (wire, doubt) = (&*self.wire, None);
-        Source { inner, length, wire, read: 0, is_whole: false, effect, doubt, failed: None }
     }
 
     fn run(

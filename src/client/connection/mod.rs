@@ -22,7 +22,7 @@ mod sources;
 mod tests;
 mod wire;
 
-pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url};
+pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url, with_query};
 pub(super) use answer::{Answer, cut_short};
 pub(super) use client::{Body, Call, Client, Effect, Opened, Patience};
 pub(super) use lost::{leaves_open, unknown};

@@ -54,8 +54,7 @@ pub(super) fn complete(
 
 fn read(path: &Path) -> Result<String, Failure> {
     let what = || format!("cannot read the password from {}", path.display());
-    let file = File::open(path).map_err(|error| Failure::local(what(), &error))?;
-    first_line(file).map_err(|error| Failure::local(what(), &error))
+    File::open(path).and_then(first_line).map_err(|error| Failure::local(what(), &error))
 }
 
 /// Reads the first line, without its line ending.

@@ -144,7 +144,7 @@ pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     match guard(i32::try_from(line).unwrap_or(0), &mut command, times) {
         Ok(status) => ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX)),
         Err(error) => {
-            terminal::warn(format_args!("quorlite: cannot run {}: {error}", program.display()));
+            terminal::complain(format_args!("cannot run {}: {error}", program.display()));
             ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
         }
     }

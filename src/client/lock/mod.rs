@@ -179,7 +179,7 @@ impl Held {
         while let Err(failure) = self.claim.release(session) {
             if began.elapsed() >= RELEASE_MAX.min(self.end().saturating_sub(uptime())) {
                 let text = "the lock is not released, and is free when its lease ends";
-                return terminal::warn(format_args!("quorlite: {text}: {failure}"));
+                return terminal::complain(format_args!("{text}: {failure}"));
             }
             session.client.move_on();
             sleep(RETRY_AFTER);

@@ -13,7 +13,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::{fetch, read};
 use crate::backup;
 use crate::client::connection::{Answer, Body, Call, Effect};
 use crate::client::failure::Failure;
@@ -21,6 +20,7 @@ use crate::client::local::Local;
 use crate::client::past::{self, Origin};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
+use crate::db::scrub::Finding;
 use crate::stop::Stop;
 
 /// The request for the node's scrub state.
@@ -64,7 +64,7 @@ impl Scrub {
             text(&report["comparison"]["result"])
         )?;
         for finding in report["findings"].as_array().into_iter().flatten() {
-            writeln!(session.output, "{}", finding_line(finding))?;
+            writeln!(session.output, "{}", finding_of(finding))?;
         }
         session.output.flush()?;
         damage(&state)?;
@@ -84,7 +84,7 @@ impl Repair {
         }
         let state = loop {
             sleep(POLL_EVERY);
-            let state = fetch(&mut session.client, STATE)?;
+            let state = session.client.fetch(STATE)?;
             if state["repairing"] == false {
                 break state;
             }
@@ -100,11 +100,11 @@ impl Repair {
 
 /// Runs a scrub to its end, and returns the node's state after it.
 fn scrub(session: &mut Session) -> Result<Value, Failure> {
-    let before = fetch(&mut session.client, STATE)?["finished"].as_u64();
+    let before = session.client.fetch(STATE)?["finished"].as_u64();
     session.client.stay();
     begin(session, "scrub")?;
     loop {
-        let state = fetch(&mut session.client, STATE)?;
+        let state = session.client.fetch(STATE)?;
         if state["finished"].as_u64() > before {
             return Ok(state);
         }
@@ -132,7 +132,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
         let answer =
             failure.is_none().then(|| post(session, "repair/page", Body::Json(body.as_bytes())));
         let answer =
-            answer.and_then(|it| it.and_then(read).map_err(|why| failure = Some(why)).ok());
+            answer.and_then(|it| it.and_then(Answer::json).map_err(|why| failure = Some(why)).ok());
         answer.is_some_and(|answer| answer["healed"] == true)
     };
     if let Some(copy) = &copy {
@@ -141,12 +141,8 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     } else {
         let (scratch, _removed) = past::scratch_in(&inspect::scratch_folder())?;
         let place = (scratch.as_path(), &Stop::default());
-        let unread = backup::offer_targets(
-            (&locations, state["applied"].as_u64().unwrap_or(u64::MAX)),
-            place,
-            &mut wanted,
-            &mut offer,
-        );
+        let applied = state["applied"].as_u64().unwrap_or(u64::MAX);
+        let unread = backup::offer_targets((&locations, applied), place, &mut wanted, &mut offer);
         is_unread = !unread.is_empty();
         unread.into_iter().for_each(terminal::warn);
     }
@@ -165,7 +161,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let (mut state, until) = (scrub(session)?, Instant::now() + LIFT_MAX);
     while damage(&state).is_err() && Instant::now() < until {
         sleep(POLL_EVERY);
-        state = fetch(&mut session.client, STATE)?;
+        state = session.client.fetch(STATE)?;
     }
     damage(&state)
 }
@@ -208,14 +204,10 @@ fn others(comparison: &Value) -> Result<(), Failure> {
     }
 }
 
-fn finding_line(finding: &Value) -> String {
-    let place = match (finding["page"].as_u64(), finding["table"].as_str()) {
-        (Some(page), Some(table)) => format!("page {page} (table {table}): "),
-        (Some(page), None) => format!("page {page}: "),
-        (None, Some(table)) => format!("table {table}: "),
-        (None, None) => String::new(),
-    };
-    place + text(&finding["what"])
+fn finding_of(finding: &Value) -> Finding {
+    let page = finding["page"].as_u64().and_then(|page| page.try_into().ok());
+    let table = finding["table"].as_str().map(str::to_owned);
+    Finding { page, table, what: text(&finding["what"]).to_owned() }
 }
 
 fn text(value: &Value) -> &str {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{fetch, raw, read};
+use super::raw;
 use crate::client::connection::{Body, Call, Effect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
@@ -69,7 +69,7 @@ pub(in crate::client) struct Snapshot {
 impl Remove {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         // Servers report success for an unknown id, so catch typos here.
-        match fetch(&mut session.client, MEMBERS) {
+        match session.client.fetch(MEMBERS) {
             Ok(members) if !has_member(&members, &self.id) => {
                 let text =
                     format!("the cluster has no node {} (see quorlite nodes --all)", self.id);
@@ -103,16 +103,14 @@ impl Stepdown {
         let target = if self.wait { "leader?wait" } else { "leader" };
         let body = self.id.as_ref().map_or_else(|| json!({}), |id| json!({ "id": id }));
         let before = if self.wait { leader(session)? } else { None };
-        order(session, "POST", target, &body)?;
-        let Some(mut before) = before else { return Ok(()) };
-        for _ in 0..PASSED_ON_MAX {
-            let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
+        let Some(mut leader) = before else { return order(session, "POST", target, &body) };
+        for _ in 0..=PASSED_ON_MAX {
             order(session, "POST", target, &body)?;
-            before = third;
+            let Some(third) = self.wait_for_other(session, &leader)? else { return Ok(()) };
+            leader = third;
         }
-        let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
-        let text = format!("the node {third} was elected instead (see quorlite nodes)");
-        Err(Failure::new(Status::NotReady, text))
+        let text = format!("the node {leader} was elected instead (see quorlite nodes)");
+        Err(Failure::not_ready(text))
     }
 
     /// Polls until the current node knows the new leader. It may learn later than other nodes.
@@ -136,7 +134,7 @@ impl Stepdown {
             if began.elapsed() >= time {
                 let text =
                     "the stepdown was accepted, but no other node leads yet (see quorlite leader)";
-                return Err(Failure::new(Status::NotReady, text));
+                return Err(Failure::not_ready(text));
             }
             sleep(POLL_EVERY);
         }
@@ -145,7 +143,7 @@ impl Stepdown {
 
 /// Returns the leader's id, or `None` if the user lacks the permission.
 fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
-    match fetch(&mut session.client, "leader") {
+    match session.client.fetch("leader") {
         Ok(leader) => {
             leader["id"].as_str().map(|id| Some(id.to_owned())).ok_or_else(Failure::not_of_this_api)
         }
@@ -246,19 +244,19 @@ fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
     if answer.status == 404 {
         return Err(Failure::refused(format!("{step} needs Quorlite 0.3.0 or later on this node")));
     }
-    let plan = read(answer.successful()?)?;
+    let plan = answer.json()?;
     plan["refusal"].as_str().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
 /// Gives the order, waits until the node has carried it out, and returns the node's acceptance.
 fn take_step(session: &mut Session, step: &str, wait: Duration) -> Result<Value, Failure> {
-    let accepted = read(session.client.post(step, b"", Effect::Some)?.successful()?)?;
+    let accepted = session.client.post(step, b"", Effect::Some)?.json()?;
     let _spinner = session.terminal.waiting("waiting for the node");
     let began = Instant::now();
     while began.elapsed() < wait {
         sleep(STEP_POLL_EVERY);
         // The node does not answer while it starts again.
-        let Ok(state) = fetch(&mut session.client, step) else { continue };
+        let Ok(state) = session.client.fetch(step) else { continue };
         match state["progress"].as_str() {
             Some("running") => {}
             Some("done") => return Ok(accepted),

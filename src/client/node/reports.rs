@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::{fetch, raw};
+use super::raw;
 use crate::api::LEADS;
 use crate::client::connection::{Call, Patience};
 use crate::client::failure::{self, Failure};
@@ -61,7 +61,7 @@ pub(in crate::client) struct Leader {}
 
 impl Nodes {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let mut answer = fetch(&mut session.client, "nodes?ver=2&nonvoters")?;
+        let mut answer = session.client.fetch("nodes?ver=2&nonvoters")?;
         let Value::Array(mut nodes) = answer["nodes"].take() else {
             return Err(Failure::refused("this server does not list its nodes"));
         };
@@ -124,7 +124,7 @@ fn bad_disks(nodes: &[Value]) -> Option<String> {
 
 impl Leader {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let leader = fetch(&mut session.client, "leader")?;
+        let leader = session.client.fetch("leader")?;
         let unknown = || Failure::not_ready("the server does not say who leads");
         let id = leader["id"].as_str().ok_or_else(unknown)?;
         Ok(writeln!(session.output, "{id} {}", raw_or_dash(&leader["api_addr"]))?)
@@ -143,19 +143,11 @@ fn write_table(output: &mut dyn Write, nodes: &[Value]) -> Result<(), Failure> {
             row.push(cell);
         }
     }
-    let mut widths = [0; 8];
+    let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
+    let padded =
+        |(at, cell): (usize, &String)| cell.clone() + &" ".repeat(width(at) - cell.width() + 2);
     for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.width().max(*width);
-        }
-    }
-    for row in &rows {
-        let mut line = String::new();
-        for (cell, width) in row.iter().zip(widths) {
-            line.push_str(cell);
-            line.push_str(&" ".repeat(width - cell.width() + 2));
-        }
-        writeln!(output, "{}", line.trim_end())?;
+        writeln!(output, "{}", row.iter().enumerate().map(padded).collect::<String>().trim_end())?;
     }
     Ok(())
 }
@@ -207,7 +199,7 @@ enum StatusFormat {
 
 impl Status {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let status = fetch(&mut session.client, "status")?;
+        let status = session.client.fetch("status")?;
         let mut chosen = Vec::new();
         for key in &self.keys {
             let value = find(&status, key);
@@ -328,9 +320,7 @@ impl Ready {
             }
             // An older server ignores the parameter, but its status tells.
             let is_settled = !self.leader || report.ends_with(LEADS.as_bytes());
-            if is_settled
-                || fetch(&mut session.client, "status")?["store"]["raft"]["state"] == "Leader"
-            {
+            if is_settled || session.client.fetch("status")?["store"]["raft"]["state"] == "Leader" {
                 return Ok(());
             }
             return Err(Failure::not_ready("this node is not the leader"));

@@ -4,7 +4,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -100,35 +99,34 @@ impl<'a> Cell<'a> {
             Cell::Number(text) | Cell::Other(text) => text.into(),
             Cell::Text(text) => text,
             Cell::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
-            Cell::Blob(bytes) => byte_list(&bytes).into(),
+            // `[0 255]`, as Go prints bytes.
+            Cell::Blob(bytes) => format!("{bytes:?}").replace(',', "").into(),
         }
     }
 }
 
-/// `[0 255]`, as Go prints bytes.
-fn byte_list(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 4 + 2);
-    text.push('[');
-    for (place, byte) in bytes.iter().enumerate() {
-        if place > 0 {
-            text.push(' ');
-        }
-        text.push_str(&byte.to_string());
-    }
-    text.push(']');
-    text
-}
+const REPLACED: &str = "has U+FFFD, which may stand for bytes that are not UTF-8";
 
 /// How the output may differ from the stored values.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(in crate::client) enum Loss<'r> {
     /// Exact values were asked for, but the server did not give the bytes of a text in this column.
+    #[error(
+        "column {0:?} {REPLACED}: \"quorlite query\" gets them from an upgraded server, or with \
+         --in from a backup"
+    )]
     Bytes(&'r str),
     /// Exact values were asked for, but the server is too old to confirm them.
+    #[error(
+        "this server does not confirm exact values, so 2.0 may be 2 and infinity may be text: \
+         upgrade it, or query a backup with --in"
+    )]
     OldServer,
     /// The format has no place for bytes that are not UTF-8, and this column may have some.
+    #[error("column {0:?} {REPLACED}: --format insert and --format jsonl --stored keep them")]
     Replaced(&'r str),
     /// JSON Lines is read by `import`, which cannot undo the rewriting of this column.
+    #[error("the values of column {0:?} are rewritten: for an exact copy, add --stored")]
     Rewritten(&'r str),
 }
 
@@ -155,30 +153,5 @@ impl<'r> Loss<'r> {
     /// Whether the user asked for exact values, and so must hear of this even with `--quiet`.
     pub(in crate::client) fn breaks_promise(&self) -> bool {
         matches!(self, Loss::Bytes(_) | Loss::OldServer)
-    }
-}
-
-impl fmt::Display for Loss<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let replaced = "has U+FFFD, which may stand for bytes that are not UTF-8";
-        match self {
-            Loss::Bytes(column) => write!(
-                f,
-                "column {column:?} {replaced}: \"quorlite query\" gets them from an upgraded \
-                 server, or with --in from a backup"
-            ),
-            Loss::OldServer => f.write_str(
-                "this server does not confirm exact values, so 2.0 may be 2 and infinity may be \
-                 text: upgrade it, or query a backup with --in",
-            ),
-            Loss::Replaced(column) => write!(
-                f,
-                "column {column:?} {replaced}: --format insert and --format jsonl --stored keep them"
-            ),
-            Loss::Rewritten(column) => write!(
-                f,
-                "the values of column {column:?} are rewritten: for an exact copy, add --stored"
-            ),
-        }
     }
 }

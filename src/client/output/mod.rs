@@ -19,11 +19,13 @@ use std::io::{self, Write};
 use super::results::Rows;
 
 pub(super) use cell::{Cell, Loss};
+pub(super) use insert::insert_head;
 
 /// How rows are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
     /// Aligned columns with a border, as rqlite's shell draws them
+    #[default]
     Table,
     /// Separated by commas, quoted where needed; NULL is nothing, and empty text is ""
     Csv,
@@ -42,7 +44,7 @@ pub(super) enum Format {
 }
 
 /// An output format and its options.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Style {
     pub(super) format: Format,
     /// Whether to print column names. `None` is the format's default. JSON and `line` always do.

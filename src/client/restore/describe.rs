@@ -63,12 +63,11 @@ impl Description<'_> {
         }
         line("taken at", &self.taken())?;
         line("checks passed", &self.checks().join(", "))?;
-        line("holds", &sizes(totals(self.elements)))?;
+        line("holds", &sizes(self.elements))?;
         if let Some(live) = self.live {
             let index = live.raft_index.map(|index| format!(" at raft index {index}"));
             let index = index.unwrap_or_default();
-            let sizes = sizes(live.totals());
-            line("live", &format_args!("{sizes} on {}{index}", live.node))?;
+            line("live", &format_args!("{} on {}{index}", sizes(&live.elements), live.node))?;
         }
         self.write_tables(output)?;
         if self.live.is_some() { self.write_differences(output) } else { Ok(()) }
@@ -175,12 +174,8 @@ impl Description<'_> {
             };
         };
         let mut text = sidecar.taken_at().unwrap_or("unknown").to_owned();
-        if let Some(index) = sidecar.raft_index() {
-            text += &format!(", raft index {index}");
-        }
-        if let Some(node) = sidecar.node() {
-            text += &format!(", from {node}");
-        }
+        text.extend(sidecar.raft_index().map(|index| format!(", raft index {index}")));
+        text.extend(sidecar.node().map(|node| format!(", from {node}")));
         text + &format!(", says {}", self.sidecar_name())
     }
 
@@ -207,11 +202,8 @@ impl Description<'_> {
     /// Returns the first table of an SQL file if all its tables exist in the live database.
     fn obstacle(&self) -> Option<&str> {
         let live = self.live.filter(|_| self.found.kind == Kind::Script)?;
-        let tables: Vec<Pair<'_>> = pairs(self.elements, &live.elements)
-            .into_iter()
-            .filter(|pair| pair.kind == "table" && pair.file.is_some())
-            .collect();
-        let is_all = tables.iter().all(|pair| pair.live.is_some());
+        let lacks = |pair: &Pair<'_>| pair.kind == "table" && pair.live.is_none();
+        let is_all = !pairs(self.elements, &live.elements).iter().any(lacks);
         let first = self.elements.iter().find(|element| element.kind == "table")?;
         is_all.then_some(first.name.as_str())
     }
@@ -320,12 +312,6 @@ pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
     Ok(Live { node, raft_index, user_version, application_id, elements })
 }
 
-impl Live {
-    pub(super) fn totals(&self) -> (usize, u64) {
-        totals(&self.elements)
-    }
-}
-
 /// Returns the number of tables and their total row count.
 pub(super) fn totals(elements: &[Element]) -> (usize, u64) {
     let tables = elements.iter().filter(|element| element.kind == "table");
@@ -335,7 +321,8 @@ pub(super) fn totals(elements: &[Element]) -> (usize, u64) {
 }
 
 /// Formats totals as `2 tables, 1 row`.
-pub(super) fn sizes((tables, rows): (usize, u64)) -> String {
+pub(super) fn sizes(elements: &[Element]) -> String {
+    let (tables, rows) = totals(elements);
     let ending = |is_one: bool| if is_one { "" } else { "s" };
     format!("{tables} table{}, {rows} row{}", ending(tables == 1), ending(rows == 1))
 }
@@ -347,8 +334,7 @@ fn index(client: &mut Client) -> Option<u64> {
     answer.header("x-quorlite-raft-index")?.parse().ok()
 }
 
-fn query(client: &mut Client, statements: &[impl AsRef<str>]) -> Result<Vec<u8>, Failure> {
-    let statements: Vec<&str> = statements.iter().map(AsRef::as_ref).collect();
+fn query(client: &mut Client, statements: &[impl serde::Serialize]) -> Result<Vec<u8>, Failure> {
     let body = json!(statements).to_string();
     client.post("db/query", body.as_bytes(), Effect::None)?.successful()?.bytes()
 }

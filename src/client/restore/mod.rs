@@ -11,7 +11,7 @@
 //! | undo     | the `undo` command                        |
 
 mod describe;
-pub(super) mod source;
+mod source;
 mod table;
 mod undo;
 pub(super) mod upload;
@@ -41,7 +41,6 @@ use crate::past::{Fetched, Point};
 pub(super) use source::Source;
 pub(super) use table::Vouching;
 pub(super) use undo::Undo;
-pub(super) use upload::transfer;
 
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
@@ -196,39 +195,28 @@ impl Restore {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
-            let Common { yes, json, .. } = self.common;
-            let tables = table::Tables {
-                names: &self.tables,
-                dry_run: self.dry_run,
-                only_missing: self.only_missing,
-                choices: self.vouching.choices(),
-                yes,
-                json,
-            };
             let mut local = Local::verified(file, self.broken(), session)?;
             local.name = name;
-            return tables.restore(&local, session);
+            return self.restore_tables(&local, session);
         }
         let source = Source::of(file)?.named(name);
         if self.dry_run {
             return self.describe(source, session);
         }
-        let is_stdin = source.is_stdin();
         let source = source.decrypted(!self.common.no_verify, session)?;
-        let spooled = (self.reindex && matches!(source, Source::Stream(_))).then(|| spool(&source));
+        let spooled = (self.reindex && source.path().is_none()).then(|| spool(&source));
         let spooled = spooled.transpose()?;
         let source = source.replaced(spooled.as_ref().map(Unfinished::path))?;
         let mut found = self.common.verify(&source, self.broken(), session)?;
         let mended = found.as_mut().filter(|found| found.index_damage.is_some());
         let mended = mended.and_then(|found| found.scratch.pop());
         let source = source.replaced(mended.as_ref().map(Unfinished::path))?;
-        let kind = self.common.confirm(&source, is_stdin, found, session)?;
+        let kind = self.common.confirm(&source, found, session)?;
         let started = Instant::now();
-        let (client, terminal) = (&mut session.client, session.terminal);
         let sent = if self.delta {
-            upload::send_delta(client, origin, &source, terminal)?
+            upload::send_delta(session, origin, &source)?
         } else {
-            upload::send(client, &ancestry::target("db/load", origin), &source, terminal)?
+            upload::send(session, &ancestry::target("db/load", origin), &source)?
         };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
@@ -237,34 +225,26 @@ impl Restore {
     }
 
     fn describe(&self, source: Source, session: &mut Session) -> Result<(), Failure> {
-        let name = source.name();
-        let modified = match &source {
-            Source::File(kept) => describe::modified(kept.path()),
-            Source::Stream(_) => None,
-        };
-        let source = &source.decrypted(true, session)?;
-        let (path, _spooled) = match source {
-            Source::File(kept) => (kept.path().to_owned(), None),
-            Source::Stream(_) => {
-                let spooled = spool(source)?;
-                (spooled.path().to_owned(), Some(spooled))
-            }
-        };
-        let sidecar = match source.clear() {
+        let modified = source.path().and_then(describe::modified);
+        let source = source.decrypted(true, session)?;
+        let spooled = source.path().is_none().then(|| spool(&source)).transpose()?;
+        let path = source.path().or(spooled.as_ref().map(Unfinished::path));
+        let (name, path) = (&source.name, path.expect("a stream is spooled"));
+        let sidecar = match &source.clear {
             Some(clear) => clear.sidecar.clone(),
-            None => Sidecar::proven(&path, session.terminal)?,
+            None => Sidecar::proven(path, session.terminal)?,
         };
         let found =
-            local::check_reindexed(&name, &path, self.broken(), session.terminal).map_err(hint)?;
+            local::check_reindexed(name, path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
         let live = (!self.offline).then(|| describe::ask(&mut session.client)).transpose();
         let description = Description {
-            name: &name,
+            name,
             found: &found,
             elements: &elements,
             sidecar: sidecar.as_ref(),
             modified,
-            is_encrypted: source.clear().is_some(),
+            is_encrypted: source.clear.is_some(),
             live: live.as_ref().ok().and_then(Option::as_ref),
         };
         if self.common.json {
@@ -280,19 +260,16 @@ impl Restore {
 impl Boot {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let source = Source::of(&self.file)?;
-        let is_stdin = source.is_stdin();
         let source = source.decrypted(!self.common.no_verify, session)?;
         let found = self.common.verify(&source, Broken::Refuse, session)?;
         if found.as_ref().is_some_and(|found| found.kind != Kind::Database) {
-            let text =
-                format!("{}: a node boots from SQLite files only; use restore", source.name());
-            return Err(Failure::new(Status::BadFile, text));
+            let text = format!("{}: a node boots from SQLite files only; use restore", source.name);
+            return Err(Failure::bad_file(text));
         }
-        let kind = self.common.confirm(&source, is_stdin, found, session)?;
+        let kind = self.common.confirm(&source, found, session)?;
         let started = Instant::now();
         let target = ancestry::target("boot", &ancestry::of(&self.file));
-        let Sent { answer, bytes } =
-            upload::send(&mut session.client, &target, &source, session.terminal)?;
+        let Sent { answer, bytes } = upload::send(session, &target, &source)?;
         let said = answer.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::not_of_this_api());
@@ -310,26 +287,19 @@ impl Common {
         broken: Broken,
         session: &Session,
     ) -> Result<Option<Found>, Failure> {
-        let Source::File(kept) = source else { return Ok(None) };
-        let path = kept.path();
-        if self.no_verify {
-            return Ok(None);
-        }
+        let Some(path) = source.path().filter(|_| !self.no_verify) else { return Ok(None) };
         Sidecar::proven(path, session.terminal)?;
-        local::check_reindexed(&source.name(), path, broken, session.terminal)
-            .map(Some)
-            .map_err(hint)
+        local::check_reindexed(&source.name, path, broken, session.terminal).map(Some).map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
     fn confirm(
         &self,
         source: &Source,
-        is_stdin: bool,
         found: Option<Found>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if !is_stdin && !self.yes && super::session::has_listener()? {
+        if !source.is_stdin && !self.yes && super::session::has_listener()? {
             ask(source, found.as_ref(), session)?;
         }
         Ok(found.map(|found| found.kind))
@@ -337,7 +307,7 @@ impl Common {
 
     fn report(&self, source: &Source, done: &Done, session: &mut Session) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
-        let (name, node) = (source.name(), session.client.node());
+        let (name, node) = (&source.name, session.client.node());
         if self.json {
             let is_database = done.kind.map(|kind| kind == Kind::Database);
             let object = json!({
@@ -361,14 +331,14 @@ impl Common {
 
 /// Describes what will be replaced and waits for a yes.
 fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
-    let sizes = |totals| format!(" ({})", describe::sizes(totals));
+    let sizes = |elements: &[_]| format!(" ({})", describe::sizes(elements));
     let live =
-        describe::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
+        describe::ask(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
     let held = match found {
-        Some(found) => sizes(describe::totals(&found.elements()?)),
+        Some(found) => sizes(&found.elements()?),
         None => String::new(),
     };
-    let (name, node) = (source.name(), session.client.node());
+    let (name, node) = (&source.name, session.client.node());
     let what = match found.map(|found| found.kind) {
         Some(Kind::Script) => {
             format!("This runs {name}{held} in the database of {node}{live}.")
@@ -393,7 +363,7 @@ fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Fai
             Outcome::Failed(why) => {
                 let is_database = kind == Some(Kind::Database);
                 let status = if is_database { Status::BadFile } else { Status::Refused };
-                let text = format!("{}: {why}; nothing of it was kept", source.name());
+                let text = format!("{}: {why}; nothing of it was kept", source.name);
                 return Err(Failure::new(status, text));
             }
             Outcome::Done(done) if done.rows_affected.is_some() => {
@@ -434,7 +404,7 @@ fn hint(failure: Failure) -> Failure {
 fn spool(source: &Source) -> Result<Unfinished, Failure> {
     let (mut file, unfinished) = inspect::make_scratch(&inspect::scratch_folder())?;
     let unreadable =
-        |error: io::Error| Failure::local(format!("cannot copy {}", source.name()), &error);
+        |error: io::Error| Failure::local(format!("cannot copy {}", source.name), &error);
     let (mut reader, _) = source.open().map_err(unreadable)?;
     io::copy(&mut reader, &mut file).map_err(unreadable)?;
     Ok(unfinished)

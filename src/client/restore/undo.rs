@@ -69,10 +69,8 @@ impl Undo {
 /// Loads the previous database, if it is still the one with this tag.
 fn load(tag: String, session: &mut Session) -> Result<(), Failure> {
     let _waiting = session.terminal.waiting("the server loads it");
-    let sent = session.client.send(Call {
-        headers: &[("If-Match", tag)],
-        ..Call::post("db/undo", Body::Empty, Effect::Some).waiting(Patience::Moving(WORK_MAX))
-    });
+    let call = Call::post("db/undo", Body::Empty, Effect::Some).waiting(Patience::Moving(WORK_MAX));
+    let sent = session.client.send(call.with(&[("If-Match", tag)]));
     sent.and_then(|answer| answer.successful()?.bytes()).map(drop).map_err(|mut failure| {
         if failure.status == Status::Unknown {
             failure.text += "; look at the data first, because a second undo reverses the first";

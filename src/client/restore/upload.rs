@@ -18,6 +18,7 @@ use super::source::Source;
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Opened, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::Unfinished;
+use crate::client::session::Session;
 use crate::client::terminal::{Progress, Terminal, Waiting};
 use crate::client::{ancestry, inspect};
 use crate::db::delta::{self, Checksums};
@@ -53,12 +54,11 @@ pub(in crate::client) struct Sent {
 
 /// Uploads `source` to `target` and fails on an error status.
 pub(in crate::client) fn send(
-    client: &mut Client,
+    session: &mut Session,
     target: &str,
     source: &Source,
-    terminal: Terminal,
 ) -> Result<Sent, Failure> {
-    accepted(transfer(client, target, source, b"", terminal)?, source)
+    accepted(transfer(session, target, source, b"")?, source)
 }
 
 /// Fails if the server refused the upload of `source`.
@@ -66,20 +66,22 @@ pub(super) fn accepted(sent: Sent, source: &Source) -> Result<Sent, Failure> {
     let answer = judge(sent.answer).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
-        let text = format!("{}: it is empty, nothing was changed", source.name());
-        return Err(Failure::new(Status::BadFile, text));
+        return Err(Failure::bad_file(format!(
+            "{}: it is empty, nothing was changed",
+            source.name
+        )));
     }
     Ok(Sent { answer, ..sent })
 }
 
 /// Uploads `source` followed by `tail`. The caller must check the response status.
 pub(in crate::client) fn transfer(
-    client: &mut Client,
+    session: &mut Session,
     target: &str,
     source: &Source,
     tail: &[u8],
-    terminal: Terminal,
 ) -> Result<Sent, Failure> {
+    let Session { client, terminal, .. } = session;
     let bytes = Rc::new(Cell::new(0));
     let broken = Rc::new(RefCell::new(None));
     let mut open = || {
@@ -91,7 +93,7 @@ pub(in crate::client) fn transfer(
         let moving = Moving {
             reader: Box::new(reader.chain(io::Cursor::new(tail.to_vec()))),
             left: length,
-            terminal,
+            terminal: *terminal,
             progress,
             waiting: None,
             broken: Rc::clone(&broken),
@@ -99,13 +101,11 @@ pub(in crate::client) fn transfer(
         };
         Ok::<Opened, io::Error>((Box::new(moving), length))
     };
-    let sent = client.send(
-        Call::post(target, Body::Stream(&mut open), Effect::Some)
-            .waiting(Patience::Moving(WORK_MAX)),
-    );
+    let call = Call::post(target, Body::Stream(&mut open), Effect::Some);
+    let sent = client.send(call.waiting(Patience::Moving(WORK_MAX)));
     // A partial upload was not applied, whatever the response says.
     if let Some(error) = broken.take() {
-        let what = format!("cannot read {}, nothing was changed", source.name());
+        let what = format!("cannot read {}, nothing was changed", source.name);
         return Err(Failure::local(what, &error));
     }
     let answer = sent.map_err(|failure| explain(failure, source))?;
@@ -116,7 +116,7 @@ pub(in crate::client) fn transfer(
 pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
     let (status, text) = (failure.status, failure.text);
     let text = match status {
-        Status::BadFile => format!("{}: {text}", source.name()),
+        Status::BadFile => format!("{}: {text}", source.name),
         Status::Unreachable => format!("{text}; nothing was changed"),
         Status::Unknown => format!("{text}; compare it with \"quorlite restore --dry-run\""),
         _ => text,
@@ -138,10 +138,10 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
                  directly"
             )),
             (400 | 413 | 415 | 422, _) if failure.status == Status::Refused => {
-                Failure::new(Status::BadFile, failure.text)
+                Failure::bad_file(failure.text)
             }
             // `/boot` returns these for a very short file and on a cluster.
-            (503, "EOF") => Failure::new(Status::BadFile, "the file is too short for a database"),
+            (503, "EOF") => Failure::bad_file("the file is too short for a database"),
             (503, "not single-node") => {
                 Failure::refused("not single-node: on a cluster use \"quorlite restore\"")
             }
@@ -194,29 +194,23 @@ enum Stop {
 
 /// Loads `source` by a delta, or else uploads all of it. Fails on an error status.
 pub(super) fn send_delta(
-    client: &mut Client,
+    session: &mut Session,
     origin: &Lineage,
     source: &Source,
-    terminal: Terminal,
 ) -> Result<Sent, Failure> {
-    match patch(client, &ancestry::target("db/patch", origin), source, terminal) {
+    match patch(session, &ancestry::target("db/patch", origin), source) {
         Ok(sent) => accepted(sent, source),
         Err(Stop::Whole(why)) => {
-            terminal.remark(format_args!("{why}, so the whole file is sent"));
-            send(client, &ancestry::target("db/load", origin), source, terminal)
+            session.terminal.remark(format_args!("{why}, so the whole file is sent"));
+            send(session, &ancestry::target("db/load", origin), source)
         }
         Err(Stop::Failed(failure)) => Err(failure),
     }
 }
 
-fn patch(
-    client: &mut Client,
-    target: &str,
-    source: &Source,
-    terminal: Terminal,
-) -> Result<Sent, Stop> {
-    let name = source.name();
-    if matches!(source, Source::Stream(_)) {
+fn patch(session: &mut Session, target: &str, source: &Source) -> Result<Sent, Stop> {
+    let name = &source.name;
+    if source.path().is_none() {
         return Err(Stop::Whole(format!("{name} can be read only once")));
     }
     let unmade = |error| Stop::Whole(format!("cannot make a delta of {name} ({error})"));
@@ -225,14 +219,14 @@ fn patch(
         return Err(Stop::Whole(format!("{name} is no plain SQLite file")));
     }
     for _ in 0..ATTEMPTS {
-        let waiting = terminal.waiting("comparing");
-        let Some(spooled) = spool(checksums(client, source)?, source).map_err(unmade)? else {
+        let waiting = session.terminal.waiting("comparing");
+        let live = checksums(&mut session.client, source)?;
+        let Some(spooled) = spool(live, source).map_err(unmade)? else {
             return Err(Stop::Whole(format!("{name} has nothing in common with the database")));
         };
         drop(waiting);
         let delta = Source::at(spooled.path()).map_err(unmade)?;
-        let sent = transfer(client, target, &delta, b"", terminal);
-        let sent = sent.map_err(Stop::Failed)?;
+        let sent = transfer(session, target, &delta, b"").map_err(Stop::Failed)?;
         if sent.answer.lacks_route() {
             return Err(Stop::Whole(NO_DELTAS.to_owned()));
         }

@@ -19,7 +19,7 @@ use super::commands::{self, COMMANDS};
 use super::options::MODES;
 use crate::client::connection::{Client, Effect, Settings};
 use crate::client::failure::Failure;
-use crate::client::results::{Outcome, Results, Rows};
+use crate::client::results::{Outcome, Results};
 use crate::client::terminal::Terminal;
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
@@ -194,9 +194,8 @@ fn complete_sql(typed: &str, sql: &str, columns: &Columns) -> (usize, Vec<String
 /// Whether the cursor is in a literal, a quoted name or a comment.
 fn is_inside(last: &Token<'_>) -> bool {
     match last.kind {
-        Kind::Text | Kind::Quoted => true,
+        Kind::Text | Kind::Quoted | Kind::Value => true,
         Kind::Blank => last.text.starts_with("--") || last.text.starts_with("/*"),
-        Kind::Value => true,
         Kind::Word | Kind::Sign => false,
     }
 }
@@ -245,15 +244,11 @@ impl Names {
         Names { settings, columns: Columns::new(), asked: None }
     }
 
-    /// Invalidates the cache and switches to `node`.
-    pub(super) fn forget(&mut self, node: &str) {
-        self.settings.nodes = vec![node.to_owned()];
-        self.asked = None;
-    }
-
-    /// Whether the cache is for `node`.
-    pub(super) fn are_of(&self, node: &str) -> bool {
-        self.settings.nodes.iter().all(|used| used == node)
+    /// Switches to `node`. Invalidates the cache if that is another one, or if it `is_stale`.
+    pub(super) fn follow(&mut self, node: &str, is_stale: bool) {
+        if is_stale || self.settings.nodes != [node] {
+            (self.settings.nodes, self.asked) = (vec![node.to_owned()], None);
+        }
     }
 
     /// Returns the names, fetching them if the cache has expired.
@@ -273,21 +268,15 @@ fn fetch(settings: Settings) -> Result<Columns, Failure> {
     let bytes = answer.bytes()?;
     let mut columns = Columns::new();
     for outcome in Results::parse(&bytes)?.results {
-        match outcome {
-            Outcome::Rows(rows) => take(&mut columns, &rows),
-            Outcome::Done(_) | Outcome::Failed(_) => {}
+        let Outcome::Rows(rows) = outcome else { continue };
+        for row in rows.values.iter() {
+            let mut cells = row.iter().map(|it| serde_json::from_str::<Option<String>>(it.get()));
+            if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {
+                columns.entry(table).or_default().extend(column);
+            }
         }
     }
     Ok(columns)
-}
-
-fn take(columns: &mut Columns, rows: &Rows<'_>) {
-    for row in &rows.values {
-        let mut cells = row.iter().map(|cell| serde_json::from_str::<Option<String>>(cell.get()));
-        if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {
-            columns.entry(table).or_default().extend(column);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -21,9 +21,9 @@ use rustyline::history::MemHistory;
 use rustyline::{CompletionType, Config, Editor};
 
 use super::completion::{Assistant, Names};
-use super::{Shell, commands, script};
-use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
+use super::{Shell, script};
+use crate::client::failure::Failure;
+use crate::client::{interrupt, screen};
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::db::splitter::Splitter;
@@ -47,16 +47,21 @@ type Lines = Editor<Assistant, MemHistory>;
 pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     interrupt::restore_terminal_at_end();
     let history = History::of_environment();
-    let mut lines = open(shell, &history)?;
+    let mut lines = open(shell, &history).map_err(|error| broken(&error))?;
     while !shell.is_over {
         shell.session.output.flush()?;
-        forget_stale_names(shell, &mut lines);
+        if let Some(assistant) = lines.helper_mut() {
+            let is_stale = std::mem::take(&mut shell.is_schema_changed);
+            assistant.names.get_mut().follow(shell.session.client.node(), is_stale);
+        }
         let Some(text) = read(&mut lines, &shell.prompt())? else { break };
         let text = text.trim();
         if text.is_empty() {
             continue;
         }
-        remember(&mut lines, &history, text)?;
+        lines.add_history_entry(text).map_err(|error| broken(&error))?;
+        // Saving history is best effort.
+        history.add(text).ok();
         let answered = if text.contains('\n') {
             script::run(shell, &mut text.as_bytes(), "the input")
         } else {
@@ -69,7 +74,7 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn open(shell: &Shell<'_>, history: &History) -> Result<Lines, Failure> {
+fn open(shell: &Shell<'_>, history: &History) -> rustyline::Result<Lines> {
     let client = &shell.session.client;
     let assistant = Assistant {
         names: RefCell::new(Names::new(client.settings(), client.node())),
@@ -77,32 +82,19 @@ fn open(shell: &Shell<'_>, history: &History) -> Result<Lines, Failure> {
         is_line_empty: Cell::new(true),
     };
     let config = Config::builder().completion_type(CompletionType::List).build();
-    let mut lines =
-        Lines::with_history(config, MemHistory::new()).map_err(|error| broken(&error))?;
-    lines.set_max_history_size(history.entries_max().max(1)).map_err(|error| broken(&error))?;
+    let mut lines = Lines::with_history(config, MemHistory::new())?;
+    lines.set_max_history_size(history.entries_max.max(1))?;
     // Serial consoles get no more control sequences than needed.
     lines.enable_synchronized_output(false);
     lines.set_helper(Some(assistant));
     for entry in history.entries() {
-        lines.add_history_entry(entry).map_err(|error| broken(&error))?;
+        lines.add_history_entry(entry)?;
     }
     Ok(lines)
 }
 
 fn broken(error: &ReadlineError) -> Failure {
-    Failure::new(Status::LocalFile, format!("cannot read from the terminal: {error}"))
-}
-
-/// Invalidates the completion cache if the schema or the node may have changed.
-fn forget_stale_names(shell: &mut Shell<'_>, lines: &mut Lines) {
-    let node = shell.session.client.node();
-    if let Some(assistant) = lines.helper_mut() {
-        let mut names = assistant.names.borrow_mut();
-        if shell.is_schema_changed || !names.are_of(node) {
-            names.forget(node);
-        }
-    }
-    shell.is_schema_changed = false;
+    Failure::local_file(format!("cannot read from the terminal: {error}"))
 }
 
 /// The next statement or dot-command; `None` ends the session.
@@ -137,10 +129,7 @@ fn read(lines: &mut Lines, prompt: &str) -> Result<Option<String>, Failure> {
 }
 
 fn is_whole(text: &str) -> bool {
-    let line = text.trim();
-    line.starts_with('.')
-        || commands::find(line).is_some()
-        || !(is_incomplete(text) || may_get_where(text))
+    script::may_be_command(text) || !(is_incomplete(text) || may_get_where(text))
 }
 
 /// Whether the last statement changes all rows of a table and has no semicolon yet.
@@ -172,13 +161,6 @@ fn verb(token: Token<'_>) -> Option<bool> {
     is_one(&others).then_some(false)
 }
 
-fn remember(lines: &mut Lines, history: &History, text: &str) -> Result<(), Failure> {
-    lines.add_history_entry(text).map_err(|error| broken(&error))?;
-    // Saving history is best effort.
-    history.add(text).ok();
-    Ok(())
-}
-
 /// The history file.
 #[derive(Debug)]
 pub(super) struct History {
@@ -205,10 +187,6 @@ impl History {
             fs::remove_file(path).ok();
         }
         History { path: None, entries_max }
-    }
-
-    pub(super) fn entries_max(&self) -> usize {
-        self.entries_max
     }
 
     /// All entries, the oldest first; none where they cannot be read.
@@ -257,19 +235,7 @@ fn escape(line: &str) -> String {
 }
 
 fn unescape(line: &str) -> String {
-    let mut plain = String::with_capacity(line.len());
-    let mut letters = line.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\\' => match letters.next() {
-                Some('n') => plain.push('\n'),
-                Some(other) => plain.push(other),
-                None => plain.push('\\'),
-            },
-            letter => plain.push(letter),
-        }
-    }
-    plain
+    screen::unescaped(line, &[('n', '\n')]).into_owned()
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@
 //!
 //! | file         | purpose                                       |
 //! |--------------|-----------------------------------------------|
-//! | `modes`      | the loop of each mode                         |
 //! | `commands`   | the table of dot-commands, and `.help`        |
 //! | `options`    | settings                                      |
 //! | `statement`  | runs SQL and prints results; the session and its transaction |
@@ -28,23 +27,20 @@ mod commands;
 mod completion;
 mod editor;
 mod files;
-mod modes;
 mod node;
 mod options;
 mod script;
 mod statement;
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, BufReader, IsTerminal as _, Write as _};
 
 use self::options::Options;
 use super::connection::{Answer, Body, Call, Effect};
 use super::failure::{Failure, Status};
-use super::screen;
 use super::session::Session;
+use super::sql_text::SqlText;
 use super::stream::{Stream, Switch};
-use super::terminal;
-
-pub(super) use modes::{run, run_default};
+use super::{screen, sql, terminal};
 
 /// The state of a shell session.
 struct Shell<'s> {
@@ -79,11 +75,14 @@ enum Manner {
 }
 
 /// The error of a statement or dot-command.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Trouble {
+    #[error(transparent)]
     Sql(Failure),
-    Other(Failure),
+    #[error(transparent)]
+    Other(#[from] Failure),
     /// The server has no sessions, so the statement waits until the rest of its file is checked.
+    #[error("this {}", statement::NO_SESSIONS)]
     Unchecked,
 }
 
@@ -92,14 +91,13 @@ type Outcome = Result<(), Trouble>;
 
 impl<'s> Shell<'s> {
     fn new(session: &'s mut Session, manner: Manner) -> Shell<'s> {
-        let options = Options::default();
         Shell {
             session,
             stream: Stream::worded(explain),
             has_failed_transaction: false,
             is_checked: false,
             switch: Switch::default(),
-            options,
+            options: Options::default(),
             manner,
             is_over: false,
             depth: 0,
@@ -173,7 +171,7 @@ impl<'s> Shell<'s> {
                 self.session.terminal.remark(failure);
                 format!("{mark} no host available to perform the request")
             }
-            other => format!("{mark} {}", Failure::from(other)),
+            other => format!("{mark} {other}"),
         };
         Ok(writeln!(self.session.output, "{}", screen::message(text))?)
     }
@@ -230,12 +228,6 @@ impl Trouble {
     }
 }
 
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Trouble {
-        Trouble::Other(failure)
-    }
-}
-
 impl From<io::Error> for Trouble {
     fn from(error: io::Error) -> Trouble {
         Trouble::Other(error.into())
@@ -246,7 +238,7 @@ impl From<Trouble> for Failure {
     fn from(trouble: Trouble) -> Failure {
         match trouble {
             Trouble::Sql(failure) | Trouble::Other(failure) => failure,
-            Trouble::Unchecked => Failure::refused(format!("this {}", statement::NO_SESSIONS)),
+            Trouble::Unchecked => Failure::refused(trouble.to_string()),
         }
     }
 }
@@ -254,4 +246,60 @@ impl From<Trouble> for Failure {
 /// An argument that is missing or wrong, in rqlite's words.
 fn usage(text: impl Into<String>) -> Trouble {
     Trouble::Other(Failure::usage(text))
+}
+
+/// Runs the shell when no command is given.
+pub(super) fn run_default(is_batch: bool, session: &mut Session) -> Result<(), Failure> {
+    if is_batch {
+        return batch(session);
+    }
+    if has_person() { on_terminal(session) } else { piped(session) }
+}
+
+/// `quorlite shell`.
+pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
+    if has_person() { on_terminal(session) } else { batch(session) }
+}
+
+fn has_person() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
+fn on_terminal(session: &mut Session) -> Result<(), Failure> {
+    let mut shell = Shell::new(session, Manner::Lenient);
+    if let Err(failure) = shell.welcome() {
+        let status = failure.status;
+        shell.complain(Trouble::Other(failure))?;
+        return Err(Failure::silent(status));
+    }
+    editor::run(&mut shell)?;
+    shell.farewell()
+}
+
+fn piped(session: &mut Session) -> Result<(), Failure> {
+    let mut shell = Shell::new(session, Manner::Lenient);
+    if let Err(failure) = shell.welcome() {
+        return shell.complain(Trouble::Other(failure));
+    }
+    let mut lines = script::Lines::of_stdin();
+    while !shell.is_over {
+        let prompt = shell.prompt();
+        shell.session.output.write_all(prompt.as_bytes())?;
+        shell.session.output.flush()?;
+        let next = lines.next().map_err(|error| sql::unreadable("standard input", &error))?;
+        let Some((_, text)) = next else { break };
+        if let Err(trouble) = shell.answer(&text) {
+            shell.complain(trouble)?;
+        }
+    }
+    shell.farewell()?;
+    // Status 0 would make the rows before an error look like a whole result.
+    shell.incomplete.map_or(Ok(()), |status| Err(Failure::silent(status)))
+}
+
+fn batch(session: &mut Session) -> Result<(), Failure> {
+    let mut shell = Shell::new(session, Manner::Strict);
+    let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
+    shell.run_input(|shell| script::run(shell, &mut input, "standard input"))?;
+    shell.leave().map_or(Ok(()), |text| Err(Failure::refused(text)))
 }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -37,7 +36,7 @@ pub(super) fn nodes(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 fn print(shell: &mut Shell<'_>, target: &str) -> Outcome {
     let bytes = shell.get(target)?.bytes()?;
     let members: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
-    Ok(write_tree(&mut shell.session.output, &members)?)
+    Ok(write_tree(&mut shell.session.output, &members, 0)?)
 }
 
 pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -48,9 +47,9 @@ pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
         members.is_some_and(|all| all.get("leader").is_some_and(|is| is.get() == "true"))
     });
     if nodes.is_empty() {
-        return Err(Failure::new(Status::NotReady, "no leader found").into());
+        return Err(Failure::not_ready("no leader found").into());
     }
-    Ok(write_tree(&mut shell.session.output, &nodes)?)
+    Ok(write_tree(&mut shell.session.output, &nodes, 0)?)
 }
 
 pub(super) fn ready(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -120,9 +119,8 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     }
     let bytes = shell.get("nodes?nonvoters")?.bytes()?;
     let nodes: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
-    let path = Path::new(argument);
-    let failed = |error: &io::Error| Failure::local(path.display(), error);
-    let mut file = BufWriter::new(File::create(path).map_err(|error| failed(&error))?);
+    let failed = |error| Failure::local(argument, &error);
+    let mut file = BufWriter::new(File::create(argument).map_err(failed)?);
     for node in nodes.values() {
         let members: Members<'_> = serde_json::from_str(node.get()).map_err(odd)?;
         // An unreachable node has no API address.
@@ -132,16 +130,16 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
             Ok(settings) => settings,
             Err(why) => {
                 writeln!(file, "\n{SYSDUMP_RULE}\nURL: {url}\nStatus: not asked: {why}\n")
-                    .map_err(|error| failed(&error))?;
+                    .map_err(failed)?;
                 continue;
             }
         };
         let mut client = Client::new(settings)?;
         for target in SYSDUMP_TARGETS {
-            dump(&mut client, &url, target, &mut file).map_err(|error| failed(&error))?;
+            dump(&mut client, &url, target, &mut file).map_err(failed)?;
         }
     }
-    Ok(file.flush().map_err(|error| failed(&error))?)
+    Ok(file.flush().map_err(failed)?)
 }
 
 /// Returns the current settings for the node at `url`, or the reason to skip it.
@@ -183,67 +181,40 @@ fn dump(client: &mut Client, url: &str, target: &str, file: &mut dyn Write) -> i
 
 fn odd(_: serde_json::Error) -> Trouble {
     let text = "the answer is not what a server of this API gives";
-    Failure::new(Status::Refused, text).into()
+    Failure::refused(text).into()
 }
 
 /// An object's members. Values stay raw to keep all digits.
 pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// A JSON value, parsed one level deep.
-enum Value<'a> {
-    Null,
-    Object(Members<'a>),
-    Array(Vec<&'a RawValue>),
-    Text(String),
-    /// Numbers, true and false.
-    Plain(&'a str),
-}
-
 /// Writes one line per member and indents nested objects. Omits null members.
-fn write_tree(output: &mut dyn Write, members: &Members<'_>) -> io::Result<()> {
-    write_at(output, members, 0)
-}
-
-fn write_at(output: &mut dyn Write, members: &Members<'_>, depth: usize) -> io::Result<()> {
-    let indent = 2 * depth;
+fn write_tree(output: &mut dyn Write, members: &Members<'_>, indent: usize) -> io::Result<()> {
     for (key, value) in members {
-        match read(value)? {
-            Value::Null => {}
-            Value::Object(inner) => {
-                writeln!(output, "{:indent$}{key}:", "")?;
-                write_at(output, &inner, depth + 1)?;
-            }
-            other => writeln!(output, "{:indent$}{key}: {}", "", flat(&other)?)?,
+        if value.get().starts_with('{') {
+            writeln!(output, "{:indent$}{key}:", "")?;
+            write_tree(output, &serde_json::from_str(value.get())?, indent + 2)?;
+        } else if value.get() != "null" {
+            writeln!(output, "{:indent$}{key}: {}", "", flat(value)?)?;
         }
     }
     Ok(())
 }
 
-fn read(value: &RawValue) -> serde_json::Result<Value<'_>> {
+fn flat(value: &RawValue) -> serde_json::Result<String> {
     let text = value.get();
     Ok(match text.as_bytes().first() {
-        Some(b'{') => Value::Object(serde_json::from_str(text)?),
-        Some(b'[') => Value::Array(serde_json::from_str(text)?),
-        Some(b'"') => Value::Text(serde_json::from_str(text)?),
-        Some(b'n') => Value::Null,
-        Some(_) | None => Value::Plain(text),
-    })
-}
-
-fn flat(value: &Value<'_>) -> serde_json::Result<String> {
-    let inner = |raw: &&RawValue| read(raw).and_then(|value| flat(&value));
-    Ok(match value {
-        Value::Null => "<nil>".to_owned(),
-        Value::Text(text) => text.clone(),
-        Value::Plain(text) => (*text).to_owned(),
-        Value::Array(values) => {
-            format!("[{}]", values.iter().map(inner).collect::<Result<Vec<_>, _>>()?.join(" "))
+        Some(b'n') => "<nil>".to_owned(),
+        Some(b'"') => serde_json::from_str(text)?,
+        Some(b'[') => {
+            let values = serde_json::from_str::<Vec<_>>(text)?.into_iter().map(flat);
+            format!("[{}]", values.collect::<serde_json::Result<Vec<_>>>()?.join(" "))
         }
-        Value::Object(members) => {
-            let pair = |(key, raw): (&String, &&RawValue)| Ok(format!("{key}:{}", inner(raw)?));
-            let pairs = members.iter().map(pair).collect::<serde_json::Result<Vec<_>>>()?;
-            format!("map[{}]", pairs.join(" "))
+        Some(b'{') => {
+            let members: Members<'_> = serde_json::from_str(text)?;
+            let pairs = members.iter().map(|(key, raw)| Ok(format!("{key}:{}", flat(raw)?)));
+            format!("map[{}]", pairs.collect::<serde_json::Result<Vec<_>>>()?.join(" "))
         }
+        Some(_) | None => text.to_owned(),
     })
 }
 
@@ -272,7 +243,7 @@ mod tests {
         let json = r#"{"b": {"d": 1.50, "c": "x y", "e": {}}, "a": [], "n": null,
             "f": [{"k": [1, null, true], "j": "v"}, "w"], "g": 9007199254740993}"#;
         let mut found = Vec::new();
-        write_tree(&mut found, &serde_json::from_str(json).unwrap()).unwrap();
+        write_tree(&mut found, &serde_json::from_str(json).unwrap(), 0).unwrap();
         let wanted = "a: []\nb:\n  c: x y\n  d: 1.50\n  e:\nf: [map[j:v k:[1 <nil> true]] w]\n\
                       g: 9007199254740993\n";
         assert_eq!(String::from_utf8(found).unwrap(), wanted);

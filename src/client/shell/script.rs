@@ -21,7 +21,7 @@ use crate::client::sql::{is_stdin_ready, unreadable};
 use crate::client::sql_text::SqlText;
 use crate::client::stream::{Spool, Statement};
 use crate::db::incomplete::is_incomplete;
-use crate::db::lexer::{Kind, Token, Tokens};
+use crate::db::lexer::{Token, solid};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
 
 /// How long to wait for a continuation. Enough for a piped file, and too short to notice.
@@ -203,10 +203,6 @@ fn is_command(line: &[u8]) -> bool {
     line.starts_with(b".") || is_word
 }
 
-fn invalid(message: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, message)
-}
-
 /// The lines of an input.
 pub(super) struct Lines<'r> {
     source: BufReader<SqlText<Box<dyn Read + 'r>>>,
@@ -221,10 +217,8 @@ pub(super) struct Lines<'r> {
 impl<'r> Lines<'r> {
     /// Reads from a source that does not block, such as a file.
     pub(super) fn of(source: impl Read + 'r) -> Lines<'r> {
-        let source = BufReader::with_capacity(
-            BUFFER_BYTES,
-            SqlText::new(Box::new(source) as Box<dyn Read + 'r>),
-        );
+        let source: Box<dyn Read + 'r> = Box::new(source);
+        let source = BufReader::with_capacity(BUFFER_BYTES, SqlText::new(source));
         Lines { source, is_coming: None, ahead: VecDeque::new(), count: 0 }
     }
 
@@ -257,7 +251,7 @@ impl<'r> Lines<'r> {
                 break;
             };
             if text.len() + more.len() > STATEMENT_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a statement is too long"));
+                return Err(invalid("a statement is too long"));
             }
             text.push('\n');
             text.push_str(&more);
@@ -309,10 +303,8 @@ impl<'r> Lines<'r> {
             return Ok(None);
         }
         self.count += 1;
-        let line = String::from_utf8(line).map_err(|_| {
-            let text = format!("line {} is not UTF-8", self.count);
-            io::Error::new(io::ErrorKind::InvalidData, text)
-        })?;
+        let line = String::from_utf8(line)
+            .map_err(|_| invalid(&format!("line {} is not UTF-8", self.count)))?;
         Ok(Some(line.strip_suffix('\n').unwrap_or(&line).to_owned()))
     }
 }
@@ -324,10 +316,6 @@ fn take(splitter: &mut Splitter, line: &str) {
     }
 }
 
-fn solid(text: &str) -> impl Iterator<Item = Token<'_>> {
-    Tokens::of(text).filter(|token| token.kind != Kind::Blank)
-}
-
 fn first(text: &str) -> Option<Token<'_>> {
     solid(text).next()
 }
@@ -337,7 +325,7 @@ fn is_beginning(token: Token<'_>) -> bool {
 }
 
 /// Whether a line is a dot-command, possibly misspelt.
-fn may_be_command(line: &str) -> bool {
+pub(super) fn may_be_command(line: &str) -> bool {
     let line = line.trim();
     line.starts_with('.') || commands::find(line).is_some()
 }
@@ -357,6 +345,10 @@ fn chooses_rows(text: &str) -> bool {
         }
         depth == 0 && ["DELETE", "SELECT", "UPDATE"].iter().any(|word| token.is_word(word))
     })
+}
+
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]

@@ -2,15 +2,16 @@
 
 use std::io::Write as _;
 
-use super::options::Consistency;
 use super::{Manner, Outcome, Shell, Trouble, explain};
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{Body, Call, Effect, Patience, with_query};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::{self, Format, Loss, Printer};
 use crate::client::parts::Parts;
 use crate::client::results::{self, Done, Received, Rows};
+use crate::client::sql::Level;
 use crate::client::stream::{self, Nesting, OnError, Statement, Step, StreamError, Switch};
 use crate::client::terminal;
+use crate::client::values::name_of;
 use crate::db::class::Class;
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::splitter::Splitter;
@@ -62,7 +63,7 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> Outcome {
         && matches!(statements[..], [Statement { class: Class::ForeignKeys(_), .. }]);
     statements.iter().for_each(|statement| shell.switch.follow(statement));
     if is_for_cluster {
-        send_plain(shell, (path, &asked), sql, Effect::Some, counts)?;
+        send_plain(shell, &with_query(path, &asked), sql, Effect::Some, counts)?;
         // A session has the setting that the cluster had when it began.
         let has_begun = shell.stream.has_begun();
         return if has_begun { shell.run_in_session(&statements, &[]).map(drop) } else { Ok(()) };
@@ -73,7 +74,7 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> Outcome {
         Some(Step::Failed(failure)) => Err(Trouble::Sql(failure)),
         None => {
             let effect = if is_read { Effect::None } else { Effect::Some };
-            send_plain(shell, (path, &asked), sql, effect, counts)
+            send_plain(shell, &with_query(path, &asked), sql, effect, counts)
         }
     }
 }
@@ -82,8 +83,8 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
     let mut parameters = Vec::new();
     let options = &shell.options;
     // Omit the default level, as rqlite's shell does.
-    if options.consistency != Consistency::Weak && !options.forcewrites {
-        parameters.push(format!("level={}", options.consistency.name()));
+    if options.consistency != Level::Weak && !options.forcewrites {
+        parameters.push(format!("level={}", name_of(&options.consistency)));
     }
     parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
     parameters.extend((options.mode == Format::Insert).then(|| output::LOSSLESS.to_owned()));
@@ -94,18 +95,13 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
 /// Sends `sql` outside the session.
 fn send_plain(
     shell: &mut Shell<'_>,
-    (path, parameters): (&str, &[String]),
+    target: &str,
     sql: &str,
     effect: Effect,
     counts: bool,
 ) -> Outcome {
-    let target = match parameters {
-        [] => path.to_owned(),
-        some => format!("{path}?{}", some.join("&")),
-    };
     let json = serde_json::to_vec(&[sql]).expect("a text is JSON");
-    let (body, patience) = (Body::Json(&json), Patience::Printing);
-    let call = Call { method: "POST", target: &target, headers: &[], body, effect, patience };
+    let call = Call::post(target, Body::Json(&json), effect).waiting(Patience::Printing);
     let answer = shell.session.client.send(call)?.worded(explain)?;
     print(shell, Parts::of_success(answer, effect), counts).inspect_err(|trouble| {
         if let Trouble::Sql(failure) | Trouble::Other(failure) = trouble
@@ -189,7 +185,8 @@ impl Shell<'_> {
         } else {
             self.stream.run(&mut self.session.client, statements, OnError::Stop, asked)
         };
-        let (stays_open, has_begin) = (stays_open(statements), has_begin(statements));
+        let stays_open = stays_open(statements);
+        let has_begin = statements.iter().any(|it| it.class.begins());
         let trouble = match ran.map(|mut steps| steps.pop()) {
             Ok(Some(Step::Failed(failure))) => Trouble::Sql(failure),
             Ok(step) => return Ok(step),
@@ -286,10 +283,6 @@ impl Shell<'_> {
         self.has_failed_transaction = false;
         was_open.then_some("the transaction was not committed, so it was rolled back")
     }
-}
-
-fn has_begin(statements: &[Statement]) -> bool {
-    statements.iter().any(|it| it.class.begins())
 }
 
 /// Whether the statements begin a transaction and do not end it.

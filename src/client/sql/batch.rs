@@ -7,14 +7,14 @@ use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
 use crate::api::query_file;
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{Body, Call, Effect, Patience, with_query};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::local::Local;
 use crate::client::parts::Parts;
 use crate::client::results::{Place, Received};
 use crate::client::session::Session;
-use crate::client::values::read_duration;
+use crate::client::values::{name_of, read_duration};
 use crate::db::once::{KEY_RULE, is_key};
 use crate::{duration, os};
 
@@ -80,7 +80,10 @@ impl Batch {
         effect: Effect,
     ) -> Result<Received, Failure> {
         self.body.push(b']');
-        Received::of(session.client.post(&target(path, parameters), &self.body, effect)?, effect)
+        Received::of(
+            session.client.post(&with_query(path, parameters), &self.body, effect)?,
+            effect,
+        )
     }
 
     /// Like `send`, for results of any length.
@@ -92,9 +95,8 @@ impl Batch {
         effect: Effect,
     ) -> Result<Parts, Failure> {
         self.body.push(b']');
-        let (target, body) = (&target(path, parameters), Body::Json(&self.body));
-        let patience = Patience::Printing;
-        let call = Call { method: "POST", target, headers: &[], body, effect, patience };
+        let target = with_query(path, parameters);
+        let call = Call::post(&target, Body::Json(&self.body), effect).waiting(Patience::Printing);
         Ok(Parts::of_success(session.client.send(call)?.successful()?, effect))
     }
 
@@ -110,7 +112,7 @@ impl Batch {
             return self.stream(session, path, parameters, Effect::Some);
         }
         self.body.push(b']');
-        once.send(session, &target(path, parameters), &self.body)
+        once.send(session, &with_query(path, parameters), &self.body)
     }
 
     /// Like `stream`, but a thread runs the batch as queries of a file.
@@ -126,14 +128,10 @@ impl Batch {
             let count = reader.read(buffer).map_err(failed)?;
             let Some(ended) = thread.take_if(|_| count == 0) else { return Ok(count) };
             let ran = ended.join().unwrap_or_else(|panic| resume_unwind(panic));
-            ran.map(|()| 0).map_err(|why| Failure::new(Status::BadFile, format!("{name}: {why}")))
+            ran.map(|()| 0).map_err(|why| Failure::bad_file(format!("{name}: {why}")))
         };
         Ok(Parts::new(Box::new(source), Effect::None))
     }
-}
-
-fn target(path: &str, parameters: &[String]) -> String {
-    if parameters.is_empty() { path.to_owned() } else { format!("{path}?{}", parameters.join("&")) }
 }
 
 #[derive(Debug, clap::Args)]
@@ -230,15 +228,13 @@ fn attempt(
 ) -> Result<Parts, (Failure, bool)> {
     let (headers, body) = (&[("Idempotency-Key", format!("\"{key}\""))], Body::Json(body));
     let effect = Effect::Some;
-    let answer =
-        session.client.send(Call { method: "POST", target, headers, body, effect, patience });
-    let answer = answer.map_err(|failure| (failure, false))?;
+    let call = Call::post(target, body, effect).with(headers).waiting(patience);
+    let answer = session.client.send(call).map_err(|failure| (failure, false))?;
     if answer.lacks_route() {
         return Err((Failure::refused(NO_KEYS), false));
     }
-    let (is_settled, is_repeat) =
-        (answer.status == KEY_TAKEN, answer.header("idempotent-replayed"));
-    let is_repeat = is_repeat.is_some();
+    let is_settled = answer.status == KEY_TAKEN;
+    let is_repeat = answer.header("idempotent-replayed").is_some();
     let whole = answer.successful().and_then(|answer| {
         let bytes = answer.bytes()?;
         Received::of_part(bytes.clone(), effect, Place::default()).results()?;
@@ -264,11 +260,12 @@ pub(super) struct Levels {
     freshness_strict: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Level {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(in crate::client) enum Level {
     /// Read this node's data, which may be stale
     None,
     /// Read from the node that believes it is the leader
+    #[default]
     Weak,
     /// Read the newest data, confirmed by a majority
     Linearizable,
@@ -277,21 +274,16 @@ enum Level {
 }
 
 impl Levels {
-    /// Validates the options and adds them to the query parameters.
-    pub(super) fn add_to(&self, parameters: &mut Vec<String>) -> Result<(), Failure> {
+    /// Validates the options and returns their query parameters.
+    pub(super) fn parameters(&self) -> Result<Vec<String>, Failure> {
         let Some(level) = self.level else {
             return match self.freshness {
-                None => Ok(()),
+                None => Ok(Vec::new()),
                 Some(_) => Err(Failure::usage("--freshness needs --level none")),
             };
         };
-        let name = match level {
-            Level::None => "none",
-            Level::Weak => "weak",
-            Level::Linearizable => "linearizable",
-            Level::Strong => "strong",
-        };
-        parameters.push(format!("level={name}"));
+        let name = name_of(&level);
+        let mut parameters = vec![format!("level={name}")];
         if let Some(age) = self.freshness {
             if level != Level::None {
                 return Err(Failure::usage(format!(
@@ -300,9 +292,7 @@ impl Levels {
             }
             parameters.push(format!("freshness={}ns", age.as_nanos()));
         }
-        if self.freshness_strict {
-            parameters.push("freshness_strict".to_owned());
-        }
-        Ok(())
+        parameters.extend(self.freshness_strict.then(|| "freshness_strict".to_owned()));
+        Ok(parameters)
     }
 }

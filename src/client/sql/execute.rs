@@ -91,7 +91,7 @@ impl Execute {
         printing::print_all(session, &style, (parts, batch.len()), check, |session, place, done| {
             let sql = statements.get(place).map_or("", String::as_str);
             say(session, style.format, &sentence(sql, done), &object(sql, done))?;
-            if is_read(sql) {
+            if Class::of(sql) == Class::Query {
                 session.terminal.remark("its rows are printed by \"quorlite query\"");
             }
             printing::print_seconds(session, done.seconds);
@@ -119,10 +119,6 @@ fn changes(sql: &str, done: Done) -> Option<(i64, Option<i64>)> {
     let (class, rows) = (Class::of(sql), done.rows_affected.unwrap_or(0));
     let id = done.last_insert_id.filter(|_| class == Class::Insert && rows > 0);
     class.changes_rows().then_some((rows, id))
-}
-
-fn is_read(sql: &str) -> bool {
-    Class::of(sql) == Class::Query
 }
 
 fn sentence(sql: &str, done: Done) -> String {

@@ -24,10 +24,7 @@ mod script;
 mod source;
 mod watch;
 
-use std::fmt;
-use std::io::{self, Write as _};
-
-use super::screen;
+pub(super) use batch::Level;
 pub(super) use catalog::{Schema, Tables};
 pub(super) use execute::Execute;
 pub(super) use import::Import;
@@ -35,9 +32,3 @@ pub(super) use query::Query;
 pub(super) use script::Script;
 pub(super) use source::{is_stdin_ready, unreadable};
 pub(super) use watch::{Question, Watch};
-
-/// Prints a non-fatal error, even with `--quiet`.
-fn complain(what: impl fmt::Display) {
-    // An error on stderr cannot be reported.
-    writeln!(io::stderr(), "quorlite: {}", screen::message(what)).ok();
-}

@@ -49,8 +49,7 @@ pub(in crate::client) struct Query {
 impl Query {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = Vec::new();
-        self.levels.add_to(&mut asked)?;
+        let mut asked = self.levels.parameters()?;
         self.printing.add_to(&style, &mut asked);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
         let state = self.past.locate(session)?;
@@ -91,14 +90,11 @@ pub(super) fn batch(
     let values = parameters.json()?;
     let statements = source::statements(sql)?;
     if statements.len() > 1 && !parameters.is_empty() {
-        let text = "parameters are for a single statement, and there are several";
-        return Err(Failure::usage(text));
-    }
-    for statement in &statements {
-        parameters.check(statement)?;
+        return Err(Failure::usage("parameters are for a single statement, and there are several"));
     }
     let mut batch = Batch::default();
     for statement in &statements {
+        parameters.check(statement)?;
         batch.push(statement, &values, 1);
     }
     Ok((batch, statements))

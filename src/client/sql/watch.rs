@@ -127,7 +127,7 @@ impl Watch {
     /// Returns the request, and the number of its statements. The condition is the last one.
     fn question(&self, style: &Style) -> Result<(Question, usize), Failure> {
         let mut asked = vec!["transaction".to_owned()];
-        self.levels.add_to(&mut asked)?;
+        asked.extend(self.levels.parameters()?);
         self.printing.add_to(style, &mut asked);
         let mut batch = match &self.sql {
             Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
@@ -223,14 +223,10 @@ impl Question {
         let time = wait.saturating_add(session.client.settings().timeout);
         let time = time.min(left.saturating_add(GRACE));
         let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
-        let answer = session.client.send(Call {
-            method: "POST",
-            target: &format!("{}&watch={}ns", self.target, wait.as_nanos()),
-            headers: &headers,
-            body: Body::Json(&self.body),
-            effect: Effect::None,
-            patience: if time == Duration::MAX { Patience::Whole } else { Patience::Within(time) },
-        })?;
+        let patience = if time == Duration::MAX { Patience::Whole } else { Patience::Within(time) };
+        let target = format!("{}&watch={}ns", self.target, wait.as_nanos());
+        let call = Call::post(&target, Body::Json(&self.body), Effect::None);
+        let answer = session.client.send(call.with(&headers).waiting(patience))?;
         let is_proxy_alone = matches!(answer.status, 502 | 504);
         let answer = answer.successful().map_err(|failure| {
             let sql_error = Results::parse(failure.text.as_bytes()).ok().and_then(|results| {

@@ -274,9 +274,8 @@ pub(super) fn switch_cluster(session: &mut Session, is_on: bool) -> Result<(), F
 /// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
 pub(super) fn set_cluster_keys(client: &mut Client, is_on: bool) -> Result<(), Failure> {
     let json = format!(r#"["PRAGMA foreign_keys={}"]"#, if is_on { "ON" } else { "OFF" });
-    let (body, effect, patience) = (Body::Json(json.as_bytes()), Effect::Some, Patience::Whole);
-    let call = Call { method: "POST", target: "db/request", headers: &[], body, effect, patience };
-    let received = Received::of(client.send(call)?, effect)?;
+    let answer = client.post("db/request", json.as_bytes(), Effect::Some)?;
+    let received = Received::of(answer, Effect::Some)?;
     received.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
 }
 
@@ -287,9 +286,8 @@ fn post(
     foreign_keys: Option<bool>,
 ) -> Result<Answer, Failure> {
     let setting = foreign_keys.map_or("cluster", |is_on| if is_on { "on" } else { "off" });
-    let (headers, body) = (&[(FOREIGN_KEYS, setting.to_owned())], Body::Json(body));
-    let (target, patience) = ("v3/pipeline", Patience::Printing);
-    client.send(Call { method: "POST", target, headers, body, effect, patience })
+    let call = Call::post("v3/pipeline", Body::Json(body), effect).waiting(Patience::Printing);
+    client.send(call.with(&[(FOREIGN_KEYS, setting.to_owned())]))
 }
 
 /// A file without a name, which holds values in order.

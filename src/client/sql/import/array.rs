@@ -5,7 +5,7 @@
 use std::io::{self, BufRead};
 
 use super::csv::RECORD_BYTES_MAX;
-use super::lines::Lines;
+use super::options::Lines;
 
 /// The place in the file.
 #[derive(Default)]

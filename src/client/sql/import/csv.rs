@@ -5,7 +5,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use super::lines::Lines;
+use super::options::Lines;
 
 /// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
@@ -142,22 +142,15 @@ fn step(record: &mut Record, state: State, byte: u8, separator: u8) -> Result<St
     let next = match (state, byte) {
         (State::Start, b'"') => State::Quoted,
         (State::Blank, b'"') => {
-            record.bytes.truncate(record.field_start());
+            record.bytes.truncate(record.ends.last().map_or(0, |(end, _)| *end));
             State::Quoted
         }
         (State::Quoted, b'"') => State::Quote,
-        (State::Quoted, _) => {
+        (State::Quoted, _) | (State::Quote, b'"') => {
             record.bytes.push(byte);
             State::Quoted
         }
-        (State::Quote, b'"') => {
-            record.bytes.push(b'"');
-            State::Quoted
-        }
-        (
-            State::Return | State::Start | State::Blank | State::Bare | State::Quote | State::After,
-            b'\n',
-        ) => {
+        (_, b'\n') => {
             record.end_field(state);
             State::Start
         }
@@ -220,10 +213,6 @@ impl Record {
     fn end_field(&mut self, state: State) {
         let is_quoted = matches!(state, State::Quote | State::After);
         self.ends.push((self.bytes.len(), is_quoted));
-    }
-
-    fn field_start(&self) -> usize {
-        self.ends.last().map_or(0, |(end, _)| *end)
     }
 
     /// Memory used, including the field offsets, which can outweigh short fields.

@@ -13,14 +13,12 @@ use serde_json::value::RawValue;
 use super::array::{Array, BadArray};
 use super::csv::RECORD_BYTES_MAX;
 use super::form::Text;
-use super::lines::Lines;
 use super::numbers::Numbers;
-use super::options::Import;
+use super::options::{Import, Lines};
 use super::rows::{self, Input, Start};
-use super::types::Types;
-use super::types::loses_digits;
+use super::types::{Types, loses_digits};
 use crate::client::failure::Failure;
-use crate::client::output::Cell;
+use crate::client::output::{Cell, insert_head};
 use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::db::dump::literal;
@@ -60,7 +58,7 @@ impl Objects {
             )));
         }
         let mut types = Types::new(Numbers::new(None, true), import.misfits);
-        rows::ask(&mut types, session, &import.table)?;
+        types.ask(session, &import.table)?;
         let mut objects = Objects {
             source: BufReader::new(text),
             array,
@@ -122,7 +120,7 @@ impl Objects {
                 return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
             }
         }
-        self.head = rows::head(&self.table, &self.types.choose(&keys));
+        self.head = insert_head(&self.table, &self.types.choose(&keys));
         self.names = keys;
         Ok(())
     }

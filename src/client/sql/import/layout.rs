@@ -5,8 +5,7 @@
 use super::columns::meant;
 use super::csv::Record;
 use super::form::Sample;
-use super::lines::Lines;
-use super::options::Import;
+use super::options::{Import, Lines};
 
 /// Records that are searched for the header. Reports rarely have a longer preamble.
 const TITLE_RECORDS_MAX: usize = 30;

@@ -1,8 +1,10 @@
 //! The options of `import`.
 
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
 use encoding_rs::Encoding;
 
-use super::lines::Lines;
 use super::numbers::Decimal;
 use crate::client::values::BadValue;
 
@@ -137,5 +139,39 @@ impl Import {
             (!self.null.is_empty(), "--null"),
         ];
         options.into_iter().find_map(|(is_given, name)| is_given.then_some(name))
+    }
+}
+
+/// Line numbers, written as in `1-3,5`. The first line is 1.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lines(Vec<RangeInclusive<u64>>);
+
+impl Lines {
+    pub(super) fn has(&self, line: u64) -> bool {
+        self.0.iter().any(|range| range.contains(&line))
+    }
+
+    /// Returns the option that leaves out `more` as well.
+    pub(super) fn option_with(&self, more: RangeInclusive<u64>) -> String {
+        let written = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
+            (first, last) if first >= last => first.to_string(),
+            (first, last) => format!("{first}-{last}"),
+        };
+        let all: Vec<String> = self.0.iter().chain([&more]).map(written).collect();
+        format!("--skip-lines {}", all.join(","))
+    }
+}
+
+impl FromStr for Lines {
+    type Err = BadValue;
+
+    fn from_str(text: &str) -> Result<Lines, BadValue> {
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
+            (*range.start() > 0 && !range.is_empty()).then_some(range)
+        };
+        let ranges: Option<_> = text.split(',').map(range).collect();
+        ranges.map(Lines).ok_or(BadValue::Not("a list of lines such as 1-3,5; the first line is 1"))
     }
 }
