@@ -9,14 +9,14 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, ErrorCode, Params};
+use rusqlite::{Connection, ErrorCode, Params, Row};
 
 use super::error::LoadError;
 use super::ownership;
 use super::scan::{self, Doubts};
 use super::untrusted::Watch;
 use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Module, Rows};
+use crate::db::copies::dump::{Module, Rows, lossy, quote};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -88,9 +88,8 @@ struct Findings {
 
 impl Findings {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
-        let is_external = |module: Module| module.name == "fts4" && module.rows() != Rows::Own;
-        let mut tables = definitions(connection, "type = 'table' AND rootpage = 0", [])?;
-        tables.retain(|(_, sql)| Module::parse(sql).is_some_and(is_external));
+        let mut tables = virtual_tables(connection)?;
+        tables.retain(|(_, module)| module.name == "fts4" && module.rows() != Rows::Own);
         Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
     }
 
@@ -197,7 +196,7 @@ fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
 fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result<()> {
     let mut unknown = Vec::new();
     for (table, has_pages) in tables(connection)? {
-        match ask(connection, PAGES, &quoted(&table), found) {
+        match ask(connection, PAGES, &quote(&table), found) {
             Ok(_) => {}
             Err(error) if needs_an_application(&error) => {
                 found.needs_application(&table, &error);
@@ -209,7 +208,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
     // The page check ignores index order, so any collation will do.
     raw::feign_collations(connection);
     for table in unknown {
-        match ask(connection, PAGES, &quoted(&table), found) {
+        match ask(connection, PAGES, &quote(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -235,7 +234,7 @@ fn check_indexes(
     };
     let mut is_cut = false;
     for table in doubted {
-        match ask(connection, INDEXES, &quoted(&table), found) {
+        match ask(connection, INDEXES, &quote(&table), found) {
             Ok(messages) => is_cut |= messages >= TABLE_MESSAGES_MAX,
             Err(error) if needs_an_application(&error) => found.needs_application(&table, &error),
             Err(error) => return Err(error),
@@ -283,6 +282,14 @@ fn count_partial(
     Ok(())
 }
 
+/// Returns the name and module of each virtual table. Its SQL need not be UTF-8.
+pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(String, Module)>> {
+    let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
+    let read = |row: &Row<'_>| lossy(row, 0).ok().zip(Module::parse(&lossy(row, 1).ok()?));
+    let mut statement = connection.prepare(sql)?;
+    statement.query_map([], |row| Ok(read(row)))?.filter_map(Result::transpose).collect()
+}
+
 /// Returns the name and SQL of the rows of the schema that meet `condition`. It leaves out those
 /// without text, which are for `schema` to judge.
 fn definitions(
@@ -324,7 +331,7 @@ fn ask(
     let mut rows = statement.query([])?;
     let (mut messages, mut of_damage) = (0, 0);
     while let Some(row) = rows.next()? {
-        let message: String = row.get(0)?;
+        let message = lossy(row, 0)?;
         if message != "ok" {
             messages += 1;
             of_damage += usize::from(found.add(&message.replace('\n', ", ")));
@@ -343,8 +350,4 @@ fn needs_an_application(error: &rusqlite::Error) -> bool {
         rusqlite::Error::SqlInputError { .. } => true,
         error => error.sqlite_error_code() == Some(ErrorCode::Unknown),
     }
-}
-
-fn quoted(name: &str) -> String {
-    format!("'{}'", name.replace('\'', "''"))
 }
