@@ -1,11 +1,8 @@
-//! What the archive and the backups need to know of the cluster.
+//! The archive's view of its node: whether it leads, what its clock did, and which log it must
+//! keep.
 //!
-//! Notices steps back of the leader's clock while nothing is written.
-//!
-//! The entries show a step only as far as the last one before it. The idle time between that entry
-//! and the step occurs twice too.
-//!
-//! Tells the node which entries one of its archives still lacks.
+//! The clock is watched because the entries show a step back only as far as the last one before it.
+//! The idle time between that entry and the step occurs twice too.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -1,9 +1,7 @@
-//! Tells a target that is away from one that has no archive of this cluster yet.
+//! Opens the archive on the leader, and tells a target that is away from one that has none yet.
 //!
 //! A bare mount point, or a command that hides its errors, looks like an empty target. So each
 //! node remembers the cluster's timeline, and a leader that does not find it waits for it.
-//!
-//! Opens the archive on the leader that writes it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
-//! Reads and updates the catalogue at a target, and recovers from interrupted uploads.
+//! Keeps the catalogue at a target true to the copies that are there.
 //!
-//! Decides whether the newest copy at a target still serves.
+//! An upload may have been interrupted, and a listed copy may be gone or no longer serve.
 
 use super::error::BackupError;
 use super::run::{Runner, may_replace, stamp};

@@ -1,6 +1,7 @@
 //! Lists the nodes by the address records of a name, or by SRV records.
 //!
-//! Asks the name servers of `/etc/resolv.conf` for SRV records, which `getaddrinfo` cannot do.
+//! `getaddrinfo` gives no SRV records, so the name servers of `/etc/resolv.conf` are asked
+//! directly.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};

@@ -1,6 +1,6 @@
 //! Downloads, decompresses and checks the newest sound copy of some targets.
 //!
-//! Proves from another machine that a target can be restored.
+//! `quorlite verify` takes the same way, to prove from another machine that a restore works.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Lists what can be restored from each target, as JSON for `quorlite backups` and the console.
 //!
-//! Describes what a timeline holds: its copies, its end, and the spans of time that it covers.
+//! For a timeline, that is its copies, its end, and the spans of time that it covers.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

@@ -1,9 +1,8 @@
 //! Finds the copies at one target. The catalogue is a hint, and the files are the truth.
 //!
-//! The label with which a copy says what it is, in case the catalogue is stale or lost.
-//!
-//! It is the copy's entry of the catalogue, in the extra field of the first gzip header (RFC 1952,
-//! section 2.3.1.1), followed by its CRC-32C. Programs that unpack the copy skip it. Other formats have no label.
+//! The catalogue may be stale or lost, so a copy has a label that says what it is. It is the copy's
+//! entry of the catalogue, in the extra field of the first gzip header (RFC 1952, section 2.3.1.1),
+//! followed by its CRC-32C. Programs that unpack the copy skip it. Other formats have no label.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};

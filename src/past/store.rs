@@ -1,6 +1,7 @@
 //! Reads and writes the files of an archive at a target.
 //!
-//! Finds the log files that an index lacks. A late upload or a slow mirror can leave an old index.
+//! A late upload or a slow mirror can leave an old index, so a reader also looks for the log files
+//! that the index lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};

@@ -2,7 +2,7 @@
 //!
 //! The file may be a list of targets. A moment in one of them holds for all.
 //!
-//! Refuses a restore file whose command would store a backup instead of printing one.
+//! A command that would store a backup instead of printing one is refused.
 
 use std::path::Path;
 use std::time::Duration;

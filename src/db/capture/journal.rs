@@ -1,6 +1,6 @@
 //! Holds the events of one log entry, and drops those of changes that are rolled back.
 //!
-//! Encodes a changed row as JSON, in rqlite's format.
+//! An event is a changed row as JSON, in rqlite's format.
 
 use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};

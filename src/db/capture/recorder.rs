@@ -1,9 +1,8 @@
 //! Decides which row changes become events.
 //!
-//! Finds the tables that a statement changes without SQLite's hook for rows.
-//!
-//! `DROP TABLE`, `ALTER TABLE` and `CREATE TABLE ... AS` change rows that way, and `VACUUM` may
-//! give them new ids. The tables are compared before and after the statement, without a scan.
+//! `DROP TABLE`, `ALTER TABLE` and `CREATE TABLE ... AS` change rows without SQLite's hook, and
+//! `VACUUM` may give them new ids. So the tables are compared before and after such a statement,
+//! without a scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};

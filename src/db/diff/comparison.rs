@@ -1,6 +1,4 @@
-//! Finds the differences between two files.
-//!
-//! Writes a comparison as one transaction of SQL.
+//! The differences between two files, as a list or as one transaction of SQL.
 //!
 //! The order is: drop what goes; create tables and change rows; create indexes, views and triggers;
 //! rebuild full-text indexes. A table with another definition is dropped and filled anew.

@@ -1,9 +1,7 @@
-//! Puts the statements of the script in order.
+//! The script of a way back: its statements in their order, and its rehearsal.
 //!
 //! The order is: check the schema; drop triggers, views and indexes; change the tables; fail if
 //! anything conflicts; create indexes, views and triggers; rebuild full-text indexes.
-//!
-//! A way back, and its rehearsal.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,6 +1,4 @@
-//! Reads from an INSERT, UPDATE or DELETE which table it writes to, and how it sets columns.
-//!
-//! Reads from `CREATE TRIGGER` when it fires and what its statements write.
+//! Reads what an INSERT, UPDATE or DELETE writes, alone or as a step of a trigger.
 
 use std::collections::BTreeSet;
 

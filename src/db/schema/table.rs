@@ -1,10 +1,9 @@
-//! Reads what one must know of a table: its columns, its key and its unique indexes.
+//! What tells the rows of a table apart: its columns, its key and its unique indexes.
 //!
-//! Pairs the rows of a table without a key, whose row ids VACUUM may have changed.
-//!
-//! Rows with equal values are pairs, the first with the first. VACUUM keeps the order of rows, and
-//! SQLite adds new rows at the end. So rows that differ are pairs too if both files have equally
-//! many between the same two neighbors. The work is done in a temporary database on disk.
+//! Without a key, rows must be paired, because VACUUM may have changed their ids. Rows with equal
+//! values are pairs, the first with the first. VACUUM keeps the order of rows, and SQLite adds new
+//! rows at the end. So rows that differ are pairs too if both files have equally many between the
+//! same two neighbors. The work is done in a temporary database on disk.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, Result};

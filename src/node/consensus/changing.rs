@@ -2,11 +2,9 @@
 //!
 //! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
 //!
-//! Tracks addresses that members have announced but that are not in the log yet.
-//!
-//! A node uses an announced address at once. Otherwise a majority that moved together could never
-//! elect a leader to record the new addresses. Nothing is persisted, because members keep
-//! announcing.
+//! A member may announce an address that is not in the log yet. A node uses an announced address at
+//! once. Otherwise a majority that moved together could never elect a leader to record the new
+//! addresses. Nothing is persisted, because members keep announcing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;

@@ -1,14 +1,12 @@
 //! What the consensus thread remembers about the entries in the log.
 //!
-//! Tracks the memberships in the log, so that truncation restores the previous one (thesis, 4.1).
-//!
-//! The Raft core does the same with ids only. This list also has the addresses. Every change
-//! passes through here, on every node, so this is where it is logged.
-//!
-//! Tracks the entries that a linearizable read need not wait for.
+//! It keeps the memberships, so that truncation restores the previous one (thesis, 4.1). The Raft
+//! core does the same with ids only. This list also has the addresses. Every change passes through
+//! here, on every node, so this is where it is logged.
 //!
 //! The writer applies nothing during a long statement. Strong reads and changes of the membership
-//! are committed meanwhile, but leave the database as it is.
+//! are committed meanwhile, but leave the database as it is. So it keeps their indexes, and a
+//! linearizable read does not wait for them.
 
 use std::ops::Range;
 

@@ -1,8 +1,7 @@
-//! Gives the archive, the history and CDC access to the applied part of the log.
+//! Gives the applied part of the log to the archive, the history, CDC and mirrors.
 //!
-//! Gives a mirror the changes of the entries that it lacks. `db::mirror` has the format.
-//!
-//! They come from the log, so a mirror costs the writer nothing, and the node remembers none.
+//! A mirror reads only the log, so it costs the writer nothing, and the node remembers none.
+//! `db::mirror` has the format.
 
 use std::fs::File;
 use std::io::{Cursor, Read};

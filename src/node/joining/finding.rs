@@ -3,7 +3,7 @@
 //! A service only suggests addresses. The node asks each for its cluster before it joins there,
 //! because addresses get reused and two clusters may share a name.
 //!
-//! Founds and finds a cluster through one key in a store such as etcd.
+//! A store such as etcd holds one key, through which the cluster is founded and found:
 //!
 //! ```text
 //! {"id":"1","api_addr":"a:4001","addr":"a:4002","cluster":"9a3e...","nodes":{"1":"a:4002"}}

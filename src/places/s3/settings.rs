@@ -1,8 +1,7 @@
 //! Parses the S3 configuration: rqlite's fields, plus `ca_cert` for self-hosted services.
 //!
-//! Finds S3 credentials in the configuration, the environment or a file, in this order.
-//!
-//! They are re-read for each request, so keys can be rotated while the node runs.
+//! Credentials come from the configuration, the environment or a file, in this order. They are
+//! re-read for each request, so keys can be rotated while the node runs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

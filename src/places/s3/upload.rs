@@ -1,4 +1,4 @@
-//! Uploads a copy with a single PUT or as a multipart upload.
+//! Creates an object with a single PUT or in parts, from a stream or from another object.
 //!
 //! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
 //! before the next multipart upload, if the credentials allow it.
@@ -8,11 +8,9 @@
 //! equal and as small as possible. Otherwise, as with compression, they grow after the first 39
 //! GiB.
 //!
-//! An upload must not replace an object of another writer.
-//! Services differ. Ceph and DigitalOcean Spaces match an ETag only without its quotes. Others
-//! refuse conditions, or ignore them when they join parts. So the client also looks by itself.
-//!
-//! Copies an object inside its bucket. The bytes do not pass through the node.
+//! An upload must not replace an object of another writer. Services differ. Ceph and DigitalOcean
+//! Spaces match an ETag only without its quotes. Others refuse conditions, or ignore them when they
+//! join parts. So the client also looks by itself.
 
 use std::io::Read;
 use std::time::Instant;
