@@ -161,7 +161,6 @@ impl Handle {
             return Err(format!("this node is alone and cannot be repaired from others; {why}"));
         }
         // A polling client must not think that the repair is done before it has begun.
-        lock(&self.inner.scrub).status.is_repairing = true;
         self.tell_scrub(waits, Task::Repair)
     }
 
@@ -173,7 +172,12 @@ impl Handle {
         let (reply, result) = bounded(1);
         let task = task(waits.then_some(reply));
         let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
+        let is_repair = matches!(task, Task::Repair(_));
+        // The lock keeps a quick repair from clearing the flag before it is set.
+        let mut shown = lock(&self.inner.scrub);
         self.inner.tasks.try_send(task).map_err(busy)?;
+        shown.status.is_repairing |= is_repair;
+        drop(shown);
         if !waits {
             return Ok(());
         }
