@@ -4,9 +4,9 @@
 //! the other nodes. A changed command counts as a new target and starts a new catalogue. Of
 //! several commands, each has a file of its own.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -36,11 +36,7 @@ impl Keeper {
     }
 
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
-        match fs::read(&self.0) {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(durable::at(&self.0, &error)),
-        }
+        durable::read(&self.0)
     }
 
     /// Handles another node's request. Stores the catalogue in it unless the local one is newer,

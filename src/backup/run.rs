@@ -318,10 +318,8 @@ impl Runner {
             return Ok(seen);
         }
         let other = catalogue.others.iter().rfind(|entry| entry.name == name);
-        let kept_as = self.free_name(
-            catalogue,
-            other.map_or_else(os::unix_milliseconds, |other| other.taken_at),
-        )?;
+        let taken_at = other.map_or_else(os::unix_milliseconds, |other| other.taken_at);
+        let kept_as = self.free_name(catalogue, taken_at)?;
         let place = self.target.describe();
         let Lineage { is_born, forebears, .. } = self.origin.position().lineage;
         let may_descend = !is_born || !forebears.is_empty() || !self.origin.replaced().is_empty();

@@ -24,7 +24,7 @@ const VISIT_MAX: Duration = Duration::from_mins(10);
 
 /// The directory of bodies and their reference counts.
 pub(super) struct Claims {
-    bodies: Bodies,
+    pub(super) bodies: Bodies,
     known: Mutex<Known>,
     /// Signalled when a claim is released.
     free: Condvar,
@@ -67,10 +67,6 @@ impl Claims {
         }
         bodies.sweep(|sha256| known.counts.contains_key(sha256))?;
         Ok(Self { bodies, known: Mutex::new(known), free: Condvar::new() })
-    }
-
-    pub(super) fn folder(&self) -> Bodies {
-        self.bodies.clone()
     }
 
     /// Starts writing a new body.

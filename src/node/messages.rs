@@ -111,7 +111,7 @@ pub(super) enum Order {
     /// Run a request and propose its changes.
     Run(Request),
     /// Open a read transaction between two batches.
-    Pin { connection: Unpinned, reply: Sender<Result<Pinned, Fault>> },
+    Pin { connection: Unpinned, reply: Sender<Result<Snapshot, Fault>> },
     /// Open a short read transaction for a scrub.
     PinSlice { connection: Unpinned, reply: Sender<Result<Slice, Fault>> },
     /// Open a read transaction at an exact entry, or at the deadline if that comes first.
@@ -136,18 +136,12 @@ pub(super) enum Order {
     Stop,
 }
 
-/// A snapshot with the state machine's metadata at that point.
-pub(super) struct Pinned {
-    pub(super) snapshot: Snapshot,
-    pub(super) standing: Standing,
-}
-
 /// A request for a snapshot at a given index.
 pub(super) struct PinAt {
     pub(super) index: Index,
     pub(super) until: Instant,
     pub(super) connection: Unpinned,
-    pub(super) reply: Sender<Result<Pinned, Fault>>,
+    pub(super) reply: Sender<Result<Snapshot, Fault>>,
 }
 
 /// The writer's share of one `Ready` from the Raft core.
@@ -172,14 +166,6 @@ pub(super) struct Hold {
     pub(super) done: Sender<Result<EntryId, RepairError>>,
     /// The copy, while its entry is not known to be committed here.
     pub(super) copy: Option<Copy>,
-}
-
-impl Hold {
-    pub(super) fn begun(self, applied: EntryId) -> Self {
-        // If the caller is gone, the hold ends soon.
-        self.begun.try_send(applied).ok();
-        self
-    }
 }
 
 /// An input to the scrub thread.

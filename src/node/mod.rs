@@ -141,3 +141,4 @@ pub use status::{
     BackupsStatus, Cluster, Comparison, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults,
     ScrubReport, ScrubStatus, Status,
 };
+pub(crate) use unarchived::body_of;

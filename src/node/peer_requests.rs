@@ -14,7 +14,7 @@ use super::bodies::Claims;
 use super::cluster::membership::Membership;
 use super::consensus::EventSender;
 use super::handle::backups;
-use super::messages::{Arrival, Copy, Event, Order, Pinned};
+use super::messages::{Arrival, Copy, Event, Order};
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
@@ -116,11 +116,11 @@ impl Inbox for Gate {
     }
 
     fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
-        self.board.copying().set_incoming(from, received, bytes);
+        self.board.copying.set_incoming(from, received, bytes);
     }
 
     fn transfer_refused(&self, why: &str) {
-        self.board.copying().set_refusal(why);
+        self.board.copying.set_refusal(why);
     }
 
     fn snapshot_received(
@@ -161,7 +161,7 @@ pub(super) struct Copies {
 impl SnapshotSource for Copies {
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
         // Register before pinning, so that no checkpoint drops the entries that follow the copy.
-        self.board.copying().begin(to, self.board.writer.applied());
+        self.board.copying.begin(to, self.board.writer.applied());
         self.open()
     }
 
@@ -173,8 +173,8 @@ impl SnapshotSource for Copies {
         // Only a nearly full disk cancels the pin for a member.
         let order = |it: Unpinned, reply| Order::Pin { connection: it.for_member(), reply };
         let pinned = backups::pin_by(&self.readers, &self.orders, order);
-        let Pinned { snapshot, standing } = pinned.map_err(io::Error::other)?;
-        let bytes = snapshot.bytes();
+        let snapshot = pinned.map_err(io::Error::other)?;
+        let (bytes, standing) = (snapshot.bytes(), snapshot.standing());
         Ok(SnapshotStream {
             last: standing.applied,
             membership: standing.membership.clone(),

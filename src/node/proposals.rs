@@ -188,11 +188,8 @@ impl Runs {
     /// Sends each caller its own outcomes, or the error.
     pub(super) fn answer(self, result: &Result<Answer, ProposeError>) {
         for Ran { request, outcomes } in self.ran {
-            let own = match result {
-                Ok(answer) => Ok(Answer { index: answer.index, outcomes }),
-                Err(error) => Err(error.clone()),
-            };
-            drop(request.reply.send(own));
+            let own = result.as_ref().map(|answer| Answer { index: answer.index, outcomes });
+            drop(request.reply.send(own.map_err(ProposeError::clone)));
         }
     }
 }

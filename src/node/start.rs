@@ -234,7 +234,7 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
 /// Creates the outbound and inbound sides of the transport.
 fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
     let Ends { own, log, gate, copies, claims } = ends;
-    let folder = claims.folder();
+    let folder = claims.bodies.clone();
     let told = Arc::clone(&gate);
     let links = Links::new(Arc::clone(&own), log.clone(), copies, claims, told);
     (Box::new(links), Inbound::new(own, log, gate, folder))

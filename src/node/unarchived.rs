@@ -16,7 +16,7 @@ use crate::command::Command;
 use crate::db::snapshot::Snapshot;
 use crate::memory;
 use crate::os::{self, lock};
-use crate::raft::{EntryId, EntryKind, Index};
+use crate::raft::{EntryId, Index};
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, Options, Reader, durable};
 
@@ -206,8 +206,8 @@ fn copy(
 }
 
 /// The name of an entry's detached body. The archive needs none for a load.
-fn body_of(entry: &Entry) -> Option<String> {
-    let body = (entry.kind == EntryKind::Command).then_some(&entry.body)?;
+pub(crate) fn body_of(entry: &Entry) -> Option<String> {
+    let body = entry.command()?;
     let name = Command::body_named_by(body).ok()??;
     (Command::outline(body).ok()?.kind != "load").then_some(name)
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::catalogue::{Catalogue, Entry, Log, moment};
 use super::index::Base;
 use super::location::Location;
-use super::log_file::{command_of, time_of};
+use super::log_file::time_of;
 use super::moment::Point;
 use super::plan::{self, History, Position, Stored};
 use super::reader::{Archive, point_of};
@@ -240,7 +240,7 @@ impl Archive {
 }
 
 fn is_change(entry: &storage::Entry) -> bool {
-    command_of(entry).and_then(|body| Command::decode(body).ok()).is_some_and(|it| match it.work {
+    entry.command().and_then(|body| Command::decode(body).ok()).is_some_and(|it| match it.work {
         Work::Pages(pages) => pages.has_changes,
         Work::Batch(_) | Work::Load { .. } | Work::Script { .. } => true,
         Work::Read | Work::Begin { .. } => false,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::catalogue;
 use super::error::FetchError;
 use super::index::{Base, Index, Setback, is_name};
-use super::log_file::{Defect, command_of, time_of};
+use super::log_file::{Defect, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
 use super::takeover::Heir;
@@ -330,7 +330,7 @@ impl Archive {
                     Some(_) | None => {}
                 }
                 before = Some(index);
-                let changes = command_of(entry).map(|body| history::changes(index, body));
+                let changes = entry.command().map(|body| history::changes(index, body));
                 if !changes.into_iter().flatten().all(|change| visit(Ok(change))) {
                     return Ok(());
                 }

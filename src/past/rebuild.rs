@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use super::download::{Fault, download};
 use super::index::Base;
-use super::log_file::{Defect, body_of, is_load};
+use super::log_file::{Defect, is_load};
 use super::moment::{Moment, Point};
 use super::reader::Archive;
 use super::store::{ArchiveError, Flaw, Lookup};
 use crate::db::load::{self, LoadError};
 use crate::db::{snapshot, start};
 use crate::encrypt::OpenError;
-use crate::node::{Replay, Unapplied};
+use crate::node::{Replay, Unapplied, body_of};
 use crate::os;
 use crate::places::throttle::Metered;
 use crate::storage::{Entry, durable};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::log_file::{command_of, is_load};
+use super::log_file::is_load;
 use super::reader::Archive;
 use super::store::{ArchiveError, Flaw};
 use crate::command::{Command, Work, history};
@@ -269,7 +269,10 @@ impl Archive {
         let entries = entries.map_err(|why| {
             ArchiveError::Damaged(format!("the archive lacks entry {entry}: {why}"))
         })?;
-        let body = entries.first().filter(|found| !is_load(found)).and_then(command_of);
+        let body = entries
+            .first()
+            .filter(|found| !is_load(found))
+            .and_then(crate::storage::Entry::command);
         let Some((body, Ok(command))) = body.map(|body| (body, Command::decode(body))) else {
             return Ok(Requests(Shared::default()));
         };

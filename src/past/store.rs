@@ -170,10 +170,8 @@ impl Store {
                 Err(error @ PlaceError::Temporary(_)) => return Err(error.into()),
                 files => files.ok().flatten().unwrap_or_default(),
             };
-            files
-                .iter()
-                .filter_map(|it| it.name.strip_prefix(&folder))
-                .for_each(|it| listing.add(it));
+            let names = files.iter().filter_map(|it| it.name.strip_prefix(&folder));
+            names.for_each(|name| listing.add(name));
         }
         Ok(listing)
     }
@@ -350,10 +348,8 @@ impl Flaw {
     /// Whether a proof has failed because this copy is damaged. An index stores only the sentence.
     pub(crate) fn is_blamed(index: &Index, copy: &str) -> bool {
         let start = Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string();
-        index
-            .bases
-            .iter()
-            .any(|it| matches!(&it.proof, Proof::Failed(why) if why.starts_with(&start)))
+        let mut bases = index.bases.iter();
+        bases.any(|it| matches!(&it.proof, Proof::Failed(why) if why.starts_with(&start)))
     }
 
     /// The error for a caller that cannot do without the missing part.

@@ -81,10 +81,20 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Reads a whole file. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
+    optional(path, fs::read(path))
+}
+
+/// Takes the result of an access to `path`. Returns `None` if it does not exist.
+pub(crate) fn optional<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(|error| at(path, &error)),
+        result => result.map(Some).map_err(|error| at(path, &error)),
     }
+}
+
+/// Removes a folder with all that it holds, if it exists. Syncs nothing.
+pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
+    optional(folder, fs::remove_dir_all(folder)).map(drop)
 }
 
 /// Renames a file, replacing `to`, and syncs the directory of `to` only.
@@ -100,11 +110,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 
 /// Removes a file without a sync. Returns whether it existed.
 pub(crate) fn unlink(path: &Path) -> io::Result<bool> {
-    match fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(at(path, &error)),
-    }
+    Ok(optional(path, fs::remove_file(path))?.is_some())
 }
 
 /// Creates a directory with its parents, and syncs the parent of each new directory.

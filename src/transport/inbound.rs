@@ -326,11 +326,8 @@ impl Drop for LargePlace<'_> {
 pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) -> Option<Digest> {
     let start = log.start().index;
     let missing = |entry: &Entry| {
-        if entry.kind != EntryKind::Command {
-            return None;
-        }
         // The transport does not reject commands that fail to parse.
-        let sha256 = Command::body_named_by(&entry.body).ok()??;
+        let sha256 = Command::body_named_by(entry.command()?).ok()??;
         let id = entry.id;
         let is_taken = id.index <= start || log.term_at(id.index) == Some(id.term);
         if is_taken || inbox.holds_body(&sha256) { None } else { hex::sha256(&sha256) }

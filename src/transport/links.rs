@@ -52,18 +52,10 @@ impl Links {
     /// Sets the peers and their addresses, starting and stopping threads as needed. A removed peer
     /// produces no further events. This node's own ID is ignored.
     pub fn set_peers(&mut self, peers: &[(NodeId, String)]) {
-        let wanted: BTreeMap<&NodeId, &String> = peers
-            .iter()
-            .map(|(id, address)| (id, address))
-            .filter(|(id, _)| *id != self.shared.own.id() && id.len() <= NAME_BYTES_MAX)
-            .collect();
-        self.peers.retain(|id, peer| {
-            let stays = wanted.contains_key(id);
-            if !stays {
-                peer.stop();
-            }
-            stays
-        });
+        let mut wanted: BTreeMap<_, _> = peers.iter().map(|(id, address)| (id, address)).collect();
+        wanted.retain(|id, _| *id != self.shared.own.id() && id.len() <= NAME_BYTES_MAX);
+        let gone = self.peers.extract_if(.., |id, _| !wanted.contains_key(id));
+        gone.for_each(|(_, peer)| peer.stop());
         self.threads.retain(|thread| !thread.is_finished());
         for (id, address) in wanted {
             match self.peers.get(id) {

@@ -21,7 +21,6 @@ use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
 use crate::node::belonging::starting;
 use crate::node::bodies::Claims;
-use crate::node::messages::Pinned;
 use crate::node::peer_requests::Gate;
 use crate::node::settings::{ClusterSettings, Settings};
 use crate::node::start::{Ends, Parts, assemble};
@@ -38,7 +37,7 @@ pub(super) const ELECTION: u64 = 1_000;
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
-pub(super) type Pinning = Receiver<Result<Pinned, Fault>>;
+pub(super) type Pinning = Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct Asker {
@@ -301,7 +300,8 @@ impl Running {
                 self.copies.push((to, term, receiver));
                 continue;
             };
-            let Pinned { snapshot, standing } = pinned.expect("a snapshot can be pinned");
+            let snapshot = pinned.expect("a snapshot can be pinned");
+            let standing = snapshot.standing().clone();
             let said = Said::Copy(Copy {
                 term,
                 last: standing.applied,

@@ -130,10 +130,7 @@ impl Restore {
     /// The `origin` of an [adopted](Self::adopt) copy that waits to be loaded.
     pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
         let path = directory.join(FOLDER).join(ADOPTED);
-        match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(|error| durable::at(&path, &error)),
-        }
+        durable::optional(&path, fs::read_to_string(&path))
     }
 
     fn fetch(
@@ -160,7 +157,7 @@ impl Restore {
         let Err(why) = fetched else { return Ok(Some(self)) };
         if may_wait {
             log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
-            sweep(&self.folder.join(SCRATCH))?;
+            durable::remove_folder(&self.folder.join(SCRATCH))?;
             durable::create_folder(&self.folder.join(POSTPONED))?;
             return Ok(Some(Self { failure: Some(why.to_string()), ..self }));
         }
@@ -210,14 +207,14 @@ impl Restore {
         let place = archive.origin();
         log::info!("auto-restore: building the state after {point} from the archive{place}");
         let scratch = self.folder.join(SCRATCH);
-        sweep(&scratch).and_then(|()| durable::create_folder(&scratch))?;
+        durable::remove_folder(&scratch).and_then(|()| durable::create_folder(&scratch))?;
         let tell = &mut |step| match step {
             Step::Skipped(why) => log::error!("{why}; an older one is tried"),
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
         let built = archive.rebuild_anywhere(point, &scratch, tell, warn)?;
         self.keep(&built, &origin)?;
-        Ok(sweep(&scratch)?)
+        Ok(durable::remove_folder(&scratch)?)
     }
 
     fn copy(&self) -> PathBuf {
@@ -228,18 +225,11 @@ impl Restore {
 /// Ends the restore by removing its folder. Renames it first, since the removal is not atomic.
 fn remove(folder: &Path) -> io::Result<()> {
     let done = folder.with_file_name(DONE);
-    sweep(&done)?;
+    durable::remove_folder(&done)?;
     if folder.exists() {
         durable::rename(folder, &done)?;
     }
-    sweep(&done)
-}
-
-fn sweep(done: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(done) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(durable::at(done, &error)),
-        _ => Ok(()),
-    }
+    durable::remove_folder(&done)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -120,10 +120,8 @@ pub(super) fn free_file(directory: &Path) -> io::Result<PathBuf> {
 
 /// Returns the Raft address that this node is to rejoin, if it is.
 pub(in crate::node) fn rejoins_at(directory: &Path) -> io::Result<Option<String>> {
-    Ok(match order(directory)? {
-        Some(Order::Rejoin { address, .. }) => Some(address),
-        Some(Order::Takeover { .. }) | None => None,
-    })
+    let Some(Order::Rejoin { address, .. }) = order(directory)? else { return Ok(None) };
+    Ok(Some(address))
 }
 
 pub(in crate::node) fn remove_order(directory: &Path) -> io::Result<()> {

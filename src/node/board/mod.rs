@@ -94,8 +94,8 @@ pub(super) struct Board {
     is_caught_up: AtomicBool,
     /// The last log index at startup.
     held_at_start: AtomicU64,
-    copying: Copying,
-    unarchived: Unarchived,
+    pub(super) copying: Copying,
+    pub(super) unarchived: Unarchived,
     is_stopping: AtomicBool,
     /// A backup must be restored before writes are accepted.
     is_restoring: AtomicBool,
@@ -148,11 +148,9 @@ impl Board {
     /// Waits until a new leader has applied the writes that former leaders acknowledged.
     pub(super) fn wait_inherited(&self, wait_max: Duration) -> Result<(), NotApplied> {
         let inherited = self.inherited.load(Ordering::Acquire);
-        let is_applied = self.writer.applied() >= inherited;
         // Reads go on while a full disk keeps the writer from applying.
-        if is_applied
-            || self.writer.fault.get().is_some_and(|fault| fault.kind == FaultKind::DiskFull)
-        {
+        let is_full = || self.writer.fault.get().is_some_and(|it| it.kind == FaultKind::DiskFull);
+        if self.writer.applied() >= inherited || is_full() {
             return Ok(());
         }
         self.wait_applied(inherited, wait_max)
@@ -273,14 +271,6 @@ impl Board {
         if to > 0 && applied + 1 >= to {
             self.is_caught_up.store(true, Ordering::Release);
         }
-    }
-
-    pub(super) fn unarchived(&self) -> &Unarchived {
-        &self.unarchived
-    }
-
-    pub(super) fn copying(&self) -> &Copying {
-        &self.copying
     }
 
     pub(super) fn set_stopping(&self) {

@@ -34,10 +34,11 @@ pub(in crate::node) struct DiskView {
 }
 
 impl DiskView {
-    /// Takes what identifies the data.
+    /// Takes what identifies the data, and its settings.
     pub(in crate::node) fn follow(&mut self, standing: &Standing) {
         (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
         self.chain = standing.chain;
+        self.foreign_keys = standing.settings.foreign_keys;
         if *self.membership != standing.membership {
             self.membership = standing.membership.as_str().into();
         }

@@ -211,12 +211,9 @@ fn check_sense(member: &Member) -> Result<(), Refused> {
         );
         return Err(Refused(text));
     }
-    match [&member.raft_address, &member.http_address].into_iter().find(|one| !is_address(one)) {
-        None => Ok(()),
-        Some(wrong) => {
-            Err(Refused(format!("node {} has an invalid address: {wrong:?}", member.id)))
-        }
-    }
+    let addresses = [&member.raft_address, &member.http_address];
+    let Some(wrong) = addresses.into_iter().find(|one| !is_address(one)) else { return Ok(()) };
+    Err(Refused(format!("node {} has an invalid address: {wrong:?}", member.id)))
 }
 
 fn readdress(membership: &Membership, known: &Member, member: &Member) -> Change {

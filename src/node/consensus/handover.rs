@@ -1,4 +1,4 @@
-//! Hands the leadership over: by priority, or because a caller asks.
+//! Hands the leadership over: by priority, because a caller asks, or because this node is unfit.
 //!
 //! A hand-over to a voter with a higher priority fails no request.
 //!
@@ -7,6 +7,7 @@
 //! that learns of a transfer closes its turnstile too, until it knows the new leader.
 
 use std::cmp::Reverse;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
@@ -17,6 +18,7 @@ use crate::node::cluster::membership::{Member, id_of};
 use crate::node::cluster::ranking::{Ranking, Report};
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
+use crate::os;
 use crate::raft::{NodeId, Refusal};
 
 /// How long new requests wait for the running ones. Then a hand-over is put off, and a demotion
@@ -25,6 +27,18 @@ const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
 /// A transfer ends within an election timeout, and its election takes less than another.
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
+
+/// A sync has stalled when it exceeds both this multiple of recent syncs and the election timeout.
+const SYNCS_TO_STALL: u32 = 4;
+
+/// Minimum interval between step-downs of a leader that cannot write.
+const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
+
+/// Backoff step between transfer attempts by a leader that cannot accept writes.
+const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// Maximum backoff between transfer attempts, in multiples of `OFFER_AGAIN_AFTER`.
+const OFFER_PAUSES_MAX: u32 = 15;
 
 /// The state of a change of the leader.
 #[derive(Default)]
@@ -40,6 +54,10 @@ pub(super) struct Yielding {
     is_closed: bool,
     /// Ticks since it was closed for this leader's demotion.
     demotion_ticks: Option<u32>,
+    /// When this node last stepped down or offered leadership because of a local problem.
+    left_at: Option<Instant>,
+    /// Transfer attempts since the local problem began.
+    offers: u32,
 }
 
 #[derive(Default)]
@@ -264,6 +282,71 @@ impl Consensus {
             }
             let result = Err(MemberError::late_hand_over());
             answer(Some(reply), if is_leader { result } else { Ok(()) });
+        }
+    }
+
+    /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
+    /// unfit. If it is re-elected because the others are no better, it tries again later.
+    pub(super) fn leave_bad_disk(&mut self) {
+        let sync_time = self.board.writer.sync_time();
+        let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
+        self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
+        let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
+        let stalled = self.board.writer.syncing_for() > limit;
+        let fault = self.board.writer.fault.get().map(|fault| fault.to_string());
+        let fault = fault.or_else(|| self.board.damage());
+        let is_short = self.board.writer.room().is_short;
+        let is_exchanging = self.state.awaits_copy;
+        let clock = self.board.clock.get();
+        let wrong_clock = clock.and_then(|reading| reading.fault());
+        let is_timeless = clock.is_none() || wrong_clock.is_some();
+        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_timeless);
+        if let Some(why) = &wrong_clock
+            && !stalled
+            && fault.is_none()
+        {
+            return self.offer_leadership(why);
+        }
+        if is_exchanging && !stalled {
+            return self.offer_leadership("the database here is being exchanged");
+        }
+        if is_short && !stalled && fault.is_none() {
+            return self.offer_leadership("there is no room on the disk");
+        }
+        self.yielding.offers = 0;
+        let has_others = self.core.configuration().voters().len() > 1;
+        let is_due = self.yielding.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
+        if !self.core.is_leader() || !has_others || !is_due {
+            return;
+        }
+        let why = match fault {
+            Some(fault) => fault,
+            None if stalled => format!("the disk has not answered for {limit:?}"),
+            None => return,
+        };
+        log::error!("another node should lead: {why}");
+        self.yielding.left_at = Some(os::now());
+        self.core.step_down();
+    }
+
+    /// Offers leadership to each voter in turn, with backoff, when this leader is intact but should
+    /// not take writes. It keeps leading until one takes over, because reads need a leader, the
+    /// others may be in the same trouble, and a successor may have to catch up first.
+    fn offer_leadership(&mut self, why: &str) {
+        let own = self.own.node_id();
+        let pause = OFFER_AGAIN_AFTER * self.yielding.offers.min(OFFER_PAUSES_MAX);
+        let is_due = self.yielding.left_at.is_none_or(|at| os::since(at) >= pause);
+        if !self.core.is_leader() || !is_due {
+            return;
+        }
+        let voters = self.core.configuration().voters().iter().filter(|id| **id != own);
+        let live: Vec<NodeId> = voters.filter(|id| self.responds(id)).cloned().collect();
+        let at = usize::try_from(self.yielding.offers).unwrap_or(0) % live.len().max(1);
+        let Some(to) = live.get(at) else { return };
+        self.yielding.left_at = Some(os::now());
+        self.yielding.offers += 1;
+        if self.core.transfer(to).is_ok() {
+            log::warn!("{why}: {to} is asked to lead");
         }
     }
 }

@@ -36,26 +36,14 @@ const PROBE_TICKS: u32 = 3;
 /// Ticks of silence (some seconds) after which log compaction treats a member as down.
 const LIVE_TICKS: u32 = 200;
 
-/// A sync has stalled when it exceeds both this multiple of recent syncs and the election timeout.
-const SYNCS_TO_STALL: u32 = 4;
-
 /// Link silence after which a member that is receiving a copy counts as down.
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
-
-/// Minimum interval between step-downs of a leader that cannot write.
-const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// Interval between log lines about impossible messages, so that a bad peer cannot fill the disk.
 const DOUBT_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// Interval between log lines about a member that lost acknowledged entries.
 const FORGETFUL_AGAIN_AFTER: Duration = Duration::from_mins(1);
-
-/// Backoff step between transfer attempts by a leader that cannot accept writes.
-const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
-
-/// Maximum backoff between transfer attempts, in multiples of `OFFER_AGAIN_AFTER`.
-const OFFER_PAUSES_MAX: u32 = 15;
 
 /// Minimum wait for the remaining responsive members once a majority holds a body.
 const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
@@ -75,14 +63,10 @@ pub(super) struct Peers {
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     copy: Option<Copy>,
     pub(super) handing: BTreeMap<String, Handing>,
-    /// When this node last stepped down or offered leadership because of a local problem.
-    left_at: Option<Instant>,
     /// When an impossible message was last logged.
     doubted_at: Option<Instant>,
     /// When a member's loss of entries was last logged.
     forgetful_at: Option<Instant>,
-    /// Transfer attempts since the local problem began.
-    offers: u32,
 }
 
 impl Peers {
@@ -128,15 +112,12 @@ impl Peers {
         let Some(skipped) = skipped else { return Vec::new() };
         let mut bytes = 0;
         let skipped = usize::try_from(skipped).unwrap_or(usize::MAX);
-        let wanted = self.recent.iter().skip(skipped);
-        wanted
-            .take_while(|entry| {
-                let is_first = bytes == 0;
-                bytes += entry.body.len() + 1;
-                entry.id.index <= last && (is_first || bytes <= bytes_max)
-            })
-            .cloned()
-            .collect()
+        let fits = |entry: &&Entry| {
+            let is_first = bytes == 0;
+            bytes += entry.body.len() + 1;
+            entry.id.index <= last && (is_first || bytes <= bytes_max)
+        };
+        self.recent.iter().skip(skipped).take_while(fits).cloned().collect()
     }
 }
 
@@ -284,7 +265,7 @@ impl Consensus {
     }
 
     pub(super) fn check_peers(&mut self) {
-        self.board.copying().review(self.core.last().index, |id| self.seen(id));
+        self.board.copying.review(self.core.last().index, |id| self.seen(id));
         self.board.consensus.needs.set(self.needs());
         self.answer_if_held();
         self.ask_holders_again();
@@ -302,17 +283,16 @@ impl Consensus {
 
     /// Logs a member that lost acknowledged entries.
     fn note_forgetful(&mut self) {
-        let is_due =
-            self.peers.forgetful_at.is_none_or(|at| os::since(at) >= FORGETFUL_AGAIN_AFTER);
         let mut members = self.core.configuration().members();
-        let Some(id) = members.find(|id| is_due && self.core.is_forgetful(id)) else { return };
+        let forgetful = members.find(|id| self.core.is_forgetful(id));
+        let is_news = |_: &_| is_due(&mut self.peers.forgetful_at, FORGETFUL_AGAIN_AFTER);
+        let Some(id) = forgetful.filter(is_news) else { return };
         log::warn!(
             "node {} lacks entries that it had confirmed, and gets them again: its disk has lost \
              them, or an old copy of its data directory was put back; if this recurs, replace the \
              disk, and check that no two nodes run from copies of one directory",
             id_of(id)
         );
-        self.peers.forgetful_at = Some(os::now());
     }
 
     /// Replies with each peer's link status and, on a leader, its match index.
@@ -346,7 +326,7 @@ impl Consensus {
         for id in others {
             needs.has_others = true;
             needs.has_silent |= self.core.silent_ticks(id) >= Some(TICKS_PER_ELECTION);
-            if self.board.copying().has(id) {
+            if self.board.copying.has(id) {
                 continue;
             }
             let Some(held) = self.core.matched(id) else { continue };
@@ -366,72 +346,6 @@ impl Consensus {
         if is_refused && is_silent && self.core.leader() == Some(id) {
             log::info!("the leader's process is gone: asking for an election");
             self.core.leader_is_gone(id);
-        }
-    }
-
-    /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
-    /// unfit. If it is re-elected because the others are no better, it tries again later.
-    pub(super) fn leave_bad_disk(&mut self) {
-        let sync_time = self.board.writer.sync_time();
-        let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
-        self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
-        let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
-        let stalled = self.board.writer.syncing_for() > limit;
-        let fault = self.board.writer.fault.get().map(|fault| fault.to_string());
-        let fault = fault.or_else(|| self.board.damage());
-        let is_short = self.board.writer.room().is_short;
-        let is_exchanging = self.state.awaits_copy;
-        let clock = self.board.clock.get();
-        let wrong_clock = clock.and_then(|reading| reading.fault());
-        let is_timeless = clock.is_none() || wrong_clock.is_some();
-        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_timeless);
-        if let Some(why) = &wrong_clock
-            && !stalled
-            && fault.is_none()
-        {
-            return self.offer_leadership(why);
-        }
-        if is_exchanging && !stalled {
-            return self.offer_leadership("the database here is being exchanged");
-        }
-        if is_short && !stalled && fault.is_none() {
-            return self.offer_leadership("there is no room on the disk");
-        }
-        self.peers.offers = 0;
-        let has_others = self.core.configuration().voters().len() > 1;
-        let is_due = self.peers.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
-        if !self.core.is_leader() || !has_others || !is_due {
-            return;
-        }
-        let why = match fault {
-            Some(fault) => fault,
-            None if stalled => format!("the disk has not answered for {limit:?}"),
-            None => return,
-        };
-        log::error!("another node should lead: {why}");
-        self.peers.left_at = Some(os::now());
-        self.core.step_down();
-    }
-
-    /// Offers leadership to each voter in turn, with backoff, when this leader is intact but should
-    /// not take writes. It keeps leading until one takes over, because reads need a leader, the
-    /// others may be in the same trouble, and a successor may have to catch up first.
-    fn offer_leadership(&mut self, why: &str) {
-        let own = self.own.node_id();
-        let pause = OFFER_AGAIN_AFTER * self.peers.offers.min(OFFER_PAUSES_MAX);
-        let is_due = self.peers.left_at.is_none_or(|at| os::since(at) >= pause);
-        if !self.core.is_leader() || !is_due {
-            return;
-        }
-        let voters = self.core.configuration().voters().iter().filter(|id| **id != own);
-        let is_live = |id: &&NodeId| self.has_heard(id, TICKS_PER_ELECTION / 2);
-        let live: Vec<NodeId> = voters.filter(is_live).cloned().collect();
-        let at = usize::try_from(self.peers.offers).unwrap_or(0) % live.len().max(1);
-        let Some(to) = live.get(at) else { return };
-        self.peers.left_at = Some(os::now());
-        self.peers.offers += 1;
-        if self.core.transfer(to).is_ok() {
-            log::warn!("{why}: {to} is asked to lead");
         }
     }
 
@@ -484,18 +398,21 @@ impl Consensus {
         let is_there = |id: &NodeId| {
             *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
-        let links = &self.links;
         self.peers.handing.retain(|sha256, handing| {
             if !configuration.is_majority(|id| handing.holders.contains(id)) {
                 return true;
             }
-            handing.majority_at.get_or_insert_with(os::now);
+            // Slow members get as much extra time as the majority took, because sending them the
+            // whole database instead would take about that long.
+            let majority_at = *handing.majority_at.get_or_insert_with(os::now);
+            let extra = majority_at.duration_since(handing.since).max(STRAGGLERS_WAIT_MIN);
+            let is_overdue = os::since(majority_at) >= extra;
             let mut live = configuration.members().filter(|id| is_there(id));
-            let is_over = live.all(|id| handing.holders.contains(id)) || handing.is_overdue();
+            let is_over = live.all(|id| handing.holders.contains(id)) || is_overdue;
             if is_over {
                 // A member that refuses the body would get nothing that is queued behind it. One
                 // that still needs the body asks for it when the entry arrives.
-                links.withdraw_body(sha256);
+                self.links.withdraw_body(sha256);
                 // The caller may have stopped waiting.
                 handing.reply.try_send(()).ok();
             }
@@ -513,15 +430,4 @@ pub(super) struct Handing {
     /// When a majority first held it.
     majority_at: Option<Instant>,
     reply: Sender<()>,
-}
-
-impl Handing {
-    /// Whether to stop waiting for slow members. They get as much extra time as the majority took,
-    /// because sending them the whole database instead would take about that long.
-    fn is_overdue(&self) -> bool {
-        self.majority_at.is_some_and(|majority_at| {
-            let took = majority_at.duration_since(self.since);
-            os::since(majority_at) >= took.max(STRAGGLERS_WAIT_MIN)
-        })
-    }
 }

@@ -117,10 +117,7 @@ impl Directory {
         }
         content.memberships.splice(..0, membership_of_mark(&log, &machine)?);
         let last = content.memberships.last().map(|(_, membership)| membership);
-        let identity = match identity {
-            Some(identity) => identity,
-            None => new_identity(settings, last)?,
-        };
+        let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
         check_name(settings, &identity.id)?;
         let named = content.bodies.iter().map(|(_, sha256)| sha256.clone());
         let claims = Claims::open(&folder, named).map_err(sentence)?;

@@ -22,7 +22,7 @@ use crate::db::state_machine::StateMachine;
 use crate::node::cluster::identity::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::{Capture, Settings};
-use crate::raft::{EntryKind, HardState};
+use crate::raft::HardState;
 use crate::storage::outbox::{Opening, Outbox};
 use crate::storage::salvage::{self, DAMAGED, Salvage};
 use crate::storage::{Entry, Log, OpenError, Options, Recovered};
@@ -78,11 +78,10 @@ pub(super) fn open_log(
         }
         (found, failure) => found.map_err(|error| sentence(failure.unwrap_or(error)))?,
     };
-    let decoded = |text: &[u8]| Membership::decode(text);
     let logged = found.membership.as_ref().filter(|entry| entry.id.index > standing.applied.index);
     let members = logged
-        .and_then(|entry| decoded(&entry.body))
-        .or_else(|| decoded(standing.membership.as_bytes()));
+        .and_then(|entry| Membership::decode(&entry.body))
+        .or_else(|| Membership::decode(standing.membership.as_bytes()));
     let has_peers = identity.is_some_and(|own| has_peers(settings, own, members.as_ref()));
     if let Some(loss) = found.loss.clone().filter(|_| !has_peers) {
         found.discard(&folder).map_err(sentence)?;
@@ -170,7 +169,6 @@ impl Directory {
 }
 
 fn has_events(entry: &Entry) -> bool {
-    let work = Command::decode(&entry.body).map(|command| command.work);
-    entry.kind == EntryKind::Command
-        && matches!(work, Ok(Work::Pages(Pages { event_bytes: Some(1..), .. })))
+    let work = entry.command().and_then(|body| Some(Command::decode(body).ok()?.work));
+    matches!(work, Some(Work::Pages(Pages { event_bytes: Some(1..), .. })))
 }

@@ -18,7 +18,7 @@ use crate::db::readers::Readers;
 use crate::db::snapshot::{self, Pins, Unpinned};
 use crate::db::{compress, connection, vacuum};
 use crate::memory::{self, Held};
-use crate::node::messages::{Order, Pinned, ask};
+use crate::node::messages::{Order, ask};
 use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
 use crate::os;
@@ -111,8 +111,8 @@ impl Handle {
     ) -> Result<Option<Backup>, BackupError> {
         refuse_damaged(self)?;
         let slot = slot(&self.inner, BUFFER_BYTES)?;
-        let Pinned { snapshot, standing } = pin(&self.inner)?;
-        if standing.is_legacy() {
+        let snapshot = pin(&self.inner)?;
+        if snapshot.standing().is_legacy() {
             return Ok(None);
         }
         let format = match journal {
@@ -120,7 +120,7 @@ impl Handle {
             Journal::Delete => Format::Delete,
         };
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
-        let tag = tag(self, &standing, &format, false);
+        let tag = tag(self, snapshot.standing(), &format, false);
         let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
         Ok(Some(Backup { id, tag, length, source: Box::new(Holding(source, slot)) }))
     }
@@ -128,11 +128,11 @@ impl Handle {
     /// Returns a backup's metadata without making the backup.
     pub fn backup_head(&self, format: &Format, compress: bool) -> Result<BackupHead, BackupError> {
         refuse_damaged(self)?;
-        let Pinned { snapshot, standing } = pin(&self.inner)?;
+        let snapshot = pin(&self.inner)?;
         let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
         Ok(BackupHead {
             id: snapshot.at(),
-            tag: tag(self, &standing, format, compress),
+            tag: tag(self, snapshot.standing(), format, compress),
             length: is_exact.then(|| snapshot.bytes()),
         })
     }
@@ -140,8 +140,8 @@ impl Handle {
     /// Pins a snapshot of the current database for the caller to copy.
     pub fn pin(&self) -> Result<Content, String> {
         refuse_damaged(self).map_err(|error| error.to_string())?;
-        let Pinned { snapshot, standing } = pin(&self.inner).map_err(|error| error.to_string())?;
-        Ok(Content { snapshot, tag: content_tag(self, standing.changed, standing.changed_seed) })
+        let snapshot = pin(&self.inner).map_err(|error| error.to_string())?;
+        Ok(content(self, snapshot))
     }
 
     /// The tag that a copy taken now would have.
@@ -168,9 +168,9 @@ pub(super) fn start(
     // A dump has a job of its own, which includes the buffers.
     let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
     let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
-    let Pinned { snapshot, standing } = pin(&node.inner)?;
-    let id = snapshot.at();
-    let tag = tag(node, &standing, format, compress);
+    let snapshot = pin(&node.inner)?;
+    let (id, chain) = (snapshot.at(), snapshot.standing().chain);
+    let tag = tag(node, snapshot.standing(), format, compress);
     let (length, source) = stream(node, snapshot, format).map_err(failed)?;
     let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
         (None, Box::new(compress::compress(source).map_err(failed)?))
@@ -178,11 +178,16 @@ pub(super) fn start(
         (length, source)
     };
     let source = Box::new(Holding(source, slot));
-    Ok((Backup { id, tag, length, source }, standing.chain))
+    Ok((Backup { id, tag, length, source }, chain))
+}
+
+pub(super) fn content(node: &Handle, snapshot: snapshot::Snapshot) -> Content {
+    let Standing { changed, changed_seed, .. } = *snapshot.standing();
+    Content { snapshot, tag: content_tag(node, changed, changed_seed) }
 }
 
 /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
-pub(super) fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
+fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
     let cluster = node.cluster_name();
     let EntryId { term, index } = changed;
     if seed == 0 {
@@ -254,7 +259,7 @@ pub(crate) fn names_bytes(tag: &str) -> bool {
     !tag.ends_with(PACKED) && !tag.ends_with(UNCOMPARED)
 }
 
-pub(super) fn pin(node: &Inner) -> Result<Pinned, PinError> {
+pub(super) fn pin(node: &Inner) -> Result<snapshot::Snapshot, PinError> {
     pin_by(&node.readers, &node.orders, |connection, reply| Order::Pin { connection, reply })
 }
 

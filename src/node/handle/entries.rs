@@ -35,7 +35,7 @@ impl Handle {
                 Ok(entries) => break entries,
                 Err(ReadError::Absent { .. }) => break Vec::new(),
                 Err(ReadError::Compacted { start }) => {
-                    match self.inner.board.unarchived().saved_from(from, bytes_max) {
+                    match self.inner.board.unarchived.saved_from(from, bytes_max) {
                         Some(entries) if entries[0].id.index <= start.index => break entries,
                         _ => from = start.index + 1,
                     }
@@ -50,22 +50,22 @@ impl Handle {
     /// Opens the detached body of an entry, if the node still has it.
     pub fn open_body(&self, sha256: &str) -> Option<File> {
         let file = self.inner.loads.claims.path_of(sha256).and_then(|path| File::open(path).ok());
-        file.or_else(|| self.inner.board.unarchived().saved_body(sha256))
+        file.or_else(|| self.inner.board.unarchived.saved_body(sha256))
     }
 
     /// Asks the node to keep the entries after `archived`, as far as its disk allows.
     pub fn keep_log_after(&self, archived: Index) {
-        self.inner.board.unarchived().set_archived(archived);
+        self.inner.board.unarchived.set_archived(archived);
     }
 
     /// Takes over the entries that a load had cut off the log before the start, or drops them.
     pub(crate) fn recover_unarchived(&self, archives: usize) {
-        self.inner.board.unarchived().recover(&self.inner.loads.claims.folder(), archives);
+        self.inner.board.unarchived.recover(&self.inner.loads.claims.bodies, archives);
     }
 
     /// Whether an archive that ends at `archived` lacks entries that a load has cut off the log.
     pub(crate) fn has_load_after(&self, archived: Index) -> bool {
-        self.inner.board.unarchived().last_saved().is_some_and(|last| last > archived)
+        self.inner.board.unarchived.last_saved().is_some_and(|last| last > archived)
     }
 
     /// The undelivered change events, if the node captures changes.
@@ -86,10 +86,7 @@ impl Handle {
 
     /// Takes the database as a recent load left it, if the node has pinned one for this archive.
     pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
-        let snapshot = self.inner.board.unarchived().take_loaded(archive)?;
-        let standing = snapshot.standing();
-        let tag = backups::content_tag(self, standing.changed, standing.changed_seed);
-        Some(Content { snapshot, tag })
+        Some(backups::content(self, self.inner.board.unarchived.take_loaded(archive)?))
     }
 
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and

@@ -157,7 +157,7 @@ impl Handle {
 
     /// Returns the progress of an incoming database copy, if any. Cheap.
     pub fn incoming_copy(&self) -> Option<IncomingCopy> {
-        self.inner.board.copying().incoming()
+        self.inner.board.copying.incoming()
     }
 
     /// Returns the commit index and the applied index. Cheap.
@@ -196,7 +196,7 @@ impl Handle {
     /// Returns the fault that prevents applying entries or serving clients, if any.
     pub fn fault(&self) -> Option<String> {
         let fault = self.inner.board.writer.fault.get().map(|fault| fault.to_string());
-        fault.or_else(|| self.inner.board.copying().refusal()).or_else(|| self.desk().astray())
+        fault.or_else(|| self.inner.board.copying.refusal()).or_else(|| self.desk().astray())
     }
 
     /// Returns the disk space status.

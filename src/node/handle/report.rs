@@ -21,12 +21,13 @@ use super::backups::{self, PinError};
 use super::{Handle, Inner};
 use crate::command::{Statement, Value};
 use crate::db::dump::{self, Selection};
+use crate::db::snapshot::Snapshot;
 use crate::db::{connection, wal};
 use crate::hex;
 use crate::node::board::{Board, NotApplied, RaftView};
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
-use crate::node::messages::{Event, Order, PinAt, Pinned, Task, TaskReply, ask};
+use crate::node::messages::{Event, Order, PinAt, Task, TaskReply, ask};
 use crate::node::requests::{BackupError, DigestError, MemberError};
 use crate::node::status::{Cluster, DatabaseStatus, ScrubStatus, Status};
 use crate::os::{self, Activity, lock};
@@ -145,7 +146,7 @@ impl Handle {
             NotApplied::TimedOut => DigestError::TooEarly { applied: board.writer.applied() },
             NotApplied::Stopping => DigestError::Stopped,
         })?;
-        Digest::of(&self.inner, || backups::pin(&self.inner))
+        Digest::of(&self.inner, &|| backups::pin(&self.inner))
     }
 
     /// Starts a scrub, and waits for it if `waits`. The findings are in [`Self::scrub_status`].
@@ -398,18 +399,15 @@ impl Digest {
     ) -> Result<Self, DigestError> {
         let until = Instant::now() + wait_max;
         let order = |connection, reply| Order::PinAt(PinAt { index, until, connection, reply });
-        Self::of(node, || backups::pin_by(&node.readers, &node.orders, order))
+        Self::of(node, &|| backups::pin_by(&node.readers, &node.orders, order))
     }
 
-    fn of(
-        node: &Inner,
-        pin: impl FnOnce() -> Result<Pinned, PinError>,
-    ) -> Result<Self, DigestError> {
+    fn of(node: &Inner, pin: &dyn Fn() -> Result<Snapshot, PinError>) -> Result<Self, DigestError> {
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
         let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));
-        let (id, changed) = (pinned.snapshot.at(), pinned.standing.changed);
-        let mut source = dump::dump(pinned.snapshot, Selection::All).map_err(failed)?;
+        let (id, changed) = (pinned.at(), pinned.standing().changed);
+        let mut source = dump::dump(pinned, Selection::All).map_err(failed)?;
         let mut hash = Sha256::new();
         let mut piece = vec![0; PIECE_BYTES];
         let mut bytes = 0;

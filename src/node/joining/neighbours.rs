@@ -280,13 +280,8 @@ impl Neighbours {
     fn answer_rank(&self, question: &Value) -> Result<Value, Setback> {
         if let Some(id) = question["started"].as_str() {
             let event = Event::Restarted { id: id.to_owned() };
-            return self
-                .handle
-                .inner
-                .events
-                .send(event)
-                .map(|()| json!({}))
-                .map_err(|_| Setback::Stopping);
+            self.handle.inner.events.send(event).map_err(|_| Setback::Stopping)?;
+            return Ok(json!({}));
         }
         let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
         let members = self.membership().members;

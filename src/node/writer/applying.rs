@@ -71,9 +71,9 @@ struct Done {
 }
 
 impl Done {
-    /// The result of one entry that changed nothing.
-    fn nothing(outcomes: Vec<Outcome>) -> Self {
-        Self { outcomes: vec![outcomes], stamp: None, void: Vec::new() }
+    /// The result of one entry.
+    fn one(outcomes: Vec<Outcome>, stamp: Option<Stamp>) -> Self {
+        Self { outcomes: vec![outcomes], stamp, void: Vec::new() }
     }
 }
 
@@ -171,9 +171,8 @@ impl Writer {
                 break;
             }
         }
-        self.publish(
-            run.iter().zip(&commands).map(|(new, (_, command))| (&new.entry, &**command)),
-        )?;
+        let entries = run.iter().zip(&commands).map(|(new, (_, it))| (&new.entry, &**it));
+        self.publish(entries)?;
         match commands.first().map(|(_, first)| &first.work) {
             None => self.apply_single(&run[0]),
             Some(Work::Pages(_)) => self.write_pages(run, &commands),
@@ -188,13 +187,11 @@ impl Writer {
 
     /// Runs entries that hold SQL, the format of release 0.1.0.
     fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<Done, Fault> {
-        let tasks: Vec<Task<'_>> = commands
-            .iter()
-            .filter_map(|(id, command)| match &command.work {
-                Work::Batch(batch) => Some(Task { id: *id, stamp: command.stamp, batch }),
-                _ => None,
-            })
-            .collect();
+        let mut tasks = Vec::with_capacity(commands.len());
+        for (id, command) in commands {
+            let Work::Batch(batch) = &command.work else { unreachable!("they are all alike") };
+            tasks.push(Task { id: *id, stamp: command.stamp, batch });
+        }
         let applied = self.machine.apply(&tasks)?;
         let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
         let outcomes = applied.into_iter().map(|one| one.outcomes).collect();
@@ -274,12 +271,12 @@ impl Writer {
                 self.machine.set_membership(text);
             }
             self.machine.skip(id, None);
-            return Ok(Done::nothing(Vec::new()));
+            return Ok(Done::one(Vec::new(), None));
         };
         if self.is_skipped(id.index, &command) {
             log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             self.machine.skip(id, None);
-            return Ok(Done::nothing(vec![failed(skipped::SKIPPED.to_owned())]));
+            return Ok(Done::one(vec![failed(skipped::SKIPPED.to_owned())], None));
         }
         self.publish([(entry, &*command)])?;
         let stamp = command.stamp;
@@ -312,7 +309,7 @@ impl Writer {
             }
             Work::Pages(_) | Work::Batch(_) => unreachable!("these share a transaction"),
         };
-        Ok(Done { outcomes: vec![outcomes], stamp: Some(stamp), void: Vec::new() })
+        Ok(Done::one(outcomes, Some(stamp)))
     }
 
     /// Replaces the database with a detached body. An empty result means success.
@@ -340,7 +337,6 @@ impl Writer {
         let standing = self.machine.standing();
         self.board.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.foreign_keys = standing.settings.foreign_keys;
             disk.follow(standing);
             if let Some(stamp) = stamp {
                 disk.applied_unix_milliseconds = stamp.unix_milliseconds;
@@ -471,13 +467,6 @@ impl Writer {
     pub(super) fn save_outbox(&self) -> Result<(), Fault> {
         let saved = self.outbox.as_ref().map_or(Ok(()), |outbox| outbox.save());
         saved.map_err(|error| Fault::unwritable(&error))
-    }
-
-    /// Records the entries that a copy from the leader has skipped.
-    pub(super) fn note_skipped_events(&self) {
-        if let Some(outbox) = &self.outbox {
-            outbox.jump_to(self.machine.applied().index);
-        }
     }
 }
 

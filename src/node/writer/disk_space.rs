@@ -179,7 +179,7 @@ impl Writer {
         if was_short && !is_short {
             log::info!("{free_bytes} bytes are free on the disk: writes go on");
         }
-        if is_short || self.board.copying().refusal().is_some() {
+        if is_short || self.board.copying.refusal().is_some() {
             self.relieve();
         } else {
             self.room.keep_reserve();
@@ -423,14 +423,14 @@ impl Writer {
     /// disk is nearly full, because their copies are then cancelled.
     pub(super) fn tail_for_copies(&self) -> u64 {
         let has_room = self.board.writer.room().free_bytes >= self.machine.pins().free_bytes_min();
-        let from = self.board.copying().kept_from().filter(|_| has_room);
+        let from = self.board.copying.kept_from().filter(|_| has_room);
         from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
     }
 
     /// Returns how many entries to keep for the archive, and for the history of recent writes.
     pub(super) fn tail_for_archive(&self) -> u64 {
-        let Some(archived) = self.board.unarchived().archived() else { return 0 };
-        let bodies = os::folder_bytes(self.saver().bodies.claims().folder().folder());
+        let Some(archived) = self.board.unarchived.archived() else { return 0 };
+        let bodies = os::folder_bytes(self.saver().bodies.claims.bodies.folder());
         let (log, room) = (self.saver().log.bytes_on_disk(), self.board.writer.room().free_bytes);
         // The last archived entry shows the next leader that its log continues the archive.
         let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;

@@ -18,6 +18,7 @@ mod checkpoints;
 mod detaching;
 mod disk_space;
 mod named_bodies;
+mod overdue;
 mod pace;
 mod pending;
 mod pinning;
@@ -158,20 +159,15 @@ impl Writer {
         });
         self.begin();
         while !self.turn(self.idle_max()) {}
-        self.end();
+        self.apply_committed();
+        self.last_checkpoint();
+        self.machine.save_sums();
     }
 
     /// Publishes the initial state before the first turn.
     pub(super) fn begin(&mut self) {
         self.publish_state();
         self.check_room();
-    }
-
-    /// Makes a checkpoint and saves the page checksums after the last turn.
-    fn end(&mut self) {
-        self.apply_committed();
-        self.last_checkpoint();
-        self.machine.save_sums();
     }
 
     fn saver(&self) -> MutexGuard<'_, Saver> {
@@ -240,7 +236,7 @@ mod simulated {
         }
 
         pub(in crate::node) fn has_orders(&self) -> bool {
-            self.saver().has_orders()
+            !self.saver().orders.is_empty()
         }
     }
 }

@@ -23,7 +23,7 @@ const WANT_EVERY: Duration = Duration::from_secs(5);
 
 /// The writer's view of the bodies.
 pub(super) struct NamedBodies {
-    claims: Arc<Claims>,
+    pub(super) claims: Arc<Claims>,
     /// Entry indexes, their bodies and the bodies' sizes. Each holds a claim.
     named: VecDeque<(Index, String, u64)>,
     /// Asks the scrub thread to fetch missing bodies.
@@ -62,10 +62,6 @@ impl NamedBodies {
         bodies
     }
 
-    pub(super) fn claims(&self) -> &Arc<Claims> {
-        &self.claims
-    }
-
     /// Claims a body for an entry about to be appended. Returns false if the body is missing.
     pub(super) fn claim(&self, sha256: &str) -> bool {
         self.consumed.as_deref() != Some(sha256) && self.claims.claim(sha256)
@@ -101,11 +97,6 @@ impl NamedBodies {
         while let Some((_, sha256, _)) = self.named.pop_back_if(|(index, ..)| *index >= first) {
             self.claims.release(&sha256);
         }
-    }
-
-    /// Releases received bodies whose entry did not arrive in time.
-    pub(super) fn end_visits(&self) {
-        self.claims.end_visits();
     }
 
     /// Returns a body's path. A node that holds an entry must hold its body, so a missing or

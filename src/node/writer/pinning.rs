@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Writer;
 use super::saving::Saver;
 use crate::db::state_machine::StateMachine;
-use crate::node::messages::{Order, PinAt, Pinned};
+use crate::node::messages::{Order, PinAt};
 use crate::os;
 use crate::raft::Index;
 
@@ -89,11 +89,7 @@ pub(super) fn meanwhile(
 
 fn carry_out(machine: &mut StateMachine, order: Order) {
     match order {
-        Order::Pin { connection, reply } => {
-            let standing = machine.standing().clone();
-            let pinned = machine.pin(connection);
-            drop(reply.try_send(pinned.map(|snapshot| Pinned { snapshot, standing })));
-        }
+        Order::Pin { connection, reply } => drop(reply.try_send(machine.pin(connection))),
         Order::PinSlice { connection, reply } => {
             drop(reply.try_send(machine.pin_slice(connection)));
         }

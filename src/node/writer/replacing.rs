@@ -24,9 +24,8 @@ use crate::storage::Entry;
 impl Writer {
     /// Installs the leader's database and restarts the log after it. The mark is written first and
     /// records the log's new start, in case of a crash between the two steps.
-    pub(super) fn install(&mut self, install: Copy) {
-        let last = install.standing.applied;
-        let Copy { file, standing } = install;
+    pub(super) fn install(&mut self, Copy { file, standing }: Copy) {
+        let last = standing.applied;
         // Hold the lock, because later appends must not reach the log before it is reset.
         let mut saver = os::lock(&self.saver);
         if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
@@ -40,10 +39,8 @@ impl Writer {
         drop(saver);
         self.machine.note_log_begun();
         discard(&file);
-        stats::add(Stat::NumRestores, 1);
         log::info!("took over the leader's database as of entry {}", last.index);
-        self.after_install(last);
-        self.end_hold(Ok(last));
+        self.after_copy(last, Self::note_log_size);
     }
 
     /// Installs the copy if its entry is committed, and returns whether applying is still paused.
@@ -79,8 +76,7 @@ impl Writer {
         }
     }
 
-    fn exchange(&mut self, copy: Copy) {
-        let Copy { file, mut standing } = copy;
+    fn exchange(&mut self, Copy { file, mut standing }: Copy) {
         let last = standing.applied;
         let applied = self.machine.applied();
         let term = self.saver().log.term_at(last.index);
@@ -107,10 +103,8 @@ impl Writer {
         drop(saver);
         self.retry_at = None;
         self.board.writer.fault.set(None);
-        stats::add(Stat::NumRestores, 1);
         log::info!("the database was exchanged for the leader's as of entry {}", last.index);
-        self.after_exchange(last);
-        self.end_hold(Ok(last));
+        self.after_copy(last, |writer| writer.publish_state());
     }
 
     /// Applies the first committed load, if there is one. Returns whether it did.
@@ -159,6 +153,25 @@ impl Writer {
 
     fn entry_at(&self, index: Index) -> Entry {
         or_die(self.saver().log.read(index))
+    }
+
+    /// Goes on from the leader's database as of `last`. `publish` shows the new state on the board.
+    fn after_copy(&mut self, last: EntryId, publish: fn(&mut Self)) {
+        stats::add(Stat::NumRestores, 1);
+        self.note_skipped_events();
+        self.board.copying.end_incoming();
+        self.board.set_damage(None);
+        self.checkpoints.last = last;
+        publish(self);
+        self.board.catch_up(last.index);
+        self.end_hold(Ok(last));
+    }
+
+    /// Records the entries that a copy from the leader has skipped.
+    fn note_skipped_events(&self) {
+        if let Some(outbox) = &self.outbox {
+            outbox.jump_to(self.machine.applied().index);
+        }
     }
 }
 

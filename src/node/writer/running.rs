@@ -273,7 +273,7 @@ impl Writer {
 
     fn keep(&self, drafted: &Drafted) -> io::Result<Kept> {
         if drafted.bytes()? > changes_in_entry_max() {
-            let claims = Arc::clone(self.saver().bodies.claims());
+            let claims = Arc::clone(&self.saver().bodies.claims);
             return Staged::of_changes(&claims, &mut drafted.changes()).map(Kept::InBody);
         }
         drafted.all_changes().map(Kept::Here)

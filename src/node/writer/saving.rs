@@ -3,10 +3,6 @@
 //! A statement may take minutes, and votes, appends and acknowledgements must not wait for it. So
 //! SQLite calls back here between instructions (`db::meanwhile`), on the writer thread, to write
 //! the log. Orders that need the database wait until the statement ends, except for pins.
-//!
-//! Writes that have waited for their whole timeout are dropped, and so are those whose client has
-//! gone. A request in the queue has had no effect, and only the writer thread takes it from there.
-//! So one that is dropped is never applied.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,8 +18,7 @@ use crate::node::board::Board;
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
 use crate::node::messages::{Append, Copy, Event, Order};
-use crate::node::proposals::{NewEntry, Request, Terms};
-use crate::node::requests::ProposeError;
+use crate::node::proposals::{NewEntry, Request};
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Log, LogError};
@@ -39,11 +34,6 @@ const REPLAY_BYTES: usize = 4 << 20;
 /// longer one would delay elections.
 const SAVE_MEANWHILE_AFTER: Duration = Duration::from_millis(50);
 
-const OVERDUE: &str = "nothing was written: earlier writes kept this one from beginning within its \
-                       timeout; send it again, or raise the parameter timeout";
-
-const ABANDONED: &str = "nothing was written: the client had gone before this write could begin";
-
 /// Owns the log and the writer's queues.
 pub(super) struct Saver {
     pub(super) log: Log,
@@ -54,7 +44,7 @@ pub(super) struct Saver {
     pub(super) bodies: NamedBodies,
     /// Bytes appended since free space was last measured.
     pub(super) unseen_bytes: u64,
-    orders: Receiver<Order>,
+    pub(super) orders: Receiver<Order>,
     eager: os::Eager,
     unsaved: VecDeque<Append>,
     /// Orders that need the database.
@@ -77,7 +67,7 @@ pub(super) struct Saver {
     pub(super) shortage: Shortage,
     pace: Pace,
     events: EventSender,
-    board: Arc<Board>,
+    pub(super) board: Arc<Board>,
 }
 
 /// Disk space failures that the writer has not dealt with.
@@ -186,11 +176,6 @@ impl Saver {
         if request.continues() { &mut self.continuing } else { &mut self.requests }
     }
 
-    #[cfg(test)]
-    pub(super) fn has_orders(&self) -> bool {
-        !self.orders.is_empty()
-    }
-
     /// Whether all orders are done and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
         self.is_over && self.unsaved.is_empty() && self.visits.is_empty()
@@ -261,7 +246,7 @@ impl Saver {
     /// Restarts the log after `last`, once the leader's database is installed.
     pub(super) fn begin_behind(&mut self, last: EntryId) {
         or_die(self.log.reset(last));
-        while let Some(new) = self.pending.pop() {
+        while let Some(new) = self.pending.pop_up_to(Index::MAX) {
             let why = "this node fell too far behind the leader to see what became of it";
             new.give_up(&self.board, why);
         }
@@ -343,7 +328,7 @@ impl Saver {
         }
         self.bodies.forget_from(index);
         for (_, sha256) in batch.bodies.extract_if(.., |(named_by, _)| *named_by >= index) {
-            self.bodies.claims().release(&sha256);
+            self.bodies.claims.release(&sha256);
         }
     }
 
@@ -361,7 +346,7 @@ impl Saver {
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
         board.writer.set_syncing(false);
-        board.writer.set_sync_time(pace.longest());
+        board.writer.set_sync_time(pace.longest);
         synced
     }
 
@@ -394,7 +379,7 @@ impl Saver {
                     new.refuse(&self.board, &text);
                 }
                 for (_, sha256) in batch.bodies {
-                    self.bodies.claims().release(&sha256);
+                    self.bodies.claims.release(&sha256);
                 }
                 let index = batch.common;
                 let term = self.log.term_at(index).unwrap_or_default();
@@ -450,7 +435,7 @@ impl Saver {
             });
             let Some(sha256) = named else { continue };
             if !self.bodies.claim(&sha256) {
-                claimed.iter().for_each(|(_, sha256)| self.bodies.claims().release(sha256));
+                claimed.iter().for_each(|(_, sha256)| self.bodies.claims.release(sha256));
                 return None;
             }
             claimed.push((id.index, sha256));
@@ -478,44 +463,6 @@ impl Saver {
 
     pub(super) fn tell(&self, event: Event) {
         self.events.send(event);
-    }
-
-    /// How long the writer may sleep before a waiting request is overdue.
-    fn until_overdue(&self) -> Duration {
-        self.overdue_at().map_or(Duration::MAX, |at| at.saturating_duration_since(os::now()))
-    }
-
-    fn overdue_at(&self) -> Option<Instant> {
-        self.requests.iter().filter_map(|request| request.terms.begin_by).min()
-    }
-
-    pub(super) fn drop_overdue(&mut self) {
-        // Each check is a system call, so the other requests are checked when their turn comes.
-        while let Some(first) = self.requests.pop_front_if(|first| first.terms.is_abandoned()) {
-            first.refuse(&self.board, ProposeError::NotReady(ABANDONED.to_owned()));
-        }
-        let Some(first) = self.overdue_at() else { return };
-        let now = os::now();
-        if first > now {
-            return;
-        }
-        self.drop_all(|terms| terms.begin_by.is_some_and(|by| by <= now));
-    }
-
-    pub(super) fn drop_old_looks(&mut self) {
-        if self.requests.iter().any(|request| request.terms.is_old_look()) {
-            self.drop_all(Terms::is_old_look);
-        }
-    }
-
-    fn drop_all(&mut self, is_dropped: impl Fn(&Terms) -> bool) {
-        for request in std::mem::take(&mut self.requests) {
-            if is_dropped(&request.terms) {
-                request.refuse(&self.board, ProposeError::NotReady(OVERDUE.to_owned()));
-            } else {
-                self.requests.push_back(request);
-            }
-        }
     }
 }
 

@@ -20,9 +20,8 @@ use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
 
 use super::program::{Cause, CommandError, Program, Stderr, Variables, kill};
-use crate::os;
 use crate::stop::Stop;
-use crate::streams;
+use crate::{os, streams};
 
 /// Interval between checks of the command's progress.
 const POLL_EVERY: Duration = Duration::from_millis(10);

@@ -400,11 +400,7 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Locks a file before its removal, so that no reader starts on it.
 fn lock(path: &Path) -> Result<Option<File>, PlaceError> {
-    let file = match open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(durable::at(path, &error).into()),
-    };
+    let Some(file) = durable::optional(path, open(path))? else { return Ok(None) };
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => {
             Err(PlaceError::Temporary(format!("{} is being read", path.display())))

@@ -21,11 +21,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The file's modification time; `None` if it does not exist.
 pub(super) fn version(path: &Path) -> io::Result<Option<String>> {
-    match fs::symlink_metadata(path) {
-        Ok(found) => Ok(Some(version_of(&found))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(durable::at(path, &error)),
-    }
+    Ok(durable::optional(path, fs::symlink_metadata(path))?.as_ref().map(version_of))
 }
 
 pub(super) fn version_of(file: &fs::Metadata) -> String {

@@ -5,9 +5,9 @@ use std::io::Read;
 use rusty_s3::Method;
 
 use super::client::{Call, Client};
-use super::upload::{COPY_BYTES_MAX, Object, Upload};
+use super::upload::{COPY_BYTES_MAX, Upload};
 use crate::places::bucket::{Answer, Failure, Keys, Kind, Page, Rest, Service, Wire};
-use crate::places::place::{Content, Metadata, Seen};
+use crate::places::place::{Content, Metadata};
 
 /// rqlite's metadata header for the Raft index of a copy.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
@@ -35,8 +35,7 @@ impl Service for Client {
     }
 
     fn abort_uploads(&self, key: &str) {
-        let object = Object { key, headers: &[], seen: &Seen::Unknown };
-        Upload::new(self, object, "").remove_leftovers();
+        Upload::new(self, key, "").remove_leftovers();
     }
 
     fn delete(&self, key: &str, asked: &str) -> Result<Answer, Failure> {
@@ -73,8 +72,7 @@ impl Service for Client {
 
     fn upload(&self, key: &str, content: Content<'_>, from: &mut dyn Read) -> Result<(), Failure> {
         let asked = self.keys().asked("store", key);
-        let mut upload =
-            Upload::new(self, Object { key, headers: &[], seen: content.seen() }, &asked);
+        let mut upload = Upload { seen: content.seen(), ..Upload::new(self, key, &asked) };
         let Content::Copy(copy, _) = content else { return upload.run(from).map(drop) };
         let index = copy.index.to_string();
         let headers = [
@@ -82,7 +80,7 @@ impl Service for Client {
             ("x-amz-meta-quorlite-tag", copy.tag.as_str()),
             (INDEX_HEADER, index.as_str()),
         ];
-        (upload.object.headers, upload.bytes) = (&headers, copy.bytes);
+        (upload.headers, upload.bytes) = (&headers, copy.bytes);
         let bytes = upload.run(from)?;
         // If the object cannot be inspected, as with create-only keys, trust the successful upload.
         // The service has verified its checksums.

@@ -52,18 +52,13 @@ pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
 /// The most bytes that one request copies. Amazon allows 5 GB, but a request is silent meanwhile.
 pub(super) const COPY_BYTES_MAX: u64 = 1 << 30;
 
-/// Describes the object to create.
-pub(super) struct Object<'a> {
+pub(super) struct Upload<'a> {
+    pub(super) client: &'a Client,
     pub(super) key: &'a str,
     /// Lower case.
     pub(super) headers: &'a [(&'a str, &'a str)],
     /// The upload fails if the key no longer holds this.
     pub(super) seen: &'a Seen,
-}
-
-pub(super) struct Upload<'a> {
-    pub(super) client: &'a Client,
-    pub(super) object: Object<'a>,
     /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) asked: &'a str,
     /// The value of [`TOKEN_HEADER`].
@@ -73,8 +68,9 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    pub(super) fn new(client: &'a Client, object: Object<'a>, asked: &'a str) -> Self {
-        Self { client, object, asked, token: os::random_name(), bytes: None }
+    pub(super) fn new(client: &'a Client, key: &'a str, asked: &'a str) -> Self {
+        let token = os::random_name();
+        Self { client, key, headers: &[], seen: &Seen::Unknown, asked, token, bytes: None }
     }
 
     /// Uploads all of `source` and returns the number of bytes.
@@ -121,7 +117,7 @@ impl<'a> Upload<'a> {
         });
         match &joined {
             Err(failure) if failure.kind == Kind::Unknown => self.client.leave_joining(&id),
-            Err(_) => self.abort(self.object.key, &id),
+            Err(_) => self.abort(&id),
             Ok(()) => {}
         }
         joined
@@ -129,7 +125,7 @@ impl<'a> Upload<'a> {
 
     /// A request about the object.
     fn call<'c>(&'c self, method: Method, query: &'c [(&str, &str)], body: &'c [u8]) -> Call<'c> {
-        Call { query, body, ..Call::new(self.asked, method, Some(self.object.key)) }
+        Call { query, body, ..Call::new(self.asked, method, Some(self.key)) }
     }
 
     fn put(&self, body: &[u8], condition: Condition<'_>) -> Result<(), Failure> {
@@ -138,7 +134,7 @@ impl<'a> Upload<'a> {
     }
 
     fn headers<'b>(&'b self, condition: Condition<'b>) -> Vec<(&'b str, &'b str)> {
-        let mut headers = self.object.headers.to_vec();
+        let mut headers = self.headers.to_vec();
         headers.push((TOKEN_HEADER, &self.token));
         headers.extend(condition);
         headers.sort_unstable();
@@ -206,17 +202,16 @@ impl<'a> Upload<'a> {
 
     /// Whether the object's length and metadata match this upload. Fails if the HEAD request does.
     pub(super) fn is_there(&self, bytes: u64) -> Result<bool, Failure> {
-        let answer = self.client.head(self.object.key)?;
-        let mut notes =
-            self.object.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
+        let answer = self.client.head(self.key)?;
+        let mut notes = self.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
         let is_this = notes.all(|(name, value)| answer.header(name).is_none_or(|is| is == *value));
         Ok(is_this && answer.length().is_none_or(|length| length == bytes))
     }
 
     /// Aborts a multipart upload. If that fails, the next upload tries again.
-    fn abort(&self, key: &str, id: &str) {
+    fn abort(&self, id: &str) {
         let query = [("uploadId", id)];
-        let call = Call::new("cannot end an upload", Method::Delete, Some(key));
+        let call = Call::new("cannot end an upload", Method::Delete, Some(self.key));
         if let Err(failure) = self.client.send_once(&Call { query: &query, ..call }) {
             log::debug!("parts of an upload are left at the service: {}", failure.text);
         }
@@ -226,7 +221,7 @@ impl<'a> Upload<'a> {
     /// listing. Without permission, leaves them to the bucket's lifecycle rules. Uploads of other
     /// keys may belong to another cluster and are left alone.
     pub(super) fn remove_leftovers(&self) {
-        let query = [("prefix", self.object.key), ("uploads", "")];
+        let query = [("prefix", self.key), ("uploads", "")];
         let call = Call::new("cannot list uploads", Method::Get, None);
         let listed = self.client.send_once(&Call { query: &query, ..call });
         let listed = listed.and_then(|answer| answer.whole_text("cannot list uploads"));
@@ -235,12 +230,10 @@ impl<'a> Upload<'a> {
             Err(failure) => return log::debug!("{}", failure.text),
         };
         for upload in root.iter().flat_map(|root| root.all("Upload")) {
-            let (Some(key), Some(id)) = (upload.exact("Key"), upload.value("UploadId")) else {
-                continue;
-            };
-            if key == self.object.key && !self.client.may_be_joining(id) {
-                log::info!("aborting an unfinished upload of {key}");
-                self.abort(key, id);
+            let id = upload.value("UploadId").filter(|_| upload.exact("Key") == Some(self.key));
+            if let Some(id) = id.filter(|id| !self.client.may_be_joining(id)) {
+                log::info!("aborting an unfinished upload of {}", self.key);
+                self.abort(id);
             }
         }
     }
@@ -250,7 +243,7 @@ impl<'a> Upload<'a> {
         &self,
         send: impl Fn(Condition<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let mut condition = match self.object.seen {
+        let mut condition = match self.seen {
             Seen::Unknown => None,
             Seen::Absent => Some(("if-none-match", "*")),
             Seen::Marked(tag) => Some(("if-match", tag.as_str())),
@@ -281,7 +274,7 @@ impl<'a> Upload<'a> {
 
     /// Fails if the name is known to hold something else than what was seen.
     fn check_unchanged(&self) -> Result<(), Failure> {
-        if *self.object.seen == Seen::Unknown || self.look() != Found::Other {
+        if *self.seen == Seen::Unknown || self.look() != Found::Other {
             return Ok(());
         }
         let text = format!("{}: another writer has changed it meanwhile", self.asked);
@@ -289,13 +282,13 @@ impl<'a> Upload<'a> {
     }
 
     pub(super) fn look(&self) -> Found {
-        let now = match self.client.head(self.object.key) {
+        let now = match self.client.head(self.key) {
             Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => return Found::Ours,
             Ok(answer) => Seen::Marked(answer.header("etag").unwrap_or_default().to_owned()),
             Err(failure) if failure.kind == Kind::Missing => Seen::Absent,
             Err(_) => return Found::Unknown,
         };
-        if now == *self.object.seen { Found::Same } else { Found::Other }
+        if now == *self.seen { Found::Same } else { Found::Other }
     }
 }
 
@@ -342,9 +335,9 @@ impl Client {
             let call = Call { headers: &[(SOURCE_HEADER, source)], ..call };
             return self.ask(&call).map(drop);
         };
-        let object = Object { key: to, headers: &notes(&original), seen: &Seen::Unknown };
+        let upload = Upload { headers: &notes(&original), ..Upload::new(self, to, asked) };
         let step = bytes_max.max(bytes.div_ceil(PARTS_MAX));
-        Upload::new(self, object, asked).in_parts(|id| {
+        upload.in_parts(|id| {
             let tags = (0..bytes.div_ceil(step)).map(|at| {
                 let range = format!("bytes={}-{}", at * step, bytes.min((at + 1) * step) - 1);
                 let number = (at + 1).to_string();
