@@ -16,6 +16,9 @@ use crate::stats::{self, Stat};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
+/// At least the number of names that [`Params::set`] knows.
+const VALUES_MAX: usize = 24;
+
 /// Parameters that are on or off.
 #[derive(Clone, Copy)]
 pub(super) enum Flag {
@@ -157,7 +160,7 @@ impl Params {
     /// Parses a query string without its leading `?`.
     pub(super) fn parse(query: &str) -> Result<Self, BadParam> {
         let mut params = Self::default();
-        let mut seen = Vec::new();
+        let (mut seen, mut count) = ([const { Cow::Borrowed("") }; VALUES_MAX], 0);
         if query.contains(';') {
             return Err(BadParam::Semicolon);
         }
@@ -167,8 +170,9 @@ impl Params {
             let value = decode(value)?;
             if let Some(flag) = flag(&name) {
                 params.flags |= 1 << flag as u32;
-            } else if !seen.contains(&name) && params.set(&name, value)? {
-                seen.push(name);
+            } else if !seen[..count].contains(&name) && params.set(&name, value)? {
+                seen[count] = name;
+                count += 1;
             }
         }
         params.resolve()
@@ -298,9 +302,9 @@ fn read_level(value: &str) -> Level {
 
 /// Unknown formats mean the default one.
 fn read_format(value: &str) -> Format {
-    match value.to_ascii_lowercase().as_str() {
-        "sql" => Format::Sql,
-        "delete" => Format::Delete,
+    match value {
+        _ if value.eq_ignore_ascii_case("sql") => Format::Sql,
+        _ if value.eq_ignore_ascii_case("delete") => Format::Delete,
         _ => Format::Binary,
     }
 }
@@ -329,6 +333,16 @@ mod tests {
         assert_eq!(params.db_timeout, Some(Duration::from_millis(1)));
         assert_eq!(Params::parse("&&level=nonsense&fmt=x").unwrap(), Params::default());
         assert_eq!(Params::parse("Pretty").unwrap(), Params::default());
+    }
+
+    #[test]
+    fn all_parameters_fit_into_one_query_twice() {
+        let arms = include_str!("params.rs").lines().map(str::trim);
+        let names: Vec<_> = arms.filter_map(|arm| arm.strip_prefix('"')?.split_once('"')).collect();
+        let query = |value| names.iter().flat_map(|it| [it.0, "=", value, "&"]).collect::<String>();
+        let once = Params::parse(&query("0")).unwrap();
+        assert_eq!((once.before, once.backup_max_age), (Some(0), Some(Duration::ZERO)));
+        assert_eq!(Params::parse(&(query("0") + &query("x") + "%71=x")), Ok(once));
     }
 
     #[test]
