@@ -70,11 +70,11 @@ impl Parts {
     }
 
     /// Fails as a start would.
-    pub(super) fn check(mut config: Config) -> Result<(), ServerError> {
+    pub(super) fn check(mut config: Config) -> Result<Self, ServerError> {
         // That one would begin to answer on the network.
         config.cluster.discovery.take_if(|wanted| wanted.mode == DiscoveryMode::Lan);
-        Self::read(&config)?;
-        super::restore::check_command(&config)
+        let parts = Self::read(&config)?;
+        super::restore::check_command(&config).map(|()| parts)
     }
 
     /// The backup status. Available only until `backups` is taken to start them.

@@ -8,8 +8,9 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::parts::Parts;
 use super::setup::Setup;
-use super::{ServerError, supervisor};
+use super::{ServerError, socket, supervisor};
 use crate::api::Waiting;
+use crate::config::extras::Extras;
 use crate::config::{self, Config, Failure, Parsed, Values, remembered};
 use crate::node::{Process, StartError};
 use crate::os;
@@ -57,11 +58,13 @@ pub(super) fn process(
 
 /// Reads the files that a start reads. The running node may have outlived a mistake in them.
 fn obstacle() -> Option<String> {
-    match command_line() {
-        Ok((Parsed::Start(config), _)) => Parts::check(*config).err().map(|why| why.0),
-        Ok(_) => None,
-        Err(failure) => Some(failure.text),
-    }
+    let read = command_line().and_then(|(parsed, flags)| Ok((parsed, Extras::new(&flags)?)));
+    let (config, extras) = match read {
+        Ok((Parsed::Start(config), extras)) => (config, extras),
+        other => return other.err().map(|failure| failure.text),
+    };
+    let checked = Parts::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
+    checked.err().map(|why| why.0)
 }
 
 /// Returns the queued writes that the process before has handed on.

@@ -18,6 +18,7 @@ use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
     SECRET, SETUP, SHARED, Setup, SetupError, USERS,
 };
+use crate::config::extras::Extras;
 use crate::config::{self, Config, Parsed, remembered};
 use crate::server::lan;
 use crate::server::parts::Parts;
@@ -245,12 +246,14 @@ impl Job {
         let checked = remembered::lines(&flags).filter(is_checked);
         let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
         let arguments: Vec<_> = checked.chain([directory.clone().into()]).collect();
-        let (parsed, _) = config::parse(&arguments).map_err(SetupError::Flags)?;
+        let (parsed, values) = config::parse(&arguments).map_err(SetupError::Flags)?;
         let Parsed::Start(config) = parsed else {
             return Err(SetupError::Reserved("-help".into()));
         };
         contents::check_id(&directory, config.node_id.as_deref())?;
         if old_flags.as_ref() != Some(&flags) {
+            // The socket's user and folder may come later: systemd makes the folder at the start.
+            Extras::new(&values).map_err(SetupError::Flags)?;
             check_start(&config)?;
         }
         Ok(Self { directory, flags, old_flags, config: *config })
