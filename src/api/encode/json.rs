@@ -20,25 +20,11 @@ pub(in crate::api) fn push_string(out: &mut Vec<u8>, text: &str) {
 }
 
 pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
-    let bytes = text.as_bytes();
-    let mut copied = 0;
-    let mut place = 0;
-    while let Some(found) =
-        bytes[place..].iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)])
-    {
-        place += found;
-        let byte = bytes[place];
-        let is_separator = bytes[place..].starts_with(b"\xe2\x80\xa8")
-            || bytes[place..].starts_with(b"\xe2\x80\xa9");
-        let width = match byte {
-            0xe2 if is_separator => 3,
-            0xe2 => {
-                place += 1;
-                continue;
-            }
-            _ => 1,
-        };
-        out.extend_from_slice(&bytes[copied..place]);
+    let mut rest = text.as_bytes();
+    while let Some(place) = rest.iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)]) {
+        out.extend_from_slice(&rest[..place]);
+        let byte = rest[place];
+        rest = &rest[place + 1..];
         match byte {
             b'"' | b'\\' => out.extend([b'\\', byte]),
             b'\n' => out.extend(b"\\n"),
@@ -46,16 +32,18 @@ pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
             b'\t' => out.extend(b"\\t"),
             0x08 => out.extend(b"\\b"),
             0x0c => out.extend(b"\\f"),
-            0xe2 => out.extend([b"\\u2028", b"\\u2029"][usize::from(bytes[place + 2] & 1)]),
+            0xe2 if let [0x80, last @ (0xa8 | 0xa9), after @ ..] = rest => {
+                out.extend(if *last == 0xa8 { b"\\u2028" } else { b"\\u2029" });
+                rest = after;
+            }
+            0xe2 => out.push(byte),
             _ => {
                 out.extend(b"\\u00");
                 out.extend([HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
             }
         }
-        place += width;
-        copied = place;
     }
-    out.extend_from_slice(&bytes[copied..]);
+    out.extend_from_slice(rest);
 }
 
 const HEX: &[u8; 16] = b"0123456789abcdef";

@@ -132,37 +132,55 @@ pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, f
 
 /// Appends an outcome whose rows are in memory.
 fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
-    let seconds = outcome.seconds.filter(|_| form.timings);
     out.push(b'{');
-    match &outcome.result {
-        StatementResult::Rows(rows) => {
-            let (names, declared) = (rows.columns.clone(), rows.declared.clone());
-            let mut table = Table::new(Columns { names, declared }, form);
-            for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
-                table.push_row(out, &Held(row));
-            }
-            table.push_end(out);
-        }
-        StatementResult::Written { last_insert_id, rows_affected } => {
-            return push_written(out, *last_insert_id, *rows_affected, seconds, form);
-        }
-        StatementResult::Failed(error) => push_failed(out, error, form),
+    let StatementResult::Rows(rows) = &outcome.result else {
+        return push_outcome(out, None, outcome, form);
+    };
+    let (names, declared) = (rows.columns.clone(), rows.declared.clone());
+    let mut table = Table::new(Columns { names, declared }, form);
+    for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
+        table.push_row(out, &Held(row));
     }
-    push_end(out, seconds);
+    push_outcome(out, Some(table), outcome, form);
 }
 
-/// Completes the open result object of a statement without rows.
-pub(in crate::api) fn push_written(
+/// Completes a statement's open result object. `table` has encoded the rows in it.
+pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
-    last_insert_id: i64,
-    rows_affected: u64,
-    seconds: Option<f64>,
+    table: Option<Table>,
+    Outcome { result, seconds }: &Outcome<R>,
     form: Form,
 ) {
-    if form.endpoint == Endpoint::Query && form.associative {
-        out.extend(b"\"types\":{},\"rows\":[],");
-        return push_end(out, seconds);
+    let shows_no_rows = table.is_none() && form.endpoint == Endpoint::Query && form.associative;
+    if let Some(table) = table {
+        table.push_end(out);
     }
+    match result {
+        StatementResult::Rows(_) => {}
+        StatementResult::Written { .. } if shows_no_rows => out.extend(br#""types":{},"rows":[],"#),
+        StatementResult::Written { last_insert_id, rows_affected } => {
+            push_written(out, *last_insert_id, *rows_affected);
+        }
+        StatementResult::Failed(error) => {
+            out.extend(if shows_no_rows { &br#""rows":[],"error":"#[..] } else { br#""error":"# });
+            push_string(out, error);
+            out.push(b',');
+        }
+    }
+    if let Some(seconds) = seconds.filter(|_| form.timings) {
+        out.extend(b"\"time\":");
+        push_double(out, seconds);
+        out.push(b',');
+    }
+    if form.associative && !shows_no_rows && matches!(result, StatementResult::Written { .. }) {
+        out.extend(b"\"rows\":null,");
+    }
+    // Every field ends with a comma, so drop the last one.
+    out.pop_if(|last| *last == b',');
+    out.push(b'}');
+}
+
+fn push_written(out: &mut Vec<u8>, last_insert_id: i64, rows_affected: u64) {
     if last_insert_id != 0 {
         out.extend(b"\"last_insert_id\":");
         push_integer(out, last_insert_id);
@@ -171,41 +189,6 @@ pub(in crate::api) fn push_written(
     if rows_affected != 0 {
         out.extend(b"\"rows_affected\":");
         push_unsigned(out, rows_affected);
-        out.push(b',');
-    }
-    push_time(out, seconds);
-    if form.associative {
-        out.extend(b"\"rows\":null,");
-    }
-    push_end(out, None);
-}
-
-/// Appends the error of a statement without rows. Leaves the object open.
-pub(in crate::api) fn push_failed(out: &mut Vec<u8>, error: &str, form: Form) {
-    if form.endpoint == Endpoint::Query && form.associative {
-        out.extend(b"\"rows\":[],");
-    }
-    push_error(out, error);
-}
-
-pub(in crate::api) fn push_error(out: &mut Vec<u8>, error: &str) {
-    out.extend(b"\"error\":");
-    push_string(out, error);
-    out.push(b',');
-}
-
-/// Closes a statement's result object.
-pub(in crate::api) fn push_end(out: &mut Vec<u8>, seconds: Option<f64>) {
-    push_time(out, seconds);
-    // Every field ends with a comma, so drop the last one.
-    out.pop_if(|last| *last == b',');
-    out.push(b'}');
-}
-
-fn push_time(out: &mut Vec<u8>, seconds: Option<f64>) {
-    if let Some(seconds) = seconds {
-        out.extend(b"\"time\":");
-        push_double(out, seconds);
         out.push(b',');
     }
 }

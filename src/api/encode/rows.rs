@@ -13,7 +13,7 @@ use std::time::Instant;
 use super::errors::Failure;
 use super::json::Indenter;
 use super::reply::SQL_FAILED;
-use super::results::{self, Envelope, Form, HEAD, Sink, push_end, push_envelope, push_error};
+use super::results::{self, Envelope, Form, HEAD, Sink, push_envelope, push_outcome};
 use super::table::Table;
 use super::tag::{Tag, Tagging};
 use super::text::Written;
@@ -162,23 +162,6 @@ impl<'o> Printed<'o> {
         self.kept.push(b'{');
     }
 
-    /// Appends a statement's error. It replaces the rows unless some were already sent.
-    fn push_failure(&mut self, error: &str) {
-        let table = self.table.take();
-        match (self.statement_at, table) {
-            (None, Some(table)) => {
-                table.push_end(&mut self.kept);
-                push_error(&mut self.kept, error);
-            }
-            (None, None) => push_error(&mut self.kept, error),
-            (Some(start), _) => {
-                self.kept.truncate(start);
-                self.open();
-                results::push_failed(&mut self.kept, error, self.form);
-            }
-        }
-    }
-
     fn finish(mut self, envelope: Envelope<'_>) -> io::Result<Vec<u8>> {
         if let Some(error) = self.late {
             return Err(io::Error::other(error));
@@ -203,11 +186,12 @@ impl<'o> Printed<'o> {
         if !self.outlet.has_begun() {
             return Ok(results::encode(&[], envelope, self.form));
         }
-        if self.statement_at.is_none() {
-            self.push_failure(&error);
-            push_end(&mut self.kept, None);
-        } else if let Some(start) = self.statement_at {
+        if let Some(start) = self.statement_at {
             self.kept.truncate(start);
+        } else {
+            let cut =
+                Outcome::<()> { result: StatementResult::Failed(error.clone()), seconds: None };
+            push_outcome(&mut self.kept, self.table.take(), &cut, self.form);
         }
         self.finish(envelope)
     }
@@ -256,27 +240,21 @@ impl Receiver for Printed<'_> {
     }
 
     fn end(&mut self, outcome: Outcome<()>) -> bool {
-        let seconds = outcome.seconds.filter(|_| self.form.timings);
-        match outcome.result {
-            StatementResult::Rows(()) => {
-                let table = self.table.take().expect("columns come before the end");
-                table.push_end(&mut self.kept);
-                push_end(&mut self.kept, seconds);
+        if let StatementResult::Failed(error) = &outcome.result {
+            self.counted.failures += 1;
+            if self.form.fails {
+                self.note_failure(SQL_FAILED, error);
             }
-            StatementResult::Written { last_insert_id, rows_affected } => {
-                self.open();
-                let (out, form) = (&mut self.kept, self.form);
-                results::push_written(out, last_insert_id, rows_affected, seconds, form);
-            }
-            StatementResult::Failed(error) => {
-                self.counted.failures += 1;
-                if self.form.fails {
-                    self.note_failure(SQL_FAILED, &error);
-                }
-                self.push_failure(&error);
-                push_end(&mut self.kept, seconds);
+            // The error replaces the rows, unless some were already sent.
+            if let Some(start) = self.statement_at {
+                self.kept.truncate(start);
+                self.table = None;
             }
         }
+        if self.table.is_none() {
+            self.open();
+        }
+        push_outcome(&mut self.kept, self.table.take(), &outcome, self.form);
         self.counted.outcomes += 1;
         self.statement_at = Some(self.kept.len());
         self.is_enough()
