@@ -4,13 +4,13 @@
 //! and a password for `*`. It rejects anything that could yield unintended rights or users. Entries
 //! inherit no fields from each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
@@ -40,7 +40,7 @@ pub(super) struct Roster {
     /// Permissions granted without a password.
     pub(super) everybody: Permissions,
     /// The password checked for unknown users, so that rejecting them takes equally long.
-    decoy: Option<Stored>,
+    pub(super) decoy: Option<Stored>,
     /// Warnings about content that is valid but probably unintended.
     pub(super) notices: Vec<String>,
 }
@@ -129,23 +129,18 @@ impl Roster {
         }
         let entries: Vec<&RawValue> = serde_json::from_str(text)?;
         let mut roster = Self::default();
-        let mut has_everybody = false;
+        let mut names = BTreeSet::new();
         for (place, entry) in (1..).zip(entries) {
             let entry = Entry::read(entry).map_err(|why| BadRoster::Entry { place, why })?;
             let name = entry.name.clone();
             let called = |why| BadRoster::User { place, name: name.clone(), why };
-            let is_double = if name == EVERYBODY {
-                std::mem::replace(&mut has_everybody, true)
-            } else {
-                roster.users.contains_key(&name)
-            };
-            if is_double {
+            if !names.insert(name.clone()) {
                 return Err(called(BadEntry::SameUser));
             }
             roster.add(entry).map_err(called)?;
         }
         roster.decoy = roster.commonest();
-        if !has_everybody && roster.users.is_empty() {
+        if names.is_empty() {
             roster.notices.push("it names no user: nobody may do anything".to_owned());
         }
         Ok(roster)
@@ -200,10 +195,6 @@ impl Roster {
         self.find(self.tokens.get(Sha256::digest(token).as_slice())?.as_bytes())
     }
 
-    pub(super) fn decoy(&self) -> Option<&Stored> {
-        self.decoy.as_ref()
-    }
-
     /// The number of users, excluding `*`.
     pub(super) fn len(&self) -> usize {
         self.users.len()
@@ -233,7 +224,7 @@ impl Entry {
         if !raw.get().starts_with('{') {
             return Err(BadEntry::NoObject);
         }
-        let Fields(fields) = serde_json::from_str(raw.get()).map_err(|_| BadEntry::NotJson)?;
+        let fields = raw.deserialize_map(Fields).map_err(|_| BadEntry::NotJson)?;
         let (mut name, mut password, mut permissions, mut tokens) = (None, None, None, None);
         for (field, value) in fields {
             let is_first = match field.to_ascii_lowercase().as_str() {
@@ -281,28 +272,18 @@ fn hashes(value: Value) -> Result<Vec<[u8; 32]>, BadEntry> {
     hashes.ok_or(BadEntry::NoTokens)
 }
 
-/// An object's fields in order, including duplicates.
-struct Fields(Vec<(String, Value)>);
+/// Reads an object's fields in order, including duplicates.
+struct Fields;
 
-impl<'de> Deserialize<'de> for Fields {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct All;
-        impl<'de> Visitor<'de> for All {
-            type Value = Fields;
+impl<'de> Visitor<'de> for Fields {
+    type Value = Vec<(String, Value)>;
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
-                let mut fields = Vec::new();
-                while let Some(field) = map.next_entry()? {
-                    fields.push(field);
-                }
-                Ok(Fields(fields))
-            }
-        }
-        deserializer.deserialize_map(All)
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
     }
 }
 

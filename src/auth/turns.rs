@@ -190,11 +190,9 @@ impl Throttle {
         }
         self.heats.retain(|_, heat| heat.now(now) > 0.0);
         if self.heats.len() >= ADDRESSES_MAX {
-            let heats = self.heats.iter();
-            let coolest =
-                heats.min_by(|(_, one), (_, other)| one.now(now).total_cmp(&other.now(now)));
-            let coolest = coolest.map(|(address, _)| *address);
-            coolest.and_then(|address| self.heats.remove(&address));
+            let heats = self.heats.iter().map(|(address, heat)| (*address, heat.now(now)));
+            let coolest = heats.min_by(|(_, one), (_, other)| one.total_cmp(other));
+            coolest.and_then(|(address, _)| self.heats.remove(&address));
         }
     }
 }

@@ -129,16 +129,14 @@ impl Users {
 
     /// The user that the credentials name. This does not verify them.
     pub(crate) fn name_of(&self, caller: &Credentials) -> Option<String> {
-        let generation = Arc::clone(&os::lock(&self.now));
+        let roster = &Arc::clone(&os::lock(&self.now)).roster;
         let by_name = |caller: &Credentials| match caller {
-            Credentials::Basic { name, .. } => generation.roster.find(name),
+            Credentials::Basic { name, .. } => roster.find(name),
             Credentials::None | Credentials::Malformed => None,
         };
         let found = match caller.token() {
-            _ if let Some((name, _)) = caller.voucher() => generation.roster.find(name),
-            Some(token) => {
-                generation.roster.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
-            }
+            _ if let Some((name, _)) = caller.voucher() => roster.find(name),
+            Some(it) => roster.owner_of(it).or_else(|| by_name(&Credentials::in_token(it))),
             None => by_name(caller),
         };
         found.map(|(name, _)| name.to_owned())
@@ -215,7 +213,7 @@ impl Users {
 
     /// Verifies a password. An unknown user takes as long as a wrong password.
     fn is_right(&self, generation: &Generation, guess: &Guess<'_>, turn: &Turn<'_>) -> Compared {
-        let Some(decoy) = generation.roster.decoy() else { return Ok(false) };
+        let Some(decoy) = &generation.roster.decoy else { return Ok(false) };
         let stored = guess.user.map_or(decoy, |(_, user)| &user.password);
         let is_same = self.compare(stored, guess.password, turn)?;
         if is_same && guess.user.is_some() {
@@ -238,13 +236,12 @@ impl Users {
     /// Rejects malformed credentials after the throttle delay. As for a wrong password,
     /// disconnecting does not end the delay, because that would bypass it.
     fn refuse(&self, address: IpAddr) -> Verdict {
-        let delay = {
-            let (mut throttle, now) = (os::lock(&self.throttle), Instant::now());
-            if let Some(rest) = throttle.closed_for(address, now) {
-                return Verdict::Closed(rest);
-            }
-            throttle.fail(address, now)
-        };
+        let (mut throttle, now) = (os::lock(&self.throttle), Instant::now());
+        if let Some(rest) = throttle.closed_for(address, now) {
+            return Verdict::Closed(rest);
+        }
+        let delay = throttle.fail(address, now);
+        drop(throttle);
         sleep(delay);
         Verdict::Refused
     }
@@ -253,30 +250,26 @@ impl Users {
     pub fn plain_password(&self, name: &str) -> Result<String, String> {
         let generation = Arc::clone(&os::lock(&self.now));
         let path = self.path.display();
-        match generation.roster.find(name.as_bytes()) {
+        match generation.roster.find(name.as_bytes()).map(|(_, user)| &user.password) {
             None if name == "*" => Err("user * is everybody, and has no password".to_owned()),
             None => Err(format!("{path} has no user {name:?}")),
-            Some((_, user)) => match &user.password {
-                Stored::Plain(text) => Ok(text.as_ref().to_owned()),
-                Stored::Argon2id(_) | Stored::Bcrypt { .. } => Err(format!(
-                    "{path} has only a hash of the password of {name:?}: store that user's plain \
-                     password in this node's file"
-                )),
-            },
+            Some(Stored::Plain(text)) => Ok(text.as_ref().to_owned()),
+            Some(Stored::Argon2id(_) | Stored::Bcrypt { .. }) => Err(format!(
+                "{path} has only a hash of the password of {name:?}: store that user's plain \
+                 password in this node's file"
+            )),
         }
     }
 
     /// Reloads the file if it has changed and has been stable since the previous call.
     pub(crate) fn reload_if_changed(&self) {
         let found = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
-        let is_due = {
-            let mut seen = os::lock(&self.seen);
-            let is_changed = seen.is_regular && found != seen.read;
-            let is_still = seen.changed == Some(found);
-            seen.changed = is_changed.then_some(found);
-            is_changed && is_still
-        };
-        if is_due {
+        let mut seen = os::lock(&self.seen);
+        let is_changed = seen.is_regular && found != seen.read;
+        let is_still = seen.changed == Some(found);
+        seen.changed = is_changed.then_some(found);
+        drop(seen);
+        if is_changed && is_still {
             self.read_again();
         }
     }

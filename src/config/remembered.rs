@@ -101,6 +101,7 @@ fn is_file(name: &str) -> bool {
 
 fn read(path: &Path) -> Result<Option<String>, Failure> {
     let folder = path.parent().unwrap_or(path);
+    let is_needed = |kind| path.ends_with(FLAGS) || kind != io::ErrorKind::NotFound;
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         // Without its flags, a node that was set up would start open to everybody.
@@ -112,13 +113,9 @@ fn read(path: &Path) -> Result<Option<String>, Failure> {
                 path.display()
             )))
         }
-        Err(error) if path.with_file_name("ca.key").exists() && is_needed(path, &error) => {
+        Err(error) if path.with_file_name("ca.key").exists() && is_needed(error.kind()) => {
             Err(fatal(format!("cannot read {}: {error}", path.display())))
         }
         Err(_) => Ok(None),
     }
-}
-
-fn is_needed(path: &Path, error: &io::Error) -> bool {
-    path.ends_with(FLAGS) || error.kind() != io::ErrorKind::NotFound
 }

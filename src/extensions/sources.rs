@@ -66,12 +66,8 @@ pub(super) fn libraries(
         }
         for library in found {
             let name = library.file_name().unwrap_or_default().to_owned();
-            let is_new = names.insert(name.clone());
-            let checked = if is_new {
-                check(&library)
-            } else {
-                Err(io::Error::other("two libraries have this name: remove one"))
-            };
+            let twice = || io::Error::other("two libraries have this name: remove one");
+            let checked = if names.insert(name.clone()) { check(&library) } else { Err(twice()) };
             let (name, path) = (name.into(), path.clone());
             checked.map_err(|why| BadSource::Library { name, path, why })?;
             all.push(library);

@@ -39,7 +39,6 @@ use parts::Parts;
 use services::Services;
 use setup::{Desk, Setup};
 use socket::Socket;
-use supervisor::Supervisor;
 
 pub use crate::released::server::{run, run_with_flags};
 pub use adopt::adopt;
@@ -130,14 +129,14 @@ pub(crate) fn serve(
     let restore = restore.map(|restore| restore.install(node.handle(), backup::Stop::default()));
     let restore = restore.transpose().map_err(sentence)?;
     announce(config);
-    let supervisor = Supervisor::report(&node.handle(), config).map_err(sentence)?;
+    let watchdog = supervisor::report(&node.handle(), config).map_err(sentence)?;
     let looks = [parts.watched(), desk.map(Desk::watched), lan::watched(given, config, restart)];
     let files = services::poll(looks.into_iter().flatten().collect()).map_err(sentence)?;
 
     let mut end = wait_for_end(&mut signals, &parts, &node, || may_restart && has_new_flags());
     // systemd would end a service that says that it stops.
     if end == End::Stop {
-        supervisor.stopping();
+        supervisor::stopping(watchdog);
     }
     services::end_polling(files);
     let restored = restore::end(restore);

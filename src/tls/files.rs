@@ -45,13 +45,12 @@ impl Unusable {
 }
 
 /// Detects file changes by mtime, ctime, size, inode and device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp([i64; 4], [u64; 3]);
+type Stamp = ([i64; 4], [u64; 3]);
 
-pub(super) fn stamp(path: &Path) -> Option<Stamp> {
+fn stamp(path: &Path) -> Option<Stamp> {
     let found = path.metadata().ok()?;
     let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
-    Some(Stamp(times, [found.len(), found.ino(), found.dev()]))
+    Some((times, [found.len(), found.ino(), found.dev()]))
 }
 
 /// Builds a root store from `named`. `path` is used only in errors.
@@ -132,9 +131,7 @@ impl<T> Watched<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.looked.elapsed() >= POLL_EVERY {
             state.looked = Instant::now();
-            let stamps = stamps(&self.paths);
-            if stamps != state.stamps {
-                state.stamps = stamps;
+            if stamps(&self.paths) != state.stamps {
                 self.remake(&mut state);
             }
         }
@@ -143,13 +140,11 @@ impl<T> Watched<T> {
 
     /// Rebuilds the value even if the files appear unchanged.
     pub(super) fn renew(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.looked = Instant::now();
-        state.stamps = stamps(&self.paths);
-        self.remake(&mut state);
+        self.remake(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     fn remake(&self, state: &mut Loaded<T>) {
+        (state.looked, state.stamps) = (Instant::now(), stamps(&self.paths));
         match (self.make)() {
             Ok(value) => {
                 state.value = Arc::new(value);

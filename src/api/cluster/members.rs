@@ -156,12 +156,10 @@ fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), M
         attempts += 1;
         let term = api.node.term();
         let failure = match api.node.step_down(target) {
-            Ok(()) => {
-                if is_handed_over(api, term, timeout.saturating_sub(began.elapsed())) {
-                    return Ok(());
-                }
-                MemberError::Refused("no other node leads yet".to_owned())
+            Ok(()) if is_handed_over(api, term, timeout.saturating_sub(began.elapsed())) => {
+                return Ok(());
             }
+            Ok(()) => MemberError::Refused("no other node leads yet".to_owned()),
             Err(late) if late.is_late_hand_over() && is_successor_up() => late,
             Err(error) => return Err(error),
         };
@@ -243,10 +241,8 @@ fn not_json(body: &[u8]) -> Option<char> {
 /// Returns the body's `id` if it is the only field.
 pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
     let fields: Map<String, Value> = serde_json::from_slice(body).ok()?;
-    if fields.len() != 1 {
-        return None;
-    }
-    fields.get("id")?.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
+    let id = fields.get("id").filter(|_| fields.len() == 1)?;
+    id.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 
 /// Makes the member that the body names a voter or a read replica.

@@ -114,9 +114,7 @@ pub(in crate::api) fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    let length =
-        STANDARD.encode_slice(bytes, &mut out[start..]).expect("room for all of it was made");
-    out.truncate(start + length);
+    STANDARD.encode_slice(bytes, &mut out[start..]).expect("room for all of it was made");
     out.push(b'"');
 }
 

@@ -49,6 +49,9 @@ pub(super) enum Undelivered {
     Lost(u16, String),
 }
 
+/// The failed statements of a batch that was written.
+type Delivered = Result<Vec<Failure>, Undelivered>;
+
 /// Writes batches.
 pub(super) struct Delivery {
     pub(super) remote: std::sync::Arc<Remote>,
@@ -65,7 +68,7 @@ impl Delivery {
         statements: Vec<Statement>,
         payload: &[u8],
         credentials: Option<&str>,
-    ) -> Result<Vec<Failure>, Undelivered> {
+    ) -> Delivered {
         if !self.remote.node.is_leader()
             && let Some(result) = self.forward(payload, credentials)
         {
@@ -78,41 +81,30 @@ impl Delivery {
             qualify_columns: false,
             instructions_max: self.instructions_max,
         };
-        match stats::timed_write(|| self.remote.node.execute(batch, payload, self.apply_timeout)) {
-            Ok(answer) => {
-                Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
-                    StatementResult::Failed(why) => Some(why),
-                    StatementResult::Written { .. } | StatementResult::Rows(_) => None,
-                })))
+        let node = &self.remote.node;
+        let answer = stats::timed_write(|| node.execute(batch, payload, self.apply_timeout));
+        let answer = answer.map_err(|error| match error {
+            ProposeError::OutcomeUnknown(why) => {
+                stats::add(Stat::QueuedLeadershipLost, u64::from(!node.is_leader()));
+                Undelivered::Unknown(why)
             }
-            Err(ProposeError::OutcomeUnknown(why)) => {
-                stats::add(Stat::QueuedLeadershipLost, u64::from(!self.remote.node.is_leader()));
-                Err(Undelivered::Unknown(why))
+            ProposeError::Stopped => Undelivered::Lost(503, "node has stopped".to_owned()),
+            ProposeError::NotLeader => no_leader(Stat::QueuedNotLeader),
+            ProposeError::Refused(why) if Short::named_in(&why) == Some(Short::Never) => {
+                Undelivered::Lost(413, why)
             }
-            Err(ProposeError::Stopped) => {
-                Err(Undelivered::Lost(503, "node has stopped".to_owned()))
-            }
-            Err(ProposeError::NotLeader) => {
-                stats::add(Stat::QueuedNotLeader, 1);
-                Err(Undelivered::Refused("no leader".to_owned()))
-            }
-            Err(ProposeError::Refused(why)) if Short::named_in(&why) == Some(Short::Never) => {
-                Err(Undelivered::Lost(413, why))
-            }
-            Err(
-                ProposeError::Refused(why)
-                | ProposeError::NoRoom(why)
-                | ProposeError::NotReady(why),
-            ) => Err(Undelivered::Refused(why)),
-        }
+            ProposeError::Refused(why)
+            | ProposeError::NoRoom(why)
+            | ProposeError::NotReady(why) => Undelivered::Refused(why),
+        })?;
+        Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
+            StatementResult::Failed(why) => Some(why),
+            StatementResult::Written { .. } | StatementResult::Rows(_) => None,
+        })))
     }
 
     /// Forwards the batch to the leader. Returns `None` if this node is the leader.
-    fn forward(
-        &self,
-        payload: &[u8],
-        credentials: Option<&str>,
-    ) -> Option<Result<Vec<Failure>, Undelivered>> {
+    fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<Delivered> {
         let credentials = credentials.map(|text| ("Authorization".to_owned(), text.to_owned()));
         let headers: Vec<(String, String)> = credentials.into_iter().collect();
         let outgoing = Outgoing {
@@ -126,10 +118,7 @@ impl Delivery {
         let find = || self.remote.find();
         Some(match self.remote.forwarder.pass_on(outgoing, upload, &terms, &find) {
             Passed::Here => return None,
-            Passed::NoLeader => {
-                stats::add(Stat::QueuedNoLeader, 1);
-                Err(Undelivered::Refused("no leader".to_owned()))
-            }
+            Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
             Passed::Answer(reply) => judge(reply),
             Passed::Failed { fate: Fate::Unknown, why } => Err(Undelivered::Unknown(why)),
             Passed::Failed { fate: Fate::Unsent | Fate::Undone | Fate::CutByClient, why } => {
@@ -139,15 +128,20 @@ impl Delivery {
     }
 }
 
+fn no_leader(stat: Stat) -> Undelivered {
+    stats::add(stat, 1);
+    Undelivered::Refused("no leader".to_owned())
+}
+
 /// Derives the batch's outcome from the leader's response.
-fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
+fn judge(reply: Reply) -> Delivered {
     // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {
         Content::Bytes(bytes) => bytes,
         // A response with many results arrives as a stream.
         Content::Stream { source, .. } if reply.status == 200 && !is_unknown => {
-            return read(source);
+            return failures_in(source);
         }
         Content::Stream { .. } | Content::Pushed(_) | Content::Empty => Vec::new(),
     };
@@ -157,7 +151,7 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
     }
     match reply.status {
         200 if body.starts_with(FAILED) => Err(Undelivered::Refused(text())),
-        200 => read(body.as_slice()),
+        200 => failures_in(body.as_slice()),
         // The leader is throttling password guesses from this address. The batch may be fine.
         429 => Err(Undelivered::Refused(text())),
         401 => Err(Undelivered::Lost(401, "remote Execute not authorized".to_owned())),
@@ -166,15 +160,10 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
     }
 }
 
-fn read(answer: impl Read) -> Result<Vec<Failure>, Undelivered> {
-    failures_in(answer).map_err(|error| {
-        Undelivered::Unknown(format!("the leader's answer cannot be read: {error}"))
-    })
-}
-
 /// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
-fn failures_in(answer: impl Read) -> serde_json::Result<Vec<Failure>> {
-    let answer: Said = serde_json::from_reader(BufReader::new(answer))?;
+fn failures_in(answer: impl Read) -> Delivered {
+    let unread = |why| Undelivered::Unknown(format!("the leader's answer cannot be read: {why}"));
+    let answer: Said = serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
     Ok(failures(answer.results.into_iter().map(|result| result.error)))
 }
 

@@ -47,7 +47,6 @@ const CLIENT: &str = "client.conf";
 const NODE_NAME: &str = "node.quorlite.internal";
 
 /// The folder with the files of a set-up.
-#[derive(Clone)]
 pub(super) struct Setup(PathBuf);
 
 impl Setup {
