@@ -330,3 +330,23 @@ fn pages_are_checked_behind_a_collation_in_latin_1() {
     let error = load::check(&path, || true).unwrap_err().to_string();
     assert!(error.contains("Fragmentation"), "{error}");
 }
+
+#[test]
+fn a_table_in_latin_1_is_checked_beside_one_that_needs_its_application() {
+    let home = folder();
+    let sql = "CREATE TABLE caf_(a UNIQUE); INSERT INTO caf_ VALUES('first');
+        CREATE TABLE t(a UNIQUE COLLATE LOCALIZED);
+        CREATE TABLE pragma_quick_check(a); CREATE TABLE pragma_integrity_check(a)";
+    let path = make_latin_1(home.path(), sql);
+    let warnings = load::check(&path, || true).unwrap();
+    assert!(matches!(&warnings[..], [only] if only.contains("LOCALIZED")), "{warnings:?}");
+    let sound = fs::read(&path).unwrap();
+    // The count of fragmented bytes in the table's page, and the last letter of its row.
+    for (at, wanted) in [(4096 + 7, "Fragmentation"), (2 * 4096 - 1, "missing from index")] {
+        let mut bytes = sound.clone();
+        bytes[at] = 9;
+        fs::write(&path, bytes).unwrap();
+        let error = load::check(&path, || true).unwrap_err().to_string();
+        assert!(error.contains(wanted), "{error}");
+    }
+}
