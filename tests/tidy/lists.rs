@@ -18,7 +18,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("duration", &[]),
     ("fields", &["duration", "size"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("db", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
+    ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
     ("stop", &[]),
     ("encrypt", &["text"]),
     (

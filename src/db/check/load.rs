@@ -18,6 +18,8 @@ pub(crate) use super::soundness::Verdict;
 pub(in crate::db) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
 pub(crate) use crate::db::run::schema::LargeSchema;
+#[doc(hidden)]
+pub use crate::released::load::check_stranger;
 
 impl Verdict {
     /// Returns the warnings of a file that can be loaded. A broken index rules that out, because
@@ -51,15 +53,6 @@ pub fn check(
     goes_on: impl FnMut() -> bool + Send + 'static,
 ) -> Result<Vec<String>, LoadError> {
     examine(path, goes_on)?.loadable()
-}
-
-/// The same as [`check`].
-#[doc(hidden)]
-pub fn check_stranger(
-    path: &Path,
-    goes_on: impl FnMut() -> bool + Send + 'static,
-) -> Result<Vec<String>, LoadError> {
-    check(path, goes_on)
 }
 
 /// Like [`check`], but leaves it to the caller what becomes of a file with broken indexes.
