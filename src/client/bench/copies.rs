@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::time::{Duration, Instant};
 
-use super::http::{self, Broken};
+use super::http::{self, Broken, Connection, Head};
 use super::sample::{Errors, median};
 use super::server::{Server, describe, has_error, refusal};
 use crate::client::failure::Failure;
@@ -106,31 +106,23 @@ fn fetch(
         let begun = Instant::now();
         connection.stream.write_all(&request).map_err(Broken::Io)?;
         let head = connection.receive_head()?;
-        let (mut first, mut bytes, mut refused) = (None, 0, Vec::new());
-        connection.receive_body(&head, |piece| {
+        if head.status != 200 {
+            return Err(Refusal::Reply(head.status, start_of_body(&mut connection, &head)?));
+        }
+        let (mut first, mut bytes) = (None, 0);
+        connection.receive_body(&head, &mut |piece| {
             first.get_or_insert_with(|| begun.elapsed());
             bytes += piece.len() as u64;
-            if head.status != 200 {
-                let room = REPLY_BYTES_MAX - refused.len();
-                refused.extend_from_slice(&piece[..piece.len().min(room)]);
-                return Ok(());
-            }
             sink.write_all(piece).map_err(|error| {
                 full = Some(error);
                 Broken::Malformed("it could not be kept")
             })
         })?;
-        if head.status != 200 {
-            return Err(Refusal::Reply(head.status, refused));
-        }
         let total = begun.elapsed();
         Ok(Copy { bytes, wait: first.unwrap_or(total), total })
     };
     let copy = attempt();
-    match full {
-        Some(error) => Err(Failure::local("cannot keep the backup", &error)),
-        None => Ok(copy),
-    }
+    full.map_or(Ok(copy), |error| Err(Failure::local("cannot keep the backup", &error)))
 }
 
 /// Sends one file as a load.
@@ -146,21 +138,22 @@ fn send(server: &Server, file: &mut File) -> Result<Result<Copy, Refusal>, Failu
         let sent = io::copy(file, &mut connection.stream);
         let waiting = Instant::now();
         // A server that refuses may answer and close before it has taken everything.
-        let head = match (sent, connection.receive_head()) {
-            (_, Ok(head)) => head,
-            (Err(error), Err(_)) => return Err(Broken::Io(error).into()),
-            (Ok(_), Err(broken)) => return Err(broken.into()),
-        };
-        let mut reply = Vec::new();
-        connection.receive_body(&head, |piece| {
-            let room = REPLY_BYTES_MAX - reply.len();
-            reply.extend_from_slice(&piece[..piece.len().min(room)]);
-            Ok(())
-        })?;
+        let head = connection.receive_head().map_err(|why| sent.err().map_or(why, Broken::Io))?;
+        let reply = start_of_body(&mut connection, &head)?;
         if head.status != 200 || has_error(&reply) {
             return Err(Refusal::Reply(head.status, reply));
         }
         Ok(Copy { bytes, wait: waiting.elapsed(), total: begun.elapsed() })
     };
     Ok(attempt())
+}
+
+/// Receives a whole body, and keeps enough to describe it.
+fn start_of_body(connection: &mut Connection, head: &Head) -> Result<Vec<u8>, Broken> {
+    let mut start = Vec::new();
+    connection.receive_body(head, &mut |piece| {
+        start.extend(piece.iter().take(REPLY_BYTES_MAX - start.len()));
+        Ok(())
+    })?;
+    Ok(start)
 }

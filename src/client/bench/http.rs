@@ -26,6 +26,11 @@ const HEADERS_MAX: usize = 64;
 /// Size limit of a buffered reply. Bulk results are far smaller.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
+/// A larger size of a chunk is taken for noise.
+const CHUNK_BYTES_MAX: u64 = (1 << 60) - 1;
+
+const UNFRAMED: Broken = Broken::Malformed("the reply's chunks are not framed");
+
 /// Why an exchange failed. The connection cannot be reused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
@@ -58,26 +63,23 @@ pub(super) struct Head {
     body: Body,
 }
 
-/// The state of the body parser.
+/// Where a body ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Body {
-    /// Bytes left. Zero marks the end, also of a chunked body.
     Bytes(u64),
-    /// The body ends when the connection closes.
     UntilClosed,
-    /// Inside a chunk's size line.
-    ChunkSize { size: u64, digits: u8, ignoring: bool },
-    /// The bytes of a chunk and the line end after them.
-    Chunk { left: u64 },
-    /// Lines after the last chunk. An empty line ends the body.
-    Trailer { is_empty: bool },
+    Chunks,
 }
+
+/// A part of a reply and its length, or `None` if it is incomplete.
+type Parsed<T> = Result<Option<(T, usize)>, Broken>;
+
+/// Takes the next piece of a body.
+type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Broken>;
 
 /// The bytes of a request.
 pub(super) fn request(url: &Url, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
-    let mut bytes = head(url, method, target, body.len() as u64);
-    bytes.extend_from_slice(body);
-    bytes
+    [&head(url, method, target, body.len() as u64), body].concat()
 }
 
 /// The bytes of a request up to its body of `length` bytes.
@@ -101,20 +103,13 @@ impl Connection {
         timeout: Duration,
         buffer_bytes: usize,
     ) -> io::Result<Connection> {
-        let mut failure = io::ErrorKind::AddrNotAvailable.into();
-        for address in addresses {
-            match TcpStream::connect_timeout(address, CONNECT_TIMEOUT) {
-                Ok(stream) => {
-                    stream.set_nodelay(true)?;
-                    stream.set_read_timeout(Some(timeout))?;
-                    stream.set_write_timeout(Some(timeout))?;
-                    let buffer = vec![0; buffer_bytes];
-                    return Ok(Connection { stream, buffer, start: 0, end: 0 });
-                }
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
+        let connect = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT);
+        let none = Err(io::ErrorKind::AddrNotAvailable.into());
+        let stream = addresses.iter().fold(none, |last, next| last.or_else(|_| connect(next)))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        Ok(Connection { stream, buffer: vec![0; buffer_bytes], start: 0, end: 0 })
     }
 
     /// Sends a request and receives the whole reply, whose body replaces what is in `body`.
@@ -122,7 +117,7 @@ impl Connection {
         self.stream.write_all(request)?;
         let head = self.receive_head()?;
         body.clear();
-        self.receive_body(&head, |bytes| {
+        self.receive_body(&head, &mut |bytes| {
             if body.len() + bytes.len() > BODY_BYTES_MAX {
                 return Err(Broken::Malformed("the reply is too large"));
             }
@@ -135,61 +130,71 @@ impl Connection {
     /// Receives a reply up to its body; interim replies are skipped.
     pub(super) fn receive_head(&mut self) -> Result<Head, Broken> {
         loop {
-            if let Some((head, length)) = parse_head(&self.buffer[self.start..self.end])? {
+            let head = self.receive(parse_head)?;
+            if head.status >= 200 {
+                return Ok(head);
+            }
+        }
+    }
+
+    /// Receives until `parse` has enough.
+    fn receive<T>(&mut self, parse: fn(&[u8]) -> Parsed<T>) -> Result<T, Broken> {
+        loop {
+            if let Some((part, length)) = parse(&self.buffer[self.start..self.end])? {
                 self.start += length;
-                if head.status >= 200 {
-                    return Ok(head);
-                }
-                continue;
+                return Ok(part);
             }
-            if self.start > 0 {
-                self.buffer.copy_within(self.start..self.end, 0);
-                self.end -= self.start;
-                self.start = 0;
-            }
-            if self.end == self.buffer.len() {
+            if self.end - self.start == self.buffer.len() {
                 return Err(Broken::Malformed("the head of the reply is too large"));
             }
-            if self.fill(self.end)? == 0 {
-                return Err(Broken::CutShort);
-            }
+            self.fill()?;
         }
     }
 
     /// Receives the body that belongs to `head`, giving each piece to `take`.
-    pub(super) fn receive_body(
-        &mut self,
-        head: &Head,
-        mut take: impl FnMut(&[u8]) -> Result<(), Broken>,
-    ) -> Result<(), Broken> {
-        let mut body = head.body;
-        while !body.is_over() {
-            if self.start == self.end {
-                self.start = 0;
-                if self.fill(0)? == 0 {
-                    return if body == Body::UntilClosed { Ok(()) } else { Err(Broken::CutShort) };
+    pub(super) fn receive_body(&mut self, head: &Head, take: Sink<'_>) -> Result<(), Broken> {
+        match head.body {
+            Body::Bytes(count) => self.pass_on(count, take)?,
+            Body::UntilClosed => match self.pass_on(u64::MAX, take) {
+                Err(Broken::CutShort) => {}
+                passed => passed?,
+            },
+            Body::Chunks => {
+                while let count @ 1.. = self.receive(parse_chunk_size)? {
+                    self.pass_on(count, take)?;
+                    self.receive(is_empty_line)?.then_some(()).ok_or(UNFRAMED)?;
                 }
+                // Trailers may follow the last chunk.
+                while !self.receive(is_empty_line)? {}
             }
-            self.start += body.advance(&self.buffer[self.start..self.end], &mut take)?;
         }
-        if self.start == self.end {
-            (self.start, self.end) = (0, 0);
-            Ok(())
-        } else {
-            Err(Broken::Malformed("bytes follow the reply"))
-        }
+        (self.start == self.end).then_some(()).ok_or(Broken::Malformed("bytes follow the reply"))
     }
 
-    /// Reads once into `buffer[at..]` and returns the byte count.
-    fn fill(&mut self, at: usize) -> io::Result<usize> {
-        let count = streams::read(&mut self.stream, &mut self.buffer[at..])?;
-        self.end = at + count;
-        Ok(count)
+    fn pass_on(&mut self, mut left: u64, take: Sink<'_>) -> Result<(), Broken> {
+        while left > 0 {
+            if self.start == self.end {
+                self.fill()?;
+            }
+            let count = usize::try_from(left).unwrap_or(usize::MAX).min(self.end - self.start);
+            take(&self.buffer[self.start..][..count])?;
+            self.start += count;
+            left -= count as u64;
+        }
+        Ok(())
+    }
+
+    /// Moves what is not yet parsed to the front, and reads once.
+    fn fill(&mut self) -> Result<(), Broken> {
+        self.buffer.copy_within(self.start..self.end, 0);
+        (self.start, self.end) = (0, self.end - self.start);
+        let count = streams::read(&mut self.stream, &mut self.buffer[self.end..])?;
+        self.end += count;
+        if count == 0 { Err(Broken::CutShort) } else { Ok(()) }
     }
 }
 
-/// Returns a reply's head and its length, or `None` if it is incomplete.
-fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Broken> {
+fn parse_head(bytes: &[u8]) -> Parsed<Head> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
     let parsed = response.parse(bytes).map_err(|_| Broken::Malformed("the reply is not HTTP"))?;
@@ -204,7 +209,7 @@ fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Broken> {
             if !header.value.eq_ignore_ascii_case(b"chunked") {
                 return Err(Broken::Malformed("the reply has an unknown transfer encoding"));
             }
-            body = Body::NEXT_CHUNK;
+            body = Body::Chunks;
         } else if header.name.eq_ignore_ascii_case("connection") {
             closes |= header.value.eq_ignore_ascii_case(b"close");
         }
@@ -221,66 +226,16 @@ fn parse_length(value: &[u8]) -> Result<u64, Broken> {
     text.parse().map_err(|_| Broken::Malformed("the reply's Content-Length is no number"))
 }
 
-impl Body {
-    const NEXT_CHUNK: Body = Body::ChunkSize { size: 0, digits: 0, ignoring: false };
-
-    fn is_over(self) -> bool {
-        self == Body::Bytes(0)
-    }
-
-    /// Consumes at least one byte of `input` and returns the count.
-    fn advance(
-        &mut self,
-        input: &[u8],
-        take: &mut impl FnMut(&[u8]) -> Result<(), Broken>,
-    ) -> Result<usize, Broken> {
-        let count = match self {
-            Body::UntilClosed => input.len(),
-            Body::Bytes(left) => shorter(*left, input.len()),
-            Body::Chunk { left } if *left > 2 => shorter(*left - 2, input.len()),
-            Body::Chunk { .. } | Body::ChunkSize { .. } | Body::Trailer { .. } => {
-                *self = self.after(input[0])?;
-                return Ok(1);
-            }
-        };
-        take(&input[..count])?;
-        if let Body::Bytes(left) | Body::Chunk { left } = self {
-            *left -= count as u64;
-        }
-        Ok(count)
-    }
-
-    /// Returns the state after one byte of chunk framing.
-    fn after(self, byte: u8) -> Result<Body, Broken> {
-        let bad = Err(Broken::Malformed("the reply's chunks are not framed"));
-        Ok(match (self, byte) {
-            (Body::Chunk { left: 2 }, b'\r') => Body::Chunk { left: 1 },
-            (Body::Chunk { left: 1 }, b'\n') => Body::NEXT_CHUNK,
-            (Body::ChunkSize { digits: 0, .. }, b'\r' | b'\n' | b';') => return bad,
-            (Body::ChunkSize { size: 0, .. }, b'\n') => Body::Trailer { is_empty: true },
-            (Body::ChunkSize { size, .. }, b'\n') => Body::Chunk { left: size + 2 },
-            (Body::ChunkSize { size, digits, .. }, b'\r' | b';' | b' ') => {
-                Body::ChunkSize { size, digits, ignoring: true }
-            }
-            (Body::ChunkSize { ignoring: true, .. }, _) => self,
-            (Body::ChunkSize { size, digits, .. }, _) => {
-                let Some(digit) = char::from(byte).to_digit(16).filter(|_| digits < 15) else {
-                    return bad;
-                };
-                let size = size * 16 + u64::from(digit);
-                Body::ChunkSize { size, digits: digits + 1, ignoring: false }
-            }
-            (Body::Trailer { is_empty: true }, b'\n') => Body::Bytes(0),
-            (Body::Trailer { .. }, b'\n') => Body::Trailer { is_empty: true },
-            (Body::Trailer { is_empty }, b'\r') => Body::Trailer { is_empty },
-            (Body::Trailer { .. }, _) => Body::Trailer { is_empty: false },
-            (Body::Chunk { .. } | Body::Bytes(_) | Body::UntilClosed, _) => return bad,
-        })
-    }
+fn parse_chunk_size(bytes: &[u8]) -> Parsed<u64> {
+    let parsed = httparse::parse_chunk_size(bytes).or(Err(UNFRAMED))?;
+    let httparse::Status::Complete((length, size)) = parsed else { return Ok(None) };
+    // httparse takes a line without digits for the size 0.
+    let is_size = bytes[0].is_ascii_hexdigit() && size <= CHUNK_BYTES_MAX;
+    if is_size { Ok(Some((size, length))) } else { Err(UNFRAMED) }
 }
 
-fn shorter(left: u64, length: usize) -> usize {
-    usize::try_from(left).map_or(length, |left| left.min(length))
+fn is_empty_line(bytes: &[u8]) -> Parsed<bool> {
+    Ok(memchr::memchr(b'\n', bytes).map(|at| (matches!(bytes[..at], [] | [b'\r']), at + 1)))
 }
 
 fn in_words(error: &io::Error) -> String {
@@ -320,10 +275,7 @@ impl Url {
         if rest.contains(['/', '?', '#']) {
             return Err(bad("the URL ends with the port; a path is not part of it"));
         }
-        let (user, place) = match rest.rsplit_once('@') {
-            Some((user, place)) => (Some(user), place),
-            None => (None, rest),
-        };
+        let (user, place) = (rest.rsplit_once('@').map(|it| it.0), without_user(rest));
         let (host, port) = host_and_port(place).ok_or_else(|| bad("not of the form host:port"))?;
         let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
         let port = port.unwrap_or(PORT);

@@ -27,6 +27,8 @@ mod workload;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use serde_json::json;
+
 use self::http::Url;
 use self::report::Line;
 use self::rounds::Requests;
@@ -116,14 +118,23 @@ impl Arguments {
         };
         let server = Server::find(url)?;
         let mut lines = Vec::new();
-        let progress = Progress(!session.terminal.is_quiet && io::stderr().is_terminal());
-        let measured = measure_all(&server, self, &workloads, &progress, &mut lines);
-        progress.show("");
+        let is_shown = !session.terminal.is_quiet && io::stderr().is_terminal();
+        // Replaces the progress line, as best it can. An empty text removes it.
+        let show = |text: &str| {
+            if is_shown {
+                write!(io::stderr(), "\r\x1b[K{text}").ok();
+            }
+        };
+        let measured = measure_all(&server, self, &workloads, &show, &mut lines);
+        show("");
         // Even after a failure, drop the tables and show the results so far.
         let cleaned = clean_up(&server, &workloads);
         let output = &mut session.output;
         if self.json {
-            report::write_json(output, &server.url.authority, self.seconds.as_secs_f64(), &lines)?;
+            let (server, seconds) = (&server.url.authority, self.seconds.as_secs_f64());
+            let lines: Vec<_> = lines.iter().map(report::to_json).collect();
+            let report = json!({ "server": server, "seconds": seconds, "lines": lines });
+            writeln!(output, "{report:#}")?;
         } else {
             report::write_tables(output, &lines)?;
         }
@@ -138,7 +149,7 @@ fn measure_all(
     server: &Server,
     settings: &Arguments,
     workloads: &[&Workload],
-    progress: &Progress,
+    show: &dyn Fn(&str),
     lines: &mut Vec<Line>,
 ) -> Result<(), Failure> {
     let (mut ready, mut foreign_keys) = (None, None);
@@ -148,7 +159,7 @@ fn measure_all(
         for clients in clients.iter().copied().map(usize::from) {
             let need = workload.need();
             if need == Need::Empty || ready != Some(need) {
-                progress.show(&format!("{}: preparing", workload.name));
+                show(&format!("{}: preparing", workload.name));
                 foreign_keys = if need == Need::Shop {
                     Some(server.open_shop(Shop { customers: settings.customers })?)
                 } else {
@@ -157,7 +168,7 @@ fn measure_all(
                 };
                 ready = Some(need);
             }
-            progress.show(&format!("{}, {clients} clients", workload.name));
+            show(&format!("{}, {clients} clients", workload.name));
             lines.push(measure(server, settings, workload, clients, lines.len(), foreign_keys)?);
         }
     }
@@ -208,18 +219,4 @@ fn measure(
 fn read_seconds(text: &str) -> Result<Duration, BadValue> {
     let seconds = text.parse().ok().filter(|time| (0.1..=3600.0).contains(time));
     seconds.map(Duration::from_secs_f64).ok_or(BadValue::Not("a number from 0.1 to 3600"))
-}
-
-/// The progress line. Enabled on a terminal without `--quiet`.
-struct Progress(bool);
-
-impl Progress {
-    /// Replaces the line; an empty text removes it.
-    fn show(&self, text: &str) {
-        if self.0 {
-            let mut stderr = io::stderr().lock();
-            // Progress is best effort.
-            write!(stderr, "\r\x1b[K{text}").and_then(|()| stderr.flush()).ok();
-        }
-    }
 }

@@ -101,20 +101,7 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
     Ok(())
 }
 
-/// Writes everything as one JSON object.
-pub(super) fn write_json(
-    output: &mut dyn Write,
-    server: &str,
-    seconds: f64,
-    lines: &[Line],
-) -> Result<(), Failure> {
-    let lines: Vec<Value> = lines.iter().map(to_json).collect();
-    let report = json!({ "server": server, "seconds": seconds, "lines": lines });
-    writeln!(output, "{report:#}")?;
-    Ok(())
-}
-
-fn to_json(line: &Line) -> Value {
+pub(super) fn to_json(line: &Line) -> Value {
     let errors = line.errors();
     let mut fields = match line {
         Line::Requests { workload, clients, rows_per_request, figures, .. } => json!({

@@ -117,13 +117,8 @@ fn figures(samples: &[Sample], lengths: &[Duration]) -> Figures {
     let good = || samples.iter().filter(|sample| sample.latencies.count() > 0);
     let percentile =
         |percent| median(good().map(|sample| sample.latencies.percentile(percent)).collect());
-    Figures {
-        per_second: median(rounds.clone()),
-        p50: percentile(50),
-        p99: percentile(99),
-        rounds,
-        total,
-    }
+    let per_second = median(rounds.clone());
+    Figures { per_second, p50: percentile(50), p99: percentile(99), rounds, total }
 }
 
 /// Runs one client. Returns samples for the warm-up, each round, and the time after.
@@ -197,12 +192,10 @@ impl Client<'_> {
             Ok(_) => errors.status += 1,
             Err(_) => errors.broken += 1,
         }
-        if errors.first.is_none() {
-            errors.first = Some(match &outcome {
-                Ok(status) => describe(*status, &self.body),
-                Err(broken) => broken.to_string(),
-            });
-        }
+        errors.first.get_or_insert_with(|| match outcome {
+            Ok(status) => describe(*status, &self.body),
+            Err(broken) => broken.to_string(),
+        });
         if outcome.is_err() {
             thread::sleep(PAUSE);
         }
