@@ -18,6 +18,17 @@ pub(crate) fn start(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     source.take(bytes_max).read_to_end(&mut start).map(|_| start)
 }
 
+/// Makes a reader of a function that does what [`Read::read`] does.
+pub(crate) fn from_fn(read: impl FnMut(&mut [u8]) -> io::Result<usize>) -> impl Read {
+    struct Reader<F>(F);
+    impl<F: FnMut(&mut [u8]) -> io::Result<usize>> Read for Reader<F> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            (self.0)(buffer)
+        }
+    }
+    Reader(read)
+}
+
 /// Saves a read error, which the reader's user would blur, and returns one of the same kind.
 pub(crate) fn set_aside(error: io::Error, saved: &mut Option<io::Error>) -> io::Error {
     let kind = error.kind();

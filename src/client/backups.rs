@@ -71,12 +71,11 @@ impl Backups {
             }
         }
         session.output.flush()?;
-        let mut failed = targets.iter().filter(|target| target["error"].is_string()).peekable();
-        let status =
-            failed.peek().map(|_| if is_order { Status::Refused } else { Status::Unreachable });
-        failed.for_each(|it| {
-            warn(format_args!("target {}: {}", text(&it["label"]), text(&it["error"])));
-        });
+        let mut status = None;
+        for failed in targets.iter().filter(|target| target["error"].is_string()) {
+            warn(format_args!("target {}: {}", text(&failed["label"]), text(&failed["error"])));
+            status = Some(if is_order { Status::Refused } else { Status::Unreachable });
+        }
         status.map_or(Ok(()), |status| Err(Failure::silent(status)))
     }
 }

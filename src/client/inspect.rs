@@ -5,14 +5,14 @@
 //! grow with its size.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::private;
-use super::terminal::{Progress, Terminal};
+use super::terminal::Terminal;
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, LoadError, Verdict};
 use crate::db::mirror::beside;
@@ -186,9 +186,11 @@ impl Checks<'_> {
         self.check(file, metadata.len()).map_err(|error| explain(name, error))
     }
 
-    fn check(&self, file: File, bytes: u64) -> Result<Found, Bad> {
+    fn check(&self, mut file: File, bytes: u64) -> Result<Found, Bad> {
         let progress = self.terminal.progress("checking", Some(bytes));
-        let mut upload = Upload::new(Counted { file, progress }, self.room.clone())?;
+        let counted =
+            streams::from_fn(move |to| file.read(to).inspect(|count| progress.add(*count as u64)));
+        let mut upload = Upload::new(counted, self.room.clone())?;
         let (kind, is_packed, is_wal) = (upload.kind(), upload.is_packed(), upload.is_wal());
         let scratch = match kind {
             Kind::Empty => return Err(Bad::Text("the file is empty".to_owned())),
@@ -209,14 +211,17 @@ impl Checks<'_> {
     }
 
     /// Runs SQL text. The first of the returned files is the database that it has made.
-    fn script(&self, upload: Upload<'_>) -> Result<Vec<Unfinished>, Bad> {
+    fn script(&self, mut upload: Upload<'_>) -> Result<Vec<Unfinished>, Bad> {
         let (_, unfinished) = make_scratch(&self.room.folder)?;
         let path = unfinished.path().to_owned();
         let mut scratch = vec![unfinished];
         scratch.extend(rehearse::files(&path).iter().skip(1).map(|path| Unfinished::new(path)));
-        let mut source = Aside { upload, error: None };
-        let rehearsed = rehearse::rehearse(&mut source, &path);
-        if let Some(error) = source.error.take() {
+        // The upload's read error is more specific than the SQL runner's.
+        let mut unread = None;
+        let read =
+            |to: &mut [u8]| upload.read(to).map_err(|it| streams::set_aside(it, &mut unread));
+        let rehearsed = rehearse::rehearse(&mut streams::from_fn(read), &path);
+        if let Some(error) = unread {
             return Err(LoadError::from(error).into());
         }
         rehearsed.map_err(|error| match error {
@@ -297,32 +302,6 @@ pub(super) struct Mark((u64, u64), u64, (i64, i64));
 impl Mark {
     pub(super) fn of(found: &fs::Metadata) -> Mark {
         Mark((found.dev(), found.ino()), found.len(), (found.mtime(), found.mtime_nsec()))
-    }
-}
-
-/// A file reader that updates a progress bar.
-struct Counted {
-    file: File,
-    progress: Progress,
-}
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read(buffer)?;
-        self.progress.add(count as u64);
-        Ok(count)
-    }
-}
-
-/// Saves an upload's read error, which is more specific than the SQL runner's.
-struct Aside<'a> {
-    upload: Upload<'a>,
-    error: Option<io::Error>,
-}
-
-impl Read for Aside<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.upload.read(buffer).map_err(|error| streams::set_aside(error, &mut self.error))
     }
 }
 

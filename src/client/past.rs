@@ -243,14 +243,11 @@ impl Past {
     pub(super) fn pointing(&self, failure: Failure) -> Failure {
         let is_refusal =
             [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
-        match file_of(self.origin.from.as_deref()).filter(|_| is_refusal) {
-            Some(file) => {
-                // A log of cron shows one line for one failure.
-                let gap = if failure.text.contains('\n') { "\n" } else { ". " };
-                Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
-            }
-            None => failure,
-        }
+        let file = file_of(self.origin.from.as_deref());
+        let Some(file) = file.filter(|_| is_refusal) else { return failure };
+        // A log of cron shows one line for one failure.
+        let gap = if failure.text.contains('\n') { "\n" } else { ". " };
+        Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
     }
 
     /// Finds the moment; `None` if the options ask for none.

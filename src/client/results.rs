@@ -213,6 +213,14 @@ impl<'a> Results<'a> {
         (self.place.first..).zip(&self.results)
     }
 
+    /// The results that have rows.
+    pub(super) fn rows(&self) -> impl Iterator<Item = &Rows<'a>> {
+        self.results.iter().filter_map(|it| match it {
+            Outcome::Rows(rows) => Some(rows),
+            Outcome::Done(_) | Outcome::Failed(_) => None,
+        })
+    }
+
     /// The first statement that failed, counted from 0, and why.
     pub(super) fn failure(&self) -> Option<(usize, &str)> {
         self.numbered().find_map(|(place, outcome)| match outcome {

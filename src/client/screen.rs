@@ -37,21 +37,13 @@ impl<W: Write> Screen<W> {
     }
 
     fn show(&mut self, text: &str) -> io::Result<()> {
-        let is_order =
-            |letter: char| is_order(letter) || ('\u{fdd0}'..='\u{fdd2}').contains(&letter);
-        let mut rest = text;
-        while let Some(at) = rest.find(is_order) {
-            let letter = rest[at..].chars().next().expect("it was found");
-            self.sink.write_all(&rest.as_bytes()[..at])?;
-            match letter {
-                '\u{fdd0}' => self.sink.write_all(b"\x1b[0m")?,
-                '\u{fdd1}' => self.sink.write_all(b"\x1b[31m")?,
-                '\u{fdd2}' => self.sink.write_all(b"\x1b[36m")?,
-                _ => write!(self.sink, "{}", letter.escape_default())?,
+        let mut text = escaped(text.into(), is_order);
+        for (mark, sequence) in [(PLAIN, "\x1b[0m"), (RED, "\x1b[31m"), (CYAN, "\x1b[36m")] {
+            if text.contains(mark) {
+                text = text.replace(mark, sequence).into();
             }
-            rest = &rest[at + letter.len_utf8()..];
         }
-        self.sink.write_all(rest.as_bytes())
+        self.sink.write_all(text.as_bytes())
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::failure::Failure;
-use super::terminal::{Progress, Terminal};
+use super::terminal::Terminal;
 use crate::db::mirror::beside;
 use crate::hex;
 use crate::streams;
@@ -170,20 +170,14 @@ impl Sidecar {
     /// Hashes the whole backup and compares it with the recorded hash.
     pub(super) fn describes(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
         let progress = terminal.progress("reading", self.0["bytes"].as_u64());
-        let digest = digest(backup, &progress)?;
-        Ok(self.0["sha256"] == json!(hex::encode(&digest)))
+        let (mut file, mut hash) = (File::open(backup)?, Sha256::new());
+        let mut buffer = vec![0; 256 << 10];
+        while let count @ 1.. = streams::read(&mut file, &mut buffer)? {
+            hash.update(&buffer[..count]);
+            progress.add(count as u64);
+        }
+        Ok(self.0["sha256"] == json!(hex::encode(&hash.finalize())))
     }
-}
-
-fn digest(path: &Path, progress: &Progress) -> io::Result<[u8; 32]> {
-    let mut file = File::open(path)?;
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; 256 << 10];
-    while let count @ 1.. = streams::read(&mut file, &mut buffer)? {
-        hash.update(&buffer[..count]);
-        progress.add(count as u64);
-    }
-    Ok(hash.finalize().into())
 }
 
 #[cfg(test)]

@@ -102,8 +102,8 @@ fn parse(body: &[u8], reading: Reading) -> Result<(Vec<Statement>, usize), BadBo
     let mut reader = serde_json::Deserializer::from_slice(body);
     let request = reader.deserialize_any(RequestSeed { refusal: &mut refusal, reading });
     match request {
-        Ok(Request { elements: 0, .. }) => Err(BadBody::NoStatements),
-        Ok(request) => Ok((request.statements, reader.into_iter::<IgnoredAny>().byte_offset())),
+        Ok((_, 0)) => Err(BadBody::NoStatements),
+        Ok((statements, _)) => Ok((statements, reader.into_iter::<IgnoredAny>().byte_offset())),
         Err(error) => Err(judge(body, &refusal, &error)),
     }
 }
@@ -124,21 +124,17 @@ fn judge(body: &[u8], refusal: &Refusal, error: &serde_json::Error) -> BadBody {
         }
         (Category::Syntax | Category::Eof | Category::Io, _) => return BadBody::InvalidJson,
     };
-    let is_json = serde_json::Deserializer::from_slice(body)
-        .into_iter::<IgnoredAny>()
-        .next()
-        .is_some_and(|value| value.is_ok());
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter();
+    let is_json = matches!(values.next(), Some(Ok(IgnoredAny)));
     if is_json { verdict } else { BadBody::InvalidJson }
 }
 
 /// The number that ends at or spans this position. Lines and columns count from 1.
 fn number_at(body: &[u8], line: usize, column: usize) -> String {
     let is_number = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-    let mut line_starts = std::iter::once(0)
-        .chain(body.iter().enumerate().filter(|b| *b.1 == b'\n').map(|b| b.0 + 1));
-    let Some(line_start) = line_starts.nth(line.saturating_sub(1)) else {
-        return String::new();
-    };
+    let mut line_starts =
+        std::iter::once(0).chain(memchr::memchr_iter(b'\n', body).map(|at| at + 1));
+    let Some(line_start) = line_starts.nth(line.saturating_sub(1)) else { return String::new() };
     let place = (line_start + column).min(body.len());
     let (before, after) = body.split_at(place);
     let start = place - before.iter().rev().take_while(|byte| is_number(byte)).count();
@@ -157,10 +153,8 @@ impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
     }
 }
 
-struct Request {
-    statements: Vec<Statement>,
-    elements: usize,
-}
+/// The statements that are not empty, and the number of all.
+type Request = (Vec<Statement>, usize);
 
 struct RequestSeed<'s> {
     refusal: &'s mut Refusal,
@@ -181,19 +175,19 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Request, A::Error> {
         *self.refusal = Refusal::Request;
         let Reading { statements_max, ends_with_names } = self.reading;
-        let mut request = Request { statements: Vec::new(), elements: 0 };
+        let (mut statements, mut elements) = (Vec::new(), 0);
         while let Some(statement) = array
             .next_element_seed(Any(StatementSeed { refusal: self.refusal, ends_with_names }))?
         {
-            request.elements += 1;
-            if request.elements > statements_max {
+            elements += 1;
+            if elements > statements_max {
                 return refuse(self.refusal, Refusal::TooMany(statements_max));
             }
             if !statement.sql.is_empty() {
-                request.statements.push(statement);
+                statements.push(statement);
             }
         }
-        Ok(request)
+        Ok((statements, elements))
     }
 }
 

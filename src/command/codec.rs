@@ -73,37 +73,31 @@ impl Command {
     /// # Panics
     /// For pages, which are encoded by [`super::PagesEntry`].
     pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
-        let (kind, flags, instructions_max) = match &self.work {
-            Work::Batch(batch) => (
-                if batch.returns_rows { KIND_REQUEST } else { KIND_EXECUTE },
-                flags(batch),
-                batch.instructions_max,
-            ),
-            Work::Load { only_if_empty, .. } => {
-                (KIND_LOAD, if *only_if_empty { FLAG_ONLY_IF_EMPTY } else { 0 }, 0)
+        let entry = |kind, flags, instructions_max, payload: &[u8]| {
+            [&head(kind, flags, self.stamp, instructions_max), payload].concat()
+        };
+        match &self.work {
+            Work::Batch(batch) => {
+                let kind = if batch.returns_rows { KIND_REQUEST } else { KIND_EXECUTE };
+                entry(kind, flags(batch), batch.instructions_max, payload)
             }
-            Work::Script { .. } => (KIND_SCRIPT, 0, 0),
-            Work::Read => (KIND_READ, 0, 0),
+            Work::Load { sha256, only_if_empty } => {
+                let fields = match payload {
+                    [] => json!({ "sha256": sha256 }),
+                    _ => json!({ "origin": String::from_utf8_lossy(payload), "sha256": sha256 }),
+                };
+                let flags = if *only_if_empty { FLAG_ONLY_IF_EMPTY } else { 0 };
+                entry(KIND_LOAD, flags, 0, fields.to_string().as_bytes())
+            }
+            Work::Script { sha256 } => {
+                entry(KIND_SCRIPT, 0, 0, json!({ "sha256": sha256 }).to_string().as_bytes())
+            }
+            Work::Read => entry(KIND_READ, 0, 0, payload),
             Work::Begin { changed, pages } => {
-                return pages::encode_begin(self.stamp, *changed, *pages);
+                entry(KIND_BEGIN, 0, 0, [changed.to_le_bytes(), pages.to_le_bytes()].as_flattened())
             }
             Work::Pages(_) => unreachable!("pages are written with what changed them"),
-        };
-        let mut bytes = head(kind, flags, self.stamp, instructions_max);
-        bytes.reserve_exact(payload.len());
-        match &self.work {
-            Work::Batch(_) | Work::Read => bytes.extend_from_slice(payload),
-            Work::Load { sha256, .. } if !payload.is_empty() => {
-                let origin = String::from_utf8_lossy(payload);
-                bytes
-                    .extend(json!({ "origin": origin, "sha256": sha256 }).to_string().into_bytes());
-            }
-            Work::Load { sha256, .. } | Work::Script { sha256 } => {
-                bytes.extend(json!({ "sha256": sha256 }).to_string().into_bytes());
-            }
-            Work::Begin { .. } | Work::Pages(_) => {}
         }
-        bytes
     }
 
     /// Summarises an entry, for display and for scanning a log.
@@ -171,15 +165,12 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEntry> {
         let (head, payload) = split(bytes)?;
         let batch = |returns_rows| {
-            let statements = parse_entry(payload).map_err(BadEntry::Statements)?;
-            let transaction = head[2] & FLAG_TRANSACTION != 0;
-            let instructions_max = u64::from_le_bytes(field(head, 24));
             Ok(Work::Batch(Batch {
-                statements,
-                transaction,
+                statements: parse_entry(payload).map_err(BadEntry::Statements)?,
+                transaction: head[2] & FLAG_TRANSACTION != 0,
                 returns_rows,
                 qualify_columns: head[2] & FLAG_QUALIFY_COLUMNS != 0,
-                instructions_max,
+                instructions_max: u64::from_le_bytes(field(head, 24)),
             }))
         };
         let work = match head[1] {
@@ -216,9 +207,7 @@ fn flags(batch: &Batch) -> u8 {
 
 /// Splits an entry into header and payload, and checks the version.
 fn split(bytes: &[u8]) -> Result<(&[u8; HEAD_LENGTH], &[u8]), BadEntry> {
-    let Some((head, payload)) = bytes.split_first_chunk::<HEAD_LENGTH>() else {
-        return Err(BadEntry::Short(bytes.len()));
-    };
+    let (head, payload) = bytes.split_first_chunk().ok_or(BadEntry::Short(bytes.len()))?;
     if head[0] == VERSION { Ok((head, payload)) } else { Err(BadEntry::Version(head[0])) }
 }
 

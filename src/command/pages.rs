@@ -156,14 +156,6 @@ fn put_length(bytes: &mut Vec<u8>, length: usize) {
     bytes.extend(u32::try_from(length).expect("an entry is far shorter").to_le_bytes());
 }
 
-/// Encodes the entry that switches to page replication.
-pub(super) fn encode_begin(stamp: Stamp, changed: u64, pages: u64) -> Vec<u8> {
-    let mut bytes = head(KIND_BEGIN, 0, stamp, 0);
-    bytes.extend(changed.to_le_bytes());
-    bytes.extend(pages.to_le_bytes());
-    bytes
-}
-
 /// Decodes a payload of kind 6, 7 or 8. Also returns the offset of its requests.
 pub(super) fn decode(head: &[u8; HEAD_LENGTH], payload: &[u8]) -> Result<(Work, usize), BadEntry> {
     let (kind, flags) = (head[1], head[2]);

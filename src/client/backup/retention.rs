@@ -66,15 +66,10 @@ impl Backup {
 impl<'a> Backups<'a> {
     /// Lists the folder.
     pub(super) fn read(place: &'a Place) -> Result<Backups<'a>, Failure> {
-        let read = || -> io::Result<Backups<'a>> {
-            let mut found = Backups { place, backups: Vec::new(), orphans: Vec::new() };
-            for entry in fs::read_dir(place.folder())? {
-                found.take(&entry?.file_name())?;
-            }
-            Ok(found)
-        };
-        let what = || format!("cannot read {}", place.folder().display());
-        read().map_err(|error| Failure::local(what(), &error))
+        let mut found = Backups { place, backups: Vec::new(), orphans: Vec::new() };
+        let take = |entry: io::Result<fs::DirEntry>| found.take(&entry?.file_name());
+        let read = fs::read_dir(place.folder()).and_then(|mut all| all.try_for_each(take));
+        read.map(|()| found).map_err(|error| Failure::unreadable(place.folder().display(), &error))
     }
 
     fn take(&mut self, name: &OsStr) -> io::Result<()> {

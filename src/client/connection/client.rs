@@ -401,24 +401,18 @@ impl Client {
         };
         self.wire.begin(url.authority());
         let response = self.agent.run(configured.build()).map_err(|error| {
-            let is_late = match (&error, patience) {
-                (ureq::Error::Timeout(Timeout::Connect), Patience::Printing) => {
-                    self.settings.timeout <= CONNECT_MAX
+            let (node, timeout) = (place(url), self.settings.timeout);
+            let late = |time| format!("{NO_ANSWER}{node} within {}", duration::print(time));
+            let passed = if let ureq::Error::Timeout(which) = error { Some(which) } else { None };
+            let why = match (passed, patience) {
+                (Some(Timeout::Connect), _) if timeout > CONNECT_MAX => None,
+                (Some(_), Patience::Printing) | (Some(Timeout::Global), Patience::Whole) => {
+                    Some(late(timeout) + " (--http-timeout)")
                 }
-                (ureq::Error::Timeout(_), Patience::Printing)
-                | (ureq::Error::Timeout(Timeout::Global), Patience::Whole) => true,
-                _ => false,
+                (Some(Timeout::Global), Patience::Within(time)) => Some(late(time)),
+                _ => None,
             };
-            let why = match (&error, patience) {
-                _ if is_late => {
-                    let time = duration::print(self.settings.timeout);
-                    format!("{NO_ANSWER}{} within {time} (--http-timeout)", place(url))
-                }
-                (ureq::Error::Timeout(Timeout::Global), Patience::Within(time)) => {
-                    format!("{NO_ANSWER}{} within {}", place(url), duration::print(time))
-                }
-                (error, _) => format!("{}: {}", place(url), lost::describe(error)),
-            };
+            let why = why.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
             // A server that closed early lacks part of the request and runs none of it.
             let is_whole = self.wire.has_sent() && !self.wire.has_stopped_sending();
             if is_whole && !lost::is_refused_by_tls(&error) {

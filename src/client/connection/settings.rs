@@ -111,12 +111,8 @@ impl Scheme {
 impl From<String> for User {
     /// The first colon ends the name: passwords may hold more of them, names cannot.
     fn from(text: String) -> User {
-        match text.split_once(':') {
-            Some((name, password)) => {
-                User { name: name.to_owned(), password: Some(password.to_owned()) }
-            }
-            None => User { name: text, password: None },
-        }
+        let (name, password) = text.split_once(':').unzip();
+        User { name: name.unwrap_or(&text).to_owned(), password: password.map(str::to_owned) }
     }
 }
 
@@ -209,15 +205,10 @@ impl Settings {
             }
         }
         let identity = match (given.client_cert, given.client_key) {
-            (Some(certificate), Some(key)) => Some((certificate, key)),
-            (None, None) => None,
-            (Some(_), None) => {
-                return Err(Failure::usage("-d needs the certificate's key, -k FILE"));
-            }
-            (None, Some(_)) => {
-                return Err(Failure::usage("-k needs the key's certificate, -d FILE"));
-            }
-        };
+            (Some(_), None) => Err(Failure::usage("-d needs the certificate's key, -k FILE")),
+            (None, Some(_)) => Err(Failure::usage("-k needs the key's certificate, -d FILE")),
+            (certificate, key) => Ok(certificate.zip(key)),
+        }?;
         let authorities = given.ca_cert;
         Ok(Settings {
             nodes,

@@ -99,13 +99,9 @@ fn warning(nodes: &[Value]) -> Option<String> {
 /// Warns of read replicas that do not answer. Without `--all`, the list does not show them.
 fn silent_replicas(nodes: &[Value]) -> Option<String> {
     let silent = nodes.iter().filter(|node| node["voter"] == false && node["reachable"] == false);
-    let ids: Vec<String> = silent.map(|node| raw(&node["id"])).collect();
-    (!ids.is_empty()).then(|| {
-        format!(
-            "warning: read replicas that do not answer: {}; start them, or run quorlite remove ID",
-            ids.join(", ")
-        )
-    })
+    let ids = silent.map(|node| raw(&node["id"])).reduce(|all, more| all + ", " + &more)?;
+    let advice = "start them, or run quorlite remove ID";
+    Some(format!("warning: read replicas that do not answer: {ids}; {advice}"))
 }
 
 /// Warns of nodes whose disks have damaged pages.
@@ -113,13 +109,9 @@ fn bad_disks(nodes: &[Value]) -> Option<String> {
     let count = |node: &Value| {
         Some(format!("{} on node {}", node["pages_healed"].as_u64()?, raw(&node["id"])))
     };
-    let counts: Vec<String> = nodes.iter().filter_map(count).collect();
-    (!counts.is_empty()).then(|| {
-        format!(
-            "warning: damaged pages that were healed: {}; replace a disk whose count grows",
-            counts.join(", ")
-        )
-    })
+    let counts = nodes.iter().filter_map(count).reduce(|all, more| all + ", " + &more)?;
+    let advice = "replace a disk whose count grows";
+    Some(format!("warning: damaged pages that were healed: {counts}; {advice}"))
 }
 
 impl Leader {
@@ -225,15 +217,9 @@ impl Status {
 
 /// Looks up a dotted path of keys and zero-based array indexes. Keys may contain dots.
 fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
-    let inner = |name: &str| match value {
-        Value::Object(fields) => fields.get(name),
-        Value::Array(items) => items.get(name.parse::<usize>().ok()?),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
-    };
-    if let Some(found) = inner(path) {
-        return Some(found);
-    }
-    path.match_indices('.').find_map(|(dot, _)| find(inner(&path[..dot])?, &path[dot + 1..]))
+    let inner = |name: &str| value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
+    let deeper = |(dot, _): (usize, _)| find(inner(&path[..dot])?, &path[dot + 1..]);
+    inner(path).or_else(|| path.match_indices('.').find_map(deeper))
 }
 
 fn write_lines(output: &mut dyn Write, path: &str, value: &Value) -> Result<(), Failure> {

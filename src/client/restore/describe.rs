@@ -180,23 +180,19 @@ impl Description<'_> {
     }
 
     fn checks(&self) -> Vec<&'static str> {
-        let mut checks = match self.found.kind {
-            Kind::Database if self.found.index_damage.is_some() => {
-                vec!["header", "length", "every page", "indexes built anew"]
-            }
-            Kind::Database => vec!["header", "length", "every page", "every index"],
-            Kind::Script | Kind::Empty => vec!["every statement"],
-        };
-        if self.found.is_packed {
-            checks.insert(0, "gzip");
-        }
-        if self.is_encrypted {
-            checks.insert(0, "decryption");
-        }
-        if self.sidecar.is_some() {
-            checks.push("digest of the sidecar");
-        }
-        checks
+        let is_database = self.found.kind == Kind::Database;
+        let is_mended = self.found.index_damage.is_some();
+        let checks = [
+            (self.is_encrypted, "decryption"),
+            (self.found.is_packed, "gzip"),
+            (is_database, "header"),
+            (is_database, "length"),
+            (is_database, "every page"),
+            (is_database, if is_mended { "indexes built anew" } else { "every index" }),
+            (!is_database, "every statement"),
+            (self.sidecar.is_some(), "digest of the sidecar"),
+        ];
+        checks.into_iter().filter_map(|(is_done, check)| is_done.then_some(check)).collect()
     }
 
     /// Returns the first table of an SQL file if all its tables exist in the live database.

@@ -379,25 +379,16 @@ fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Fai
 }
 
 /// Suggests `script` for SQL that fails on an empty database.
-fn hint(failure: Failure) -> Failure {
-    let is_of_statement = failure.text.contains(" (statement ");
+fn hint(mut failure: Failure) -> Failure {
+    let has = |part| failure.text.contains(part);
+    let is_of_statement = failure.status == Status::BadFile && has(" (statement ");
     // A syntax error fails on any database.
-    let is_syntax = ["syntax error", "incomplete input", "unrecognized token"]
-        .iter()
-        .any(|what| failure.text.contains(what));
-    if failure.status != Status::BadFile
-        || !is_of_statement
-        || is_syntax
-        || inspect::needs_extension(&failure.text)
-    {
-        return failure;
+    let is_syntax = has("syntax error") || has("incomplete input") || has("unrecognized token");
+    if is_of_statement && !is_syntax && !inspect::needs_extension(&failure.text) {
+        failure.text += ", when it is run into an empty database; SQL that changes existing \
+                         tables is for \"quorlite script\"";
     }
-    let text = format!(
-        "{}, when it is run into an empty database; SQL that changes existing tables is for \
-         \"quorlite script\"",
-        failure.text
-    );
-    Failure::new(failure.status, text)
+    failure
 }
 
 /// Copies a stream to a temporary file for inspection.

@@ -9,8 +9,8 @@
 //! meanwhile changed a page that the delta relies on. Where a delta cannot work, a sentence says why
 //! and the whole file follows. Nothing follows a delta whose outcome is unknown.
 
-use std::cell::{Cell, RefCell};
-use std::io::{self, Read};
+use std::cell::RefCell;
+use std::io::{self, Read as _};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::client::connection::{Answer, Body, Call, Client, Effect, Opened, Pati
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::Unfinished;
 use crate::client::session::Session;
-use crate::client::terminal::{Progress, Terminal, Waiting};
+use crate::client::terminal::Terminal;
 use crate::client::{ancestry, inspect};
 use crate::db::delta::{self, Checksums};
 use crate::db::lineage::Lineage;
@@ -66,10 +66,7 @@ pub(super) fn accepted(sent: Sent, source: &Source) -> Result<Sent, Failure> {
     let answer = judge(sent.answer).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
-        return Err(Failure::bad_file(format!(
-            "{}: it is empty, nothing was changed",
-            source.name
-        )));
+        return Err(explain(Failure::bad_file("it is empty, nothing was changed"), source));
     }
     Ok(Sent { answer, ..sent })
 }
@@ -82,34 +79,24 @@ pub(in crate::client) fn transfer(
     tail: &[u8],
 ) -> Result<Sent, Failure> {
     let Session { client, terminal, .. } = session;
-    let bytes = Rc::new(Cell::new(0));
-    let broken = Rc::new(RefCell::new(None));
+    let tally = Rc::<RefCell<Tally>>::default();
     let mut open = || {
         let (reader, length) = source.open()?;
         let length = length.map(|length| length + tail.len() as u64);
-        let progress = Some(terminal.progress("sending", length));
-        bytes.set(0);
-        broken.take();
-        let moving = Moving {
-            reader: Box::new(reader.chain(io::Cursor::new(tail.to_vec()))),
-            left: length,
-            terminal: *terminal,
-            progress,
-            waiting: None,
-            broken: Rc::clone(&broken),
-            bytes: Rc::clone(&bytes),
-        };
-        Ok::<Opened, io::Error>((Box::new(moving), length))
+        let whole = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
+        tally.take();
+        Ok(watched((whole, length), Rc::clone(&tally), *terminal))
     };
     let call = Call::post(target, Body::Stream(&mut open), Effect::Some);
     let sent = client.send(call.waiting(Patience::Moving(WORK_MAX)));
+    let Tally { bytes, broken } = tally.take();
     // A partial upload was not applied, whatever the response says.
-    if let Some(error) = broken.take() {
+    if let Some(error) = broken {
         let what = format!("cannot read {}, nothing was changed", source.name);
         return Err(Failure::local(what, &error));
     }
     let answer = sent.map_err(|failure| explain(failure, source))?;
-    Ok(Sent { answer, bytes: bytes.get() })
+    Ok(Sent { answer, bytes })
 }
 
 /// Adds to a failure what it means for the database.
@@ -150,39 +137,33 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
     })
 }
 
-/// An upload body that shows a progress bar, then a spinner while the server works.
-struct Moving {
-    reader: Box<dyn Read>,
-    left: Option<u64>,
-    terminal: Terminal,
-    progress: Option<Progress>,
-    waiting: Option<Waiting>,
-    /// Saves a local read error, to distinguish it from a network error.
-    broken: Rc<RefCell<Option<io::Error>>>,
-    bytes: Rc<Cell<u64>>,
+/// How the reading of an upload went.
+#[derive(Default)]
+struct Tally {
+    bytes: u64,
+    /// A local read error, to distinguish it from a network error.
+    broken: Option<io::Error>,
 }
 
-impl Read for Moving {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.reader.read(buffer).and_then(|count| match self.left {
-            Some(1..) if count == 0 && !buffer.is_empty() => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter"))
-            }
-            _ => Ok(count),
-        });
-        let count =
-            read.map_err(|error| streams::set_aside(error, &mut self.broken.borrow_mut()))?;
-        if let Some(progress) = &self.progress {
-            progress.add(count as u64);
+/// Makes a body show a progress bar, then a spinner while the server works.
+fn watched((mut reader, length): Opened, tally: Rc<RefCell<Tally>>, terminal: Terminal) -> Opened {
+    let (mut progress, mut waiting) = (Some(terminal.progress("sending", length)), None);
+    let body = streams::from_fn(move |buffer| {
+        let Tally { bytes, broken } = &mut *tally.borrow_mut();
+        let count = reader.read(buffer).map_err(|error| streams::set_aside(error, broken))?;
+        if count == 0 && !buffer.is_empty() && length > Some(*bytes) {
+            let short = io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter");
+            return Err(streams::set_aside(short, broken));
         }
-        self.bytes.set(self.bytes.get() + count as u64);
-        self.left = self.left.map(|left| left.saturating_sub(count as u64));
-        if count == 0 || self.left == Some(0) {
-            self.progress = None;
-            self.waiting.get_or_insert_with(|| self.terminal.waiting("the server checks it"));
+        progress.as_ref().inspect(|progress| progress.add(count as u64));
+        *bytes += count as u64;
+        if count == 0 || length == Some(*bytes) {
+            drop(progress.take());
+            waiting.get_or_insert_with(|| terminal.waiting("the server checks it"));
         }
         Ok(count)
-    }
+    });
+    (Box::new(body), length)
 }
 
 /// Why no delta was loaded.

@@ -19,7 +19,7 @@ use super::commands::{self, COMMANDS};
 use super::options::MODES;
 use crate::client::connection::{Client, Effect, Settings};
 use crate::client::failure::Failure;
-use crate::client::results::{Outcome, Results};
+use crate::client::results::Results;
 use crate::client::terminal::Terminal;
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
@@ -100,11 +100,7 @@ impl Assistant {
         let begin = typed.len() - typed.trim_start().len();
         let Some(space) = typed[begin..].find(char::is_whitespace) else {
             let names = COMMANDS.iter().map(|command| {
-                if command.pattern.is_empty() {
-                    command.name.to_owned()
-                } else {
-                    format!("{} ", command.name)
-                }
+                command.name.to_owned() + if command.pattern.is_empty() { "" } else { " " }
             });
             return (begin, matching(&typed[begin..], names));
         };
@@ -267,13 +263,10 @@ fn fetch(settings: Settings) -> Result<Columns, Failure> {
     let answer = client.post("db/query?level=none", &json, Effect::None)?.successful()?;
     let bytes = answer.bytes()?;
     let mut columns = Columns::new();
-    for outcome in Results::parse(&bytes)?.results {
-        let Outcome::Rows(rows) = outcome else { continue };
-        for row in rows.values.iter() {
-            let mut cells = row.iter().map(|it| serde_json::from_str::<Option<String>>(it.get()));
-            if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {
-                columns.entry(table).or_default().extend(column);
-            }
+    for row in Results::parse(&bytes)?.rows().flat_map(|rows| rows.values.iter()) {
+        let mut cells = row.iter().map(|it| serde_json::from_str::<Option<String>>(it.get()));
+        if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {
+            columns.entry(table).or_default().extend(column);
         }
     }
     Ok(columns)

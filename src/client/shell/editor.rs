@@ -25,7 +25,7 @@ use super::{Shell, script};
 use crate::client::failure::Failure;
 use crate::client::{interrupt, screen};
 use crate::db::incomplete::is_incomplete;
-use crate::db::lexer::{Kind, Token, Tokens};
+use crate::db::lexer::{Token, solid};
 use crate::db::splitter::Splitter;
 use crate::storage::durable::Temporary;
 
@@ -135,20 +135,9 @@ fn is_whole(text: &str) -> bool {
 /// Whether the last statement changes all rows of a table and has no semicolon yet.
 fn may_get_where(text: &str) -> bool {
     let Some(last) = Splitter::pieces(text).pop() else { return false };
-    let mut depth = 0_usize;
-    let mut changes_rows = None;
-    let mut ends = false;
-    for token in Tokens::of(last).filter(|token| token.kind != Kind::Blank) {
-        match token.text {
-            "(" => depth += 1,
-            ")" => depth = depth.saturating_sub(1),
-            _ if depth > 0 => {}
-            _ if changes_rows.is_some() && token.is_word("WHERE") => return false,
-            _ => changes_rows = changes_rows.or_else(|| verb(token)),
-        }
-        ends = token.is_sign(";");
-    }
-    changes_rows == Some(true) && !ends
+    let mut tokens = script::outermost(last);
+    let ends = solid(last).last().is_some_and(|token| token.is_sign(";"));
+    !ends && tokens.find_map(verb) == Some(true) && !tokens.any(|token| token.is_word("WHERE"))
 }
 
 /// Whether a statement verb is DELETE or UPDATE. `None` if the token is not a verb.
@@ -192,10 +181,8 @@ impl History {
     /// All entries, the oldest first; none where they cannot be read.
     pub(super) fn entries(&self) -> Vec<String> {
         // Reading a FIFO or a device might never end.
-        let Some(path) = self.path.as_ref().filter(|path| path.is_file()) else {
-            return Vec::new();
-        };
-        let bytes = fs::read(path).unwrap_or_default();
+        let path = self.path.as_ref().filter(|path| path.is_file());
+        let bytes = path.and_then(|path| fs::read(path).ok()).unwrap_or_default();
         String::from_utf8_lossy(&bytes).lines().map(unescape).collect()
     }
 

@@ -1,7 +1,7 @@
 //! Commands that copy the database to files and back, and that read files of commands.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -88,15 +88,8 @@ fn is_by_line(path: &Path) -> io::Result<bool> {
     if !path.metadata()?.is_file() {
         return Ok(false);
     }
-    let mut source = BufReader::new(File::open(path)?);
-    loop {
-        let bytes = source.fill_buf()?;
-        let length = bytes.len();
-        if length == 0 || bytes.contains(&b';') {
-            return Ok(length == 0);
-        }
-        source.consume(length);
-    }
+    let ends = |byte: &io::Result<u8>| matches!(byte, Ok(b';') | Err(_));
+    Ok(BufReader::new(File::open(path)?).bytes().find(ends).transpose()?.is_none())
 }
 
 fn file(argument: &str, missing: &str) -> Result<PathBuf, Trouble> {
@@ -157,11 +150,7 @@ fn foreign_keys(shell: &mut Shell<'_>) -> Result<Vec<u8>, Failure> {
     let store: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let places = ["/sqlite3/fk_constraints", "/db_conf/fk_constraints"];
     let setting = places.iter().find_map(|place| store.pointer(place));
-    let is_on = match setting {
-        Some(Value::Bool(is_on)) => *is_on,
-        Some(Value::String(text)) => text == "enabled",
-        Some(_) | None => false,
-    };
+    let is_on = setting.is_some_and(|it| it == true || it == "enabled");
     let value = if is_on { "ON" } else { "OFF" };
     Ok(format!("\n;\nPRAGMA foreign_keys={value};\n").into_bytes())
 }

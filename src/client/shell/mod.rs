@@ -145,15 +145,13 @@ impl<'s> Shell<'s> {
     /// Runs a dot-command or a statement. The semicolon is optional.
     fn answer(&mut self, line: &str) -> Outcome {
         let line = line.trim();
-        match commands::find(line) {
-            Some((command, argument)) => {
-                if !matches!(command.name, ".read" | ".quit") {
-                    self.switch = Switch::ForInput;
-                }
-                (command.run)(self, argument)
-            }
-            None => statement::run(self, line),
+        let Some((command, argument)) = commands::find(line) else {
+            return statement::run(self, line);
+        };
+        if !matches!(command.name, ".read" | ".quit") {
+            self.switch = Switch::ForInput;
         }
+        (command.run)(self, argument)
     }
 
     /// Prints an error as rqlite's shell does, or returns it in strict mode.

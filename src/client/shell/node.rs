@@ -67,10 +67,7 @@ pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> Outcome {
     let Some(names) = members.get("names") else { return Ok(()) };
     // A server without extensions may return null.
     let names: Option<Vec<String>> = serde_json::from_str(names.get()).map_err(odd)?;
-    for name in names.unwrap_or_default() {
-        shell.say(&name)?;
-    }
-    Ok(())
+    names.iter().flatten().try_for_each(|name| shell.say(name))
 }
 
 pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> Outcome {
@@ -83,14 +80,10 @@ pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 pub(super) fn snapshot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+    let invalid = |_| usage(format!("invalid trailing logs value: {argument}"));
     let target = match argument {
         "" => "snapshot".to_owned(),
-        count => {
-            let count: u64 = count
-                .parse()
-                .map_err(|_| usage(format!("invalid trailing logs value: {count}")))?;
-            format!("snapshot?trailing_logs={count}")
-        }
+        count => format!("snapshot?trailing_logs={}", count.parse::<u64>().map_err(invalid)?),
     };
     shell.order("POST", &target, b"")?.worded(explain)?.bytes()?;
     Ok(())

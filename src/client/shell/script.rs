@@ -35,30 +35,8 @@ const PARSED_BYTES_MAX: usize = 32 << 20;
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// Keywords that start a statement.
-const BEGINNINGS: [&str; 22] = [
-    "ALTER",
-    "ANALYZE",
-    "ATTACH",
-    "BEGIN",
-    "COMMIT",
-    "CREATE",
-    "DELETE",
-    "DETACH",
-    "DROP",
-    "END",
-    "EXPLAIN",
-    "INSERT",
-    "PRAGMA",
-    "REINDEX",
-    "RELEASE",
-    "REPLACE",
-    "ROLLBACK",
-    "SAVEPOINT",
-    "SELECT",
-    "UPDATE",
-    "VACUUM",
-    "VALUES",
-];
+const BEGINNINGS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH DROP END EXPLAIN \
+    INSERT PRAGMA REINDEX RELEASE REPLACE ROLLBACK SAVEPOINT SELECT UPDATE VACUUM VALUES WITH";
 
 /// A part of the input.
 #[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -321,7 +299,7 @@ fn first(text: &str) -> Option<Token<'_>> {
 }
 
 fn is_beginning(token: Token<'_>) -> bool {
-    token.is_word("WITH") || BEGINNINGS.iter().any(|word| token.is_word(word))
+    BEGINNINGS.split(' ').any(|word| token.is_word(word))
 }
 
 /// Whether a line is a dot-command, possibly misspelt.
@@ -336,14 +314,19 @@ fn chooses_rows(text: &str) -> bool {
     if first(text).is_some_and(|token| reads.iter().any(|word| token.is_word(word))) {
         return false;
     }
+    outermost(text).any(|it| ["DELETE", "SELECT", "UPDATE"].iter().any(|word| it.is_word(word)))
+}
+
+/// The tokens that are not inside parentheses.
+pub(super) fn outermost(text: &str) -> impl Iterator<Item = Token<'_>> {
     let mut depth = 0_usize;
-    solid(text).any(|token| {
+    solid(text).filter(move |token| {
         match token.text {
             "(" => depth += 1,
             ")" => depth = depth.saturating_sub(1),
             _ => {}
         }
-        depth == 0 && ["DELETE", "SELECT", "UPDATE"].iter().any(|word| token.is_word(word))
+        depth == 0
     })
 }
 

@@ -80,10 +80,8 @@ impl Batch {
         effect: Effect,
     ) -> Result<Received, Failure> {
         self.body.push(b']');
-        Received::of(
-            session.client.post(&with_query(path, parameters), &self.body, effect)?,
-            effect,
-        )
+        let answer = session.client.post(&with_query(path, parameters), &self.body, effect)?;
+        Received::of(answer, effect)
     }
 
     /// Like `send`, for results of any length.
@@ -193,15 +191,18 @@ impl Once {
         interrupt::note_written(advice.clone());
         // A server without keys knows no such path, and so cannot ignore the header.
         let target = target.replacen("db/", "db/once/", 1);
+        let headers = [("Idempotency-Key", format!("\"{key}\""))];
         let (began, mut is_in_doubt, mut failures) = (Instant::now(), false, 0);
         loop {
             let left = self.once_for.saturating_sub(began.elapsed()).max(ATTEMPT_MIN);
             let is_hurried = left < session.client.settings().timeout;
             let patience = if is_hurried { Patience::Within(left) } else { Patience::Whole };
-            let (failure, is_settled) = match attempt(session, &target, &key, body, patience) {
-                Ok(parts) => return Ok(parts),
-                Err(failed) => failed,
-            };
+            let call = Call::post(&target, Body::Json(body), Effect::Some);
+            let (failure, is_settled) =
+                match attempt(session, call.with(&headers).waiting(patience)) {
+                    Ok(parts) => return Ok(parts),
+                    Err(failed) => failed,
+                };
             is_in_doubt = !is_settled && (is_in_doubt || failure.status == Status::Unknown);
             let left = self.once_for.saturating_sub(began.elapsed());
             if !is_in_doubt && (left.is_zero() || !failure.may_pass()) {
@@ -219,16 +220,8 @@ impl Once {
 }
 
 /// Returns the whole answer, or the failure and whether it settles the earlier attempts too.
-fn attempt(
-    session: &mut Session,
-    target: &str,
-    key: &str,
-    body: &[u8],
-    patience: Patience,
-) -> Result<Parts, (Failure, bool)> {
-    let (headers, body) = (&[("Idempotency-Key", format!("\"{key}\""))], Body::Json(body));
-    let effect = Effect::Some;
-    let call = Call::post(target, body, effect).with(headers).waiting(patience);
+fn attempt(session: &mut Session, call: Call<'_>) -> Result<Parts, (Failure, bool)> {
+    let effect = call.effect;
     let answer = session.client.send(call).map_err(|failure| (failure, false))?;
     if answer.lacks_route() {
         return Err((Failure::refused(NO_KEYS), false));

@@ -71,10 +71,7 @@ pub(super) fn columns(
     session: &mut Session,
     table: &str,
 ) -> Result<Vec<(String, String)>, Failure> {
-    let mut sql = b"SELECT name, type FROM pragma_table_info(".to_vec();
-    literal::push_text(&mut sql, table.as_bytes());
-    sql.push(b')');
-    let sql = String::from_utf8(sql).expect("a literal of text is text");
+    let sql = format!("SELECT name, type FROM pragma_table_info({})", literal::literal_of(table));
     let pair = |row: Vec<String>| <[String; 2]>::try_from(row).ok().map(<(String, String)>::from);
     Ok(ask(session, &sql, &Levels::default())?.into_iter().filter_map(pair).collect())
 }

@@ -127,26 +127,19 @@ impl<'a> Wanted<'a> {
         let mut seen = Vec::new();
         for token in Tokens::of(sql).filter(|token| token.kind == Kind::Value) {
             let text = token.text;
-            match text.strip_prefix('?') {
-                Some("") => wanted.positions += 1,
+            if let Some(number) = text.strip_prefix('?') {
                 // SQLite rejects an invalid number.
-                Some(number) => {
-                    wanted.positions = wanted.positions.max(number.parse().unwrap_or(0));
-                }
-                None if !text.starts_with([':', '@', '$']) => continue,
-                None => {
-                    // `:a` and `@a` have separate positions but share a named value.
-                    if !seen.contains(&text) {
-                        seen.push(text);
-                        wanted.positions += 1;
-                    }
-                    if !wanted.names.contains(&bare(text)) {
-                        wanted.names.push(bare(text));
-                    }
-                    continue;
+                let next = wanted.positions + usize::from(number.is_empty());
+                wanted.positions = next.max(number.parse().unwrap_or(0));
+                wanted.has_unnamed = true;
+            } else if text.starts_with([':', '@', '$']) && !seen.contains(&text) {
+                // `:a` and `@a` have separate positions but share a named value.
+                seen.push(text);
+                wanted.positions += 1;
+                if !wanted.names.contains(&bare(text)) {
+                    wanted.names.push(bare(text));
                 }
             }
-            wanted.has_unnamed = true;
         }
         wanted
     }

@@ -11,7 +11,7 @@ use crate::client::failure::Failure;
 use crate::client::local::Local;
 use crate::client::output::{Loss, Style};
 use crate::client::past::Past;
-use crate::client::results::{Outcome, Results};
+use crate::client::results::Results;
 use crate::client::session::Session;
 
 /// Help text below the options.
@@ -72,14 +72,9 @@ impl Query {
 
 /// Fails if the style promises the stored text, and the server has not given it.
 pub(super) fn check_exact(style: &Style, results: &Results<'_>) -> Result<(), Failure> {
-    for outcome in &results.results {
-        if let Outcome::Rows(rows) = outcome
-            && let Some(loss @ Loss::Bytes(_)) = Loss::of(style, rows)
-        {
-            return Err(results.place.explain(Failure::refused(loss.to_string())));
-        }
-    }
-    Ok(())
+    let mut losses = results.rows().filter_map(|rows| Loss::of(style, rows));
+    let Some(loss) = losses.find(|loss| matches!(loss, Loss::Bytes(_))) else { return Ok(()) };
+    Err(results.place.explain(Failure::refused(loss.to_string())))
 }
 
 /// Returns the batch for the given SQL and parameters, and the individual statements.

@@ -16,7 +16,7 @@ use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::output::{Printer, Style};
-use crate::client::results::{Outcome, Received, Results, Rows};
+use crate::client::results::{Received, Results, Rows};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::duration;
@@ -155,12 +155,7 @@ impl Watch {
         shown: &mut Option<String>,
     ) -> Result<bool, Failure> {
         query::check_exact(style, results)?;
-        let mut all: Vec<&Rows<'_>> = Vec::new();
-        for outcome in &results.results {
-            if let Outcome::Rows(rows) = outcome {
-                all.push(rows);
-            }
-        }
+        let mut all: Vec<_> = results.rows().collect();
         let is_true = |rows: &Rows<'_>| rows.values.iter().flatten().any(|cell| cell.get() == "1");
         let is_met = self.until.is_some() && all.pop().is_some_and(is_true);
         // The tag also changes with the condition.

@@ -160,9 +160,7 @@ impl Pages {
     fn check_all(&self, layout: &Layout) -> Result<(), LoadError> {
         for page in 1..=self.count {
             match (layout.is_kept(page), self.is_claimed(page)) {
-                (true, true) => {
-                    return damaged(format!("page {page} is reserved but in use"));
-                }
+                (true, true) => return damaged(format!("page {page} is reserved but in use")),
                 (false, false) => return damaged(format!("page {page} is never used")),
                 _ => {}
             }

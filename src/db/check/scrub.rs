@@ -188,25 +188,26 @@ impl Slice {
 
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {
     let mut names = vec![table.as_bytes().to_vec()];
-// Names that are not UTF-8 are listed with U+FFFD, so several may look alike.
-if table.contains(char::REPLACEMENT_CHARACTER) {
-names = soundness::tables(connection)?.into_iter().map(|(name, _)| name).collect();
-names.retain(|name| String::from_utf8_lossy(name) == table);
-}
-let mut findings = Vec::new();
-for name in names {
-// SQLite reads an all-digit name as an error limit, and then checks the whole database.
-let mut statement = soundness::prepare(connection, PAGES, Scope::Table(&name))?;
-let mut rows = statement.raw_query();
-while let Some(row) = rows.next()? {
-let what = lossy(row, 0)?;
-        if soundness::is_of_rows(&what) {
-            continue;
-        }
-        let faults = what.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
-        for line in faults.take(FAULTS_MAX) {
-            let (page, table) = (page_named(line), Some(table.to_owned()));
-findings.push(Finding { page, table, what: line.to_owned() }); }
+    // Names that are not UTF-8 are listed with U+FFFD, so several may look alike.
+    if table.contains(char::REPLACEMENT_CHARACTER) {
+        names = soundness::tables(connection)?.into_iter().map(|(name, _)| name).collect();
+        names.retain(|name| String::from_utf8_lossy(name) == table);
+    }
+    let mut findings = Vec::new();
+    for name in names {
+        // SQLite reads an all-digit name as an error limit, and then checks the whole database.
+        let mut statement = soundness::prepare(connection, PAGES, Scope::Table(&name))?;
+        let mut rows = statement.raw_query();
+        while let Some(row) = rows.next()? {
+            let what = lossy(row, 0)?;
+            if soundness::is_of_rows(&what) {
+                continue;
+            }
+            let faults = what.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
+            for line in faults.take(FAULTS_MAX) {
+                let (page, table) = (page_named(line), Some(table.to_owned()));
+                findings.push(Finding { page, table, what: line.to_owned() });
+            }
         }
     }
     Ok(findings)
@@ -269,27 +270,27 @@ mod tests {
     }
 
     #[test]
-fn a_table_in_latin_1_is_checked() {
-let connection = Connection::open_in_memory().unwrap();
-let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(NULL); CREATE INDEX i ON t(a) WHERE 0;
+    fn a_table_in_latin_1_is_checked() {
+        let connection = Connection::open_in_memory().unwrap();
+        let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(NULL); CREATE INDEX i ON t(a) WHERE 0;
             PRAGMA writable_schema=ON;
             UPDATE sqlite_schema SET name = replace(name, 't', 'caf' || x'e9'),
                 tbl_name = 'caf' || x'e9', sql = replace(sql, 't(', 'caf' || x'e9' || '(');
             UPDATE sqlite_schema SET sql = replace(sql, '(a)', '(a NOT NULL)') WHERE name <> 'i';
             PRAGMA writable_schema=RESET";
-connection.execute_batch(sql).unwrap();
-// The message about the NULL names the table.
-assert_eq!(quick_check(&connection, "caf\u{fffd}").unwrap(), []);
-let sql = "PRAGMA writable_schema=ON;
+        connection.execute_batch(sql).unwrap();
+        // The message about the NULL names the table.
+        assert_eq!(quick_check(&connection, "caf\u{fffd}").unwrap(), []);
+        let sql = "PRAGMA writable_schema=ON;
             UPDATE sqlite_schema SET sql = replace(sql, 'WHERE 0', '');
             PRAGMA writable_schema=RESET";
-connection.execute_batch(sql).unwrap();
-let findings = quick_check(&connection, "caf\u{fffd}").unwrap();
-assert_eq!(findings[0].what, "wrong # of entries in index i");
-}
+        connection.execute_batch(sql).unwrap();
+        let findings = quick_check(&connection, "caf\u{fffd}").unwrap();
+        assert_eq!(findings[0].what, "wrong # of entries in index i");
+    }
 
-#[test]
-fn what_sqlite_lacks_is_no_damage() {
+    #[test]
+    fn what_sqlite_lacks_is_no_damage() {
         let connection = Connection::open_in_memory().unwrap();
         for sql in ["SELECT * FROM absent", "SELECT absent()"] {
             let error = connection.prepare(sql).unwrap_err();

@@ -73,10 +73,10 @@ const NO_LIMIT: usize = i32::MAX as usize;
 /// What a check pragma covers.
 #[derive(Clone, Copy)]
 pub(super) enum Scope<'a> {
-/// All tables, until there are so many messages.
-All(usize),
-/// An old file may have the name in Latin-1.
-Table(&'a [u8]),
+    /// All tables, until there are so many messages.
+    All(usize),
+    /// An old file may have the name in Latin-1.
+    Table(&'a [u8]),
 }
 
 /// What the check found in a file whose pages and tables are sound.
@@ -138,7 +138,7 @@ impl Findings {
     }
 
     fn needs_application(&mut self, table: &[u8], error: &rusqlite::Error) {
-let start = format!("table {} needs its application", String::from_utf8_lossy(table));
+        let start = format!("table {} needs its application", String::from_utf8_lossy(table));
         if !self.warnings.iter().any(|said| said.starts_with(&start)) {
             self.warnings.push(format!("{start}: {error}"));
         }
@@ -241,7 +241,7 @@ fn check_indexes(
             asked => asked.map(|_| true),
         };
     let doubted: Vec<_> = match doubts {
-Doubts::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
+        Doubts::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
         Doubts::Everything if check_all(found)? => return Ok(()),
         Doubts::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
     };
@@ -286,7 +286,8 @@ fn count_partial(
                 Ok(true) => {}
                 Ok(false) => drop(found.add(&format!("wrong # of entries in index {index}"))),
                 Err(error) if needs_an_application(&error) => {
-                    found.needs_application(table.as_bytes(), &error); }
+                    found.needs_application(table.as_bytes(), &error);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -318,12 +319,12 @@ fn definitions(
 /// Builds all indexes anew from their tables, except those that need an application.
 pub(super) fn reindex(connection: &Connection) -> rusqlite::Result<()> {
     let mut stored = tables(connection)?;
-stored.retain(|(_, has_pages)| *has_pages);
-let names = stored.iter().map(|(name, _)| str::from_utf8(name));
-// SQL cannot name a table whose name is not UTF-8.
-let all = names.clone().any(|name| name.is_err()).then(|| "REINDEX".to_owned());
-for sql in names.flatten().map(|name| format!("REINDEX main.{}", quote_name(name))).chain(all) {
-match connection.execute_batch(&sql) {
+    stored.retain(|(_, has_pages)| *has_pages);
+    let names = stored.iter().map(|(name, _)| str::from_utf8(name));
+    // SQL cannot name a table whose name is not UTF-8.
+    let all = names.clone().any(|name| name.is_err()).then(|| "REINDEX".to_owned());
+    for sql in names.flatten().map(|name| format!("REINDEX main.{}", quote_name(name))).chain(all) {
+        match connection.execute_batch(&sql) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -333,31 +334,40 @@ match connection.execute_batch(&sql) {
 
 /// Returns the name of each table, and whether it has pages.
 pub(super) fn tables(connection: &Connection) -> rusqlite::Result<Vec<(Vec<u8>, bool)>> {
-let sql = "SELECT name, rootpage > 0 FROM sqlite_schema WHERE type = 'table'";
-let read = |row: &Row<'_>| Ok((row.get_ref(0)?.as_bytes()?.to_vec(), row.get(1)?));
-connection.prepare(sql)?.query_map([], read)?.collect()
+    let sql = "SELECT name, rootpage > 0 FROM sqlite_schema WHERE type = 'table'";
+    let read = |row: &Row<'_>| Ok((row.get_ref(0)?.as_bytes()?.to_vec(), row.get(1)?));
+    connection.prepare(sql)?.query_map([], read)?.collect()
 }
 
 /// Prepares a check pragma for `raw_query`.
-pub(super) fn prepare<'c>(connection: &'c Connection, pragma: &str, scope: Scope<'_>) -> rusqlite::Result<Statement<'c>> {
-let argument = match scope {
-Scope::All(limit) => limit.to_string(),
-Scope::Table(name) if let Ok(name) = str::from_utf8(name) => quote(name),
-Scope::Table(name) => {
-// Only this form takes bytes. In `temp`, no table of the file can stand in for it.
-let sql = format!("SELECT * FROM temp.pragma_{pragma}(?1, 'main')");
-let mut statement = connection.prepare(&sql)?;
-statement.raw_bind_parameter(1, ToSqlOutput::Borrowed(ValueRef::Text(name)))?;
-return Ok(statement);
-}
-};
-connection.prepare(&format!("PRAGMA main.{pragma}({argument})"))
+pub(super) fn prepare<'c>(
+    connection: &'c Connection,
+    pragma: &str,
+    scope: Scope<'_>,
+) -> rusqlite::Result<Statement<'c>> {
+    let argument = match scope {
+        Scope::All(limit) => limit.to_string(),
+        Scope::Table(name) if let Ok(name) = str::from_utf8(name) => quote(name),
+        Scope::Table(name) => {
+            // Only this form takes bytes. In `temp`, no table of the file can stand in for it.
+            let sql = format!("SELECT * FROM temp.pragma_{pragma}(?1, 'main')");
+            let mut statement = connection.prepare(&sql)?;
+            statement.raw_bind_parameter(1, ToSqlOutput::Borrowed(ValueRef::Text(name)))?;
+            return Ok(statement);
+        }
+    };
+    connection.prepare(&format!("PRAGMA main.{pragma}({argument})"))
 }
 
 /// Runs a check pragma and counts its messages.
-fn ask(connection: &Connection, pragma: &str, scope: Scope<'_>, found: &mut Findings) -> rusqlite::Result<usize> {
-let mut statement = prepare(connection, pragma, scope)?;
-let mut rows = statement.raw_query();
+fn ask(
+    connection: &Connection,
+    pragma: &str,
+    scope: Scope<'_>,
+    found: &mut Findings,
+) -> rusqlite::Result<usize> {
+    let mut statement = prepare(connection, pragma, scope)?;
+    let mut rows = statement.raw_query();
     let (mut messages, mut of_damage) = (0, 0);
     while let Some(row) = rows.next()? {
         let message = lossy(row, 0)?;

@@ -73,9 +73,12 @@ pub struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Reads the start of `source`, detects its format, and validates a database's header.
-    pub fn new(source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
+    pub fn new(mut source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
         let source_error = Arc::new(Mutex::new(None));
-        let mut source = Noted { source, error: Arc::clone(&source_error) };
+        let noted = Arc::clone(&source_error);
+        let mut source = streams::from_fn(move |buffer| {
+            source.read(buffer).map_err(|error| streams::set_aside(error, &mut os::lock(&noted)))
+        });
         let packed_head = streams::start(&mut source, ZSTD.len() as u64)
             .map_err(|error| LoadError::Read(os::lock(&source_error).take().unwrap_or(error)))?;
         let pack = pack_of(&packed_head);
@@ -225,19 +228,6 @@ impl fmt::Debug for Upload<'_> {
     }
 }
 
-/// A reader that saves its error for later inspection.
-struct Noted<R> {
-    source: R,
-    error: Arc<Mutex<Option<io::Error>>>,
-}
-
-impl<R: Read> Read for Noted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.source.read(buffer);
-        read.map_err(|error| streams::set_aside(error, &mut os::lock(&self.error)))
-    }
-}
-
 /// Checks incrementally that a stream is UTF-8 without NUL.
 #[derive(Default)]
 struct Text {
@@ -247,16 +237,11 @@ struct Text {
 }
 
 impl Text {
-    fn take(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
-        let mut bytes = bytes;
+    fn take(&mut self, mut bytes: &[u8]) -> Result<(), LoadError> {
         while !self.partial.is_empty() && !bytes.is_empty() {
-            self.partial.push(bytes[0]);
-            bytes = &bytes[1..];
+            self.partial.extend(bytes.split_off_first());
             match std::str::from_utf8(&self.partial) {
-                Ok(_) => {
-                    self.checked += self.partial.len() as u64;
-                    self.partial.clear();
-                }
+                Ok(_) => self.checked += self.partial.drain(..).len() as u64,
                 Err(error) if error.error_len().is_some() => return self.refuse(0),
                 Err(_) => {}
             }

@@ -287,20 +287,13 @@ impl Snapshot {
             Some(connection) => work(connection),
             None => Err(io::Error::other("the snapshot is closed")),
         };
-        match self.check() {
-            Ok(()) => result,
-            Err(ended) => {
-                *slot = None;
-                Err(ended)
-            }
-        }
+        self.check().inspect_err(|_| *slot = None)?;
+        result
     }
 
     /// Fails if a limit has aborted the snapshot. Long operations call this periodically.
     pub(super) fn check(&self) -> io::Result<()> {
-        let Some(breach) = self.pin.breach.get() else {
-            return Ok(());
-        };
+        let Some(breach) = self.pin.breach.get() else { return Ok(()) };
         Err(io::Error::new(io::ErrorKind::TimedOut, breach.to_string()))
     }
 }

@@ -25,9 +25,7 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
         |(field, is_quoted): &(&[u8], bool)| *is_quoted || !field.trim_ascii().is_empty();
     let named = fields.iter().rposition(is_named).map_or(fields.len(), |last| last + 1);
     for (place, field) in fields[..named].iter().enumerate() {
-        let Ok(name) = std::str::from_utf8(field.0) else {
-            return Err(BadHeader::NotUtf8);
-        };
+        let name = std::str::from_utf8(field.0).or(Err(BadHeader::NotUtf8))?;
         if !is_named(field) {
             return Err(BadHeader::Unnamed(place + 1));
         }

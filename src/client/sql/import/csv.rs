@@ -108,10 +108,8 @@ impl<R: Read> Reader<R> {
             if chunk.is_empty() {
                 return end(record, state);
             }
-            let mut used = 0;
-            let mut is_whole = false;
-            for &read in chunk {
-                used += 1;
+            let length = chunk.len();
+            for (at, &read) in chunk.iter().enumerate() {
                 let is_end = self.form.ends_in_return && read == b'\r' && state != State::Quoted;
                 let byte = if is_end { b'\n' } else { read };
                 self.line += u64::from(byte == b'\n');
@@ -120,14 +118,11 @@ impl<R: Read> Reader<R> {
                     false => step(record, state, byte, self.form.separator)?,
                 };
                 if byte == b'\n' && state == State::Start {
-                    is_whole = true;
-                    break;
+                    self.source.consume(at + 1);
+                    return Ok(true);
                 }
             }
-            self.source.consume(used);
-            if is_whole {
-                return Ok(true);
-            }
+            self.source.consume(length);
             if record.size() > RECORD_BYTES_MAX {
                 let why = "a record takes more than 64 MiB: a quote has no end, or the file is no \
                            CSV";

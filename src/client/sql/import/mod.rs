@@ -113,12 +113,7 @@ impl Import {
         loop {
             let mut gathered = Gathered::default();
             let so_far = |failure: Failure| with(failure, &format!("rows that are in: {done}"));
-            let mut is_over = false;
-            for _ in 0..size {
-                is_over = !rows.next(&mut gathered).map_err(so_far)?;
-                if is_over {
-                    break;
-                }
+            while gathered.count() < size.into() && rows.next(&mut gathered).map_err(so_far)? {
                 if gathered.text.len() > BATCH_BYTES_MAX {
                     let limit = BATCH_BYTES_MAX >> 20;
                     let text = format!("{size} rows are more than {limit} MiB: lower --batch");
@@ -132,7 +127,7 @@ impl Import {
             })?;
             interrupt::note_written(format!("rows that are in {}: {done}", self.table));
             rows.create = None;
-            if is_over {
+            if gathered.count() < size.into() {
                 return Ok(done);
             }
         }
@@ -164,10 +159,7 @@ fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, 
 
 /// Appends the effect on the table to the message, unless the outcome is unknown.
 fn with(failure: Failure, what: &str) -> Failure {
-    if failure.status == Status::Unknown {
-        return failure;
-    }
-    said(failure, what)
+    if failure.status == Status::Unknown { failure } else { said(failure, what) }
 }
 
 fn said(failure: Failure, what: &str) -> Failure {

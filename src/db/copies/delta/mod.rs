@@ -28,6 +28,8 @@ use std::io::{self, Cursor, ErrorKind, Read};
 
 use sha2::{Digest as _, Sha256};
 
+use crate::streams;
+
 const CHECKSUMS_MAGIC: [u8; 8] = *b"QLSUMS01";
 const DELTA_MAGIC: [u8; 8] = *b"QLDELT01";
 
@@ -58,8 +60,7 @@ impl Checksums {
         let (block_bytes, blocks) = blocks_of(read_head(&mut source, CHECKSUMS_MAGIC)?);
         let wanted = blocks * CHECKSUM_BYTES;
         crate::memory::charge(wanted).map_err(io::Error::other)?;
-        let mut sums = Vec::new();
-        source.by_ref().take(wanted as u64).read_to_end(&mut sums)?;
+        let sums = streams::start(&mut source, wanted as u64)?;
         if sums.len() < wanted {
             return Err(cut_short());
         }
@@ -88,26 +89,17 @@ impl Checksums {
     }
 }
 
-/// A stream that `next` makes piece by piece. An empty piece ends it.
-struct Pieces<F> {
-    piece: Cursor<Vec<u8>>,
-    next: F,
-}
-
-impl<F: FnMut(&mut Vec<u8>) -> io::Result<()>> Read for Pieces<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.position() == self.piece.get_ref().len() as u64 {
-            self.piece.set_position(0);
-            self.piece.get_mut().clear();
-            (self.next)(self.piece.get_mut())?;
+/// Streams the pieces that `next` puts into an empty buffer. An empty piece ends it.
+pub(crate) fn in_pieces(mut next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
+    let mut piece = Cursor::new(Vec::new());
+    streams::from_fn(move |buffer| {
+        if piece.position() == piece.get_ref().len() as u64 {
+            piece.set_position(0);
+            piece.get_mut().clear();
+            next(piece.get_mut())?;
         }
-        self.piece.read(buffer)
-    }
-}
-
-/// Returns the stream of the pieces that `next` puts into an empty buffer.
-pub(crate) fn in_pieces(next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
-    Pieces { piece: Cursor::default(), next }
+        piece.read(buffer)
+    })
 }
 
 /// Streams the checksums of `old`, which has `length` bytes.
@@ -122,7 +114,7 @@ pub fn checksums(mut old: impl Read, length: u64) -> impl Read {
         out.extend(chunk.chunks(block_bytes).flat_map(checksum));
         Ok(())
     };
-    Pieces { piece: head(CHECKSUMS_MAGIC, length), next }
+    head(CHECKSUMS_MAGIC, length).chain(in_pieces(next))
 }
 
 /// Returns the length of the [`checksums`] of a file of `length` bytes.
@@ -153,7 +145,7 @@ pub fn difference(old: Checksums, mut new: impl Read, length: u64) -> impl Read 
         }
         Ok(())
     };
-    Pieces { piece: head(DELTA_MAGIC, length), next }
+    head(DELTA_MAGIC, length).chain(in_pieces(next))
 }
 
 /// Returns the size and the number of the blocks that have a checksum.

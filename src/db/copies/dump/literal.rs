@@ -20,7 +20,7 @@ const READABLE_SIZE_MIN: f64 = 1e-290;
 /// 2^128. It lifts the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
 const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
 
-pub(in crate::db) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
+pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
     let mut text = Vec::new();
     push_value(&mut text, value.into());
     String::from_utf8(text).expect("other bytes are written in hexadecimal")

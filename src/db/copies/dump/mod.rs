@@ -132,8 +132,10 @@ impl Writer<'_> {
         for element in &plan.others {
             self.create(element)?;
         }
-        if plan.selection.is_all() {
-            self.numbers(plan)?;
+        let numbers =
+            [("user_version", plan.user_version), ("application_id", plan.application_id)];
+        for (pragma, number) in numbers.iter().filter(|it| it.1 != 0 && plan.selection.is_all()) {
+            self.line(&format!("PRAGMA {pragma}={number};"))?;
         }
         self.line("COMMIT;")
     }
@@ -171,16 +173,6 @@ impl Writer<'_> {
              VALUES('table',{name},{name},0,{sql});"
         );
         self.sink.write_all(on_schema(&insert).as_bytes())
-    }
-
-    fn numbers(&mut self, plan: &Plan) -> io::Result<()> {
-        if plan.user_version != 0 {
-            self.line(&format!("PRAGMA user_version={};", plan.user_version))?;
-        }
-        if plan.application_id != 0 {
-            self.line(&format!("PRAGMA application_id={};", plan.application_id))?;
-        }
-        Ok(())
     }
 
     fn create(&mut self, element: &Element) -> io::Result<()> {
