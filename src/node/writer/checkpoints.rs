@@ -415,6 +415,8 @@ impl Writer {
     /// Records a checkpoint and compacts the log, keeping the last `trailing` applied entries.
     pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
         self.checkpoints.last = checkpoint;
+        // The interval begins now, or long checkpoints would follow each other without a break.
+        self.checkpoints.policy_checked_at = os::now();
         self.checkpoints.applying = Duration::ZERO;
         self.checkpoints.uncovered_at = None;
         let last = self.machine.applied().index.saturating_sub(trailing);
