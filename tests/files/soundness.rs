@@ -350,3 +350,13 @@ fn a_table_in_latin_1_is_checked_beside_one_that_needs_its_application() {
         assert!(error.contains(wanted), "{error}");
     }
 }
+
+#[test]
+fn a_table_may_be_called_dbstat() {
+    let home = folder();
+    let path = home.path().join("named.db");
+    let sql = "CREATE TABLE dbstat(a); CREATE VIEW v AS SELECT a FROM dbstat;
+        CREATE INDEX some ON dbstat(a) WHERE a > 1; INSERT INTO dbstat VALUES(1), (2)";
+    Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+    assert_eq!(load::check(&path, || true).unwrap(), [""; 0]);
+}

@@ -278,7 +278,7 @@ fn count_partial(
             let Some(filter) = scan::filter_of(&sql) else { continue };
             // Each cell of an index is an entry, also on an inner page.
             let sql = format!(
-                "SELECT (SELECT sum(ncell) FROM dbstat('main') WHERE name = ?1) IS count(*)
+                "SELECT (SELECT sum(ncell) FROM temp.dbstat('main') WHERE name = ?1) IS count(*)
                  FROM main.{} NOT INDEXED {filter}",
                 quote_name(&table)
             );
