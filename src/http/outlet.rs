@@ -19,12 +19,12 @@ pub struct Outlet<'o> {
     pub(super) status: u16,
     pub(super) headers: &'o [Header],
     pub(super) terms: Terms,
-    pub(super) state: State,
+    pub(super) state: Progress,
 }
 
 /// Progress of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum Progress {
     /// Not even the head was sent.
     NotBegun,
     /// Part of the body was sent.
@@ -45,21 +45,21 @@ impl Outlet<'_> {
             return Ok(()); // An empty chunk would be the end.
         }
         let ending = self.terms.open_end();
-        if self.state == State::NotBegun && self.print_head(&ending).is_none() {
+        if self.state == Progress::NotBegun && self.print_head(&ending).is_none() {
             return Err(ErrorKind::InvalidInput.into());
         }
         let sent = reply::write_part(self.stream, self.head, part, &ending, is_wanted);
         self.state = match &sent {
-            Ok(()) => State::Begun,
-            Err(error) if error.kind() == ErrorKind::Interrupted => State::Broken,
-            Err(_) => State::Gone,
+            Ok(()) => Progress::Begun,
+            Err(error) if error.kind() == ErrorKind::Interrupted => Progress::Broken,
+            Err(_) => Progress::Gone,
         };
         sent
     }
 
     /// Whether sending has started, which makes the status final.
     pub fn has_begun(&self) -> bool {
-        self.state != State::NotBegun
+        self.state != Progress::NotBegun
     }
 
     /// Changes the status. Has no effect once sending has started.
@@ -73,7 +73,7 @@ impl Outlet<'_> {
         match made {
             Ok(Ok(rest)) if self.has_begun() => self.finish(&rest),
             Ok(Ok(all)) => self.send_whole(&all),
-            Ok(Err(_)) if self.state == State::Gone => Err(SendError::Client),
+            Ok(Err(_)) if self.state == Progress::Gone => Err(SendError::Client),
             Ok(Err(error)) if self.has_begun() => Err(SendError::Source(error)),
             Ok(Err(error)) => self.send_internal_error(&error.to_string()),
             Err(_) => {

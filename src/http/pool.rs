@@ -31,12 +31,12 @@ pub(super) struct Pool {
     threads_max: usize,
     work: Work,
     tally: Arc<Tally>,
-    state: Mutex<State>,
+    state: Mutex<Workers>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct Workers {
     /// Connections waiting for a thread, bounded by the connection limit.
     queue: VecDeque<Arc<Link>>,
     /// Threads that wait for a connection.
@@ -100,7 +100,7 @@ impl Pool {
     fn next(&self) -> Option<Arc<Link>> {
         let mut state = os::lock(&self.state);
         state.waiting += 1;
-        let is_idle = |state: &mut State| state.queue.is_empty() && !state.is_closed;
+        let is_idle = |state: &mut Workers| state.queue.is_empty() && !state.is_closed;
         let woken = self.wake.wait_timeout_while(state, THREAD_IDLE, is_idle);
         let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
         state.waiting -= 1;

@@ -12,7 +12,7 @@ use tiny_http::{HTTPVersion, Response, StatusCode};
 
 use super::body::at_most;
 use super::limits::STREAM_BYTES;
-use super::outlet::{Outlet, State};
+use super::outlet::{Outlet, Progress};
 use super::stream::Stream;
 use super::types::{Content, Header, Reply};
 use crate::{os, streams};
@@ -98,7 +98,7 @@ pub(super) fn send(
     let ending = match content {
         _ if matches!(status, 204 | 304) => Ending::NoBody,
         Content::Pushed(make) if !terms.is_head => {
-            let (head, headers, state) = (scratch, headers.as_slice(), State::NotBegun);
+            let (head, headers, state) = (scratch, headers.as_slice(), Progress::NotBegun);
             return Outlet { stream, head, status, headers, terms, state }.run(make);
         }
         Content::Empty => Ending::Length(0),
