@@ -51,7 +51,7 @@ pub(super) enum Command {
     Schema(sql::Schema),
     /// Print the names of all tables
     Tables(sql::Tables),
-    /// Insert the rows of a CSV or JSON Lines file into a table
+    /// Insert the rows of a CSV or JSON file into a table
     Import(sql::Import),
     /// List the statements that changed the database
     History(History),

@@ -72,7 +72,7 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
     if import.separator.is_none() && !import.tsv {
         let signs = first_signs(&bytes, &import.skipped());
         let is_json = match &signs[..] {
-            b"{\"" | b"{}" | b"[{" | b"[]" => true,
+            b"{\"" | b"{}" | b"[{" | b"[]" | b"[[" | b"[\"" => true,
             [b'[', ..] => name.ends_with(".json"),
             signs => signs.is_empty() && name.ends_with(".jsonl"),
         };
