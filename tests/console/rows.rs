@@ -44,10 +44,10 @@ fn only_an_exact_csv_keeps_a_real_apart_from_an_integer() {
 #[test]
 fn text_can_be_kept_from_running_in_a_spreadsheet() {
     let server = Server::fresh();
-    let select = json!(["SELECT '=1,2' [@a], '-1' b, -1 c, 'a=' d"]);
+    let select = json!(["SELECT '=1,2' [@a], '-1' b, -1 c, 'a=' d, x'f800' e"]);
     let csv = |more: &str| server.post(&format!("/db/query?format=csv{more}"), &select).text();
-    assert_eq!(csv(""), "@a,b,c,d\n\"=1,2\",-1,-1,a=\n");
-    assert_eq!(csv("&no_formulas"), "'@a,b,c,d\n\"'=1,2\",'-1,-1,a=\n");
+    assert_eq!(csv(""), "@a,b,c,d,e\n\"=1,2\",-1,-1,a=,+AA=\n");
+    assert_eq!(csv("&no_formulas"), "'@a,b,c,d,e\n\"'=1,2\",'-1,-1,a=,'+AA=\n");
 }
 
 #[test]

@@ -71,7 +71,7 @@ export function toCsv(columns, rows, write = written) {
   /** @param {string} text */
   const inert = (text) => text.replace(/^[=+\-@\t\r\n]/, "'$&");
   /** @param {Cell} cell */
-  const value = (cell) => field(cell.kind === "text" ? inert(write(cell)) : write(cell));
+  const value = (cell) => field(/text|blob/.test(cell.kind) ? inert(write(cell)) : write(cell));
   const lines = rows.map((cells) => cells.map((it) => (it.kind === "null" ? "" : value(it))));
   return [columns.map(inert).map(head), ...lines].map((line) => `${line.join(",")}\n`).join("");
 }

@@ -108,6 +108,9 @@ impl<'s> Written<'s> {
                 Cell::Text(text) => self.push_text(&text, needs_quotes, spills),
                 Cell::Blob([]) => self.push_text("", needs_quotes, spills),
                 Cell::Blob(bytes) => {
+                    if self.form.no_formulas {
+                        self.kept.extend(formula_guard(&STANDARD.encode(&bytes[..1])).as_bytes());
+                    }
                     for piece in bytes.chunks(pieces::BYTES) {
                         self.push_piece(&STANDARD.encode(piece), spills);
                     }
