@@ -7,7 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use crate::db::files::page_sums::{Place, Sums};
@@ -53,7 +53,10 @@ impl OldReads {
     }
 
     pub(in crate::db) fn exist(&self) -> bool {
-        self.0.iter().any(|stored| stored.strong_count() > 0)
+        let exist = self.0.iter().any(|stored| stored.strong_count() > 0);
+        // The count is a relaxed load, and a checkpoint must write after the last read has ended.
+        fence(Ordering::Acquire);
+        exist
     }
 }
 
