@@ -13,7 +13,6 @@ use super::cluster::Peers;
 use super::status::SharedStatus;
 use crate::node::Handle;
 use crate::os::{self, Worker};
-use crate::stop::Stop;
 
 /// Interval between checks of the progress, and between questions to the leader.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -30,37 +29,16 @@ const ATTEMPTS: u32 = 2;
 /// How much later the leader may get the signal when a whole cluster is stopped.
 const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
-/// The running thread. Dropping this sends the last entries and ends it.
-pub(crate) struct Archiving {
-    pub(super) stop: Stop,
-    pub(super) worker: Worker,
+pub(super) struct Drain {
     pub(super) node: Handle,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) status: SharedStatus,
     pub(super) has_given_up: bool,
 }
 
-impl Drop for Archiving {
-    fn drop(&mut self) {
-        self.worker.stop();
-        // A target that hangs must not keep the node from stopping. The worker then waits again.
-        self.stop.set();
-    }
-}
-
-impl Archiving {
-    /// Sends the newest entries without waiting for the interval.
-    pub(crate) fn send_now(&self) {
-        self.worker.wake();
-    }
-
-    /// Whether a wait for this archive is likely to be in vain.
-    pub(crate) fn has_alarm(&self) -> bool {
-        self.status.with(|status| status.alarm().is_some())
-    }
-
+impl Drain {
     /// Waits until the entries applied so far can be restored, or `is_hurried` says yes.
-    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
+    pub(super) fn wait(&mut self, archiver: &Worker, is_hurried: &mut dyn FnMut() -> bool) {
         self.status.with(|status| status.is_stopping = true);
         if self.has_given_up {
             return;
@@ -69,7 +47,7 @@ impl Archiving {
             return self.stand_by(is_hurried);
         }
         self.status.with(|status| status.is_draining = true);
-        if let Err(why) = self.lead(is_hurried) {
+        if let Err(why) = self.lead(archiver, is_hurried) {
             self.has_given_up = true;
             if self.node.is_empty() != Ok(true) {
                 log::error!(
@@ -81,7 +59,11 @@ impl Archiving {
         self.status.with(|status| status.is_draining = false);
     }
 
-    fn lead(&self, is_hurried: &mut dyn FnMut() -> bool) -> Result<(), Undrained> {
+    fn lead(
+        &self,
+        archiver: &Worker,
+        is_hurried: &mut dyn FnMut() -> bool,
+    ) -> Result<(), Undrained> {
         let (goal, began) = (self.node.progress().1, os::now());
         let (mut moved, mut reached, mut attempts, mut has_told) = (began, 0, 0, false);
         while !self.status.with(|status| status.can_restore(goal)) {
@@ -97,7 +79,7 @@ impl Archiving {
                     attempts += 1;
                     // Both threads now try again without their pauses.
                     self.status.with(|it| (it.error, it.has_backup_failed) = (None, false));
-                    self.send_now();
+                    archiver.wake();
                 }
             }
             let is_copying = needs_copy && self.status.with(|status| status.is_copying);

@@ -7,10 +7,12 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `timetable` | when the next backup is due |
-//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
+//! | `timetable`, `schedule` | when the next backup is due |
+//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
 //! | `order` | backups that a user asks for |
-//! | `stage` | copying, verifying and compressing; the database that is copied |
+//! | `current` | whether the newest copy still serves |
+//! | `stage` | copying, verifying and compressing |
+//! | `origin` | the database that is copied |
 //! | `keep` | which copies stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
@@ -19,10 +21,12 @@
 //! | `prune` | thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
+//! | `released` | the interfaces of earlier releases |
 
 mod board;
 mod boards;
 mod config;
+mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -32,12 +36,15 @@ mod keep;
 mod keeper;
 mod listing;
 mod order;
+mod origin;
 mod prune;
+mod released;
 mod restore;
 mod retention;
 mod run;
+mod schedule;
 mod stage;
-pub(crate) mod target;
+mod target;
 mod thread;
 mod timetable;
 mod watch;
@@ -57,6 +64,8 @@ pub use boards::Board;
 pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
+#[doc(hidden)]
+pub use released::{Source, Target, open_source, open_target};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -64,18 +73,13 @@ pub use thread::Thread;
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::past::{Archive, Moment, Point, Step, local_time, parse_time};
+pub use crate::past::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
-#[doc(hidden)]
-pub use crate::released::archive::ArchiveError;
-#[doc(hidden)]
-pub use crate::released::targets::{Source, Target, open_source, open_target};
 pub use crate::stop::Stop;
 
 use crate::archive::{self, Progress};
 use crate::node::Handle;
-use crate::places::{PART_BYTES, PlaceKind};
 use board::TargetBoard;
 use config::Plan;
 use run::Runner;
@@ -92,7 +96,7 @@ impl Configured {
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
         let targets = config::read(path, folder).map_err(|error| error.to_string())?;
         let boards = targets.iter().map(|(plan, target)| TargetBoard::new(target.describe(), plan));
-        Ok(Self { board: Board(boards.collect()), targets })
+        Ok(Self { board: Board::new(boards.collect()), targets })
     }
 
     /// The status that the backup threads will update.
@@ -106,8 +110,7 @@ impl Configured {
 
     /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        let buckets = self.targets.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Bucket);
-        buckets.count() as u64 * PART_BYTES
+        self.targets.iter().map(|(_, target)| target.place.part_bytes()).sum()
     }
 
     /// Makes the node keep its whole log until the archives know which part they need.
@@ -121,7 +124,7 @@ impl Configured {
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) = (Progress::new(self.archives()), Thread(Vec::new()));
-        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.0.iter()) {
+        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets()) {
             target.attach(Arc::clone(&peers));
             if let Err(why) = target.place.probe() {
                 log::warn!("automatic backups have nowhere to go yet: {why}");

@@ -2,14 +2,19 @@
 
 use serde_json::{Value, json};
 
-use super::connection::{Answer, Client, Effect};
+use super::connection::{Client, Effect};
 use super::failure::Failure;
 use crate::command::history::is_between;
 use crate::past::{Archive, Choice};
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
 pub(super) fn page(entry: u64, client: &mut Client) -> Result<Value, Failure> {
-    client.fetch(&format!("db/archive?index={entry}"))
+    get(&format!("db/archive?index={entry}"), client)
+}
+
+fn get(target: &str, client: &mut Client) -> Result<Value, Failure> {
+    let bytes = client.get(target)?.successful()?.bytes()?;
+    serde_json::from_slice(&bytes).map_err(|_| Failure::not_of_this_api())
 }
 
 /// Whether a page comes from the cluster that writes this timeline.
@@ -50,7 +55,8 @@ pub(super) fn is_new(client: &mut Client) -> bool {
     let is_unwritten = |page: Value| page["changes"] == json!([]) && page["next"] == 0;
     let schema =
         client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, Effect::None);
-    let schema = schema.and_then(Answer::json).unwrap_or_default();
+    let schema = schema.and_then(|answer| answer.successful()?.bytes()).unwrap_or_default();
+    let schema: Value = serde_json::from_slice(&schema).unwrap_or_default();
     schema["results"][0]["values"] == json!([[0]])
-        && client.fetch("db/history").is_ok_and(is_unwritten)
+        && get("db/history", client).is_ok_and(is_unwritten)
 }

@@ -6,27 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt::Display;
 
+use super::Failure;
 use super::flags::{self, Flag, Kind};
 use crate::duration::Span;
 use crate::size;
 
 /// Wrong letters up to which a flag is suggested. Two swapped letters count as two.
 const TYPOS_MAX: usize = 2;
-
-/// A command-line error.
-#[derive(Debug)]
-pub struct Failure {
-    /// The process's exit code.
-    pub code: u8,
-    /// The message for stderr, sometimes followed by the usage text.
-    pub text: String,
-}
-
-pub(super) fn fatal(text: impl Display) -> Failure {
-    Failure { code: 1, text: format!("fatal: {text}\n") }
-}
 
 /// A flag's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,16 +26,15 @@ pub(super) enum Value {
 }
 
 /// A value for every flag. The accessors panic on a name or type that does not match the table.
-pub(crate) struct Values {
-    all: BTreeMap<&'static str, Value>,
-    /// The flags that were given, each with its value as it was typed.
-    pub(super) given: Vec<(&'static str, String)>,
-}
+pub(super) struct Values(BTreeMap<&'static str, Value>);
 
 /// The parsed command line.
-#[derive(Default)]
-pub(crate) struct Arguments {
-    pub(crate) values: Values,
+pub(super) struct Arguments {
+    pub(super) values: Values,
+    /// The flags that were given.
+    pub(super) named: Vec<&'static str>,
+    /// The value of each of those, as it was typed.
+    pub(super) texts: Vec<String>,
     /// Whether `-h` or `-help` was given. Parsing stops there.
     pub(super) wants_help: bool,
     /// The arguments after the flags.
@@ -56,32 +42,41 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(crate) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
-        let mut arguments = Self::default();
+    pub(super) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
+        let mut arguments = Arguments {
+            values: Values::defaults(),
+            named: Vec::new(),
+            texts: Vec::new(),
+            wants_help: false,
+            rest: Vec::new(),
+        };
         let mut given = given.peekable();
         while let Some(argument) = given.next_if(is_flag) {
-            let bad_syntax = || misuse(&format!("bad flag syntax: {}", argument.display()));
-            let text = argument.to_str().ok_or_else(bad_syntax)?;
+            let text = argument.into_string().map_err(|bad| misuse(&bad_syntax(&bad)))?;
             let name = text.strip_prefix("--").unwrap_or(&text[1..]);
             if name.is_empty() {
                 break; // "--" ends the flags.
             }
             if name.starts_with(['-', '=']) {
-                return Err(bad_syntax());
+                return Err(misuse(&format!("bad flag syntax: {text}")));
             }
-            let (name, inline) = name.split_once('=').map_or((name, None), |it| (it.0, Some(it.1)));
+            let (name, inline) = match name.split_once('=') {
+                Some((name, value)) => (name, Some(value.to_owned())),
+                None => (name, None),
+            };
             if matches!(name, "h" | "help") {
                 arguments.wants_help = true;
                 return Ok(arguments);
             }
             let flag = find(name)?;
             let text = match (inline, flag.1) {
-                (Some(text), _) => text.to_owned(),
+                (Some(text), _) => text,
                 (None, Kind::Switch(_)) => "true".to_owned(),
                 (None, _) => next_text(&mut given, name)?,
             };
-            arguments.values.all.insert(flag.0, parse(flag, &text)?);
-            arguments.values.given.push((flag.0, text));
+            arguments.values.0.insert(flag.0, parse(flag, &text)?);
+            arguments.named.push(flag.0);
+            arguments.texts.push(text);
         }
         arguments.rest = given.collect();
         Ok(arguments)
@@ -91,6 +86,10 @@ impl Arguments {
 fn is_flag(argument: &OsString) -> bool {
     let bytes = argument.as_encoded_bytes();
     bytes.len() > 1 && bytes[0] == b'-'
+}
+
+fn bad_syntax(argument: &OsString) -> String {
+    format!("bad flag syntax: {}", argument.display())
 }
 
 fn find(name: &str) -> Result<&'static Flag, Failure> {
@@ -167,59 +166,49 @@ fn misuse(message: &str) -> Failure {
     Failure { code: 2, text }
 }
 
-impl Default for Values {
-    fn default() -> Self {
-        Self { all: flags::all().map(|flag| (flag.0, default(flag))).collect(), given: Vec::new() }
-    }
-}
-
 impl Values {
-    pub(super) fn is_given(&self, name: &str) -> bool {
-        self.given.iter().any(|(given, _)| *given == name)
+    fn defaults() -> Values {
+        Values(flags::all().map(|flag| (flag.0, default(flag))).collect())
     }
 
     /// Flags whose value is not their default, in the order of the table.
     pub(super) fn changed(&self) -> impl Iterator<Item = &'static Flag> {
-        flags::all().filter(|flag| self.all[flag.0] != default(flag))
+        flags::all().filter(|flag| self.0[flag.0] != default(flag))
     }
 
     pub(super) fn switch(&self, name: &str) -> bool {
-        let Value::Switch(value) = &self.all[name] else { panic!("-{name} is no switch") };
-        *value
+        match &self.0[name] {
+            Value::Switch(value) => *value,
+            other => unreachable!("-{name} is a switch, not {other:?}"),
+        }
     }
 
     pub(super) fn whole(&self, name: &str) -> i64 {
-        let Value::Whole(value) = &self.all[name] else { panic!("-{name} is no whole number") };
-        *value
+        match &self.0[name] {
+            Value::Whole(value) => *value,
+            other => unreachable!("-{name} is a whole number, not {other:?}"),
+        }
     }
 
     pub(super) fn count(&self, name: &str) -> u64 {
-        let Value::Count(value) = &self.all[name] else { panic!("-{name} is no count") };
-        *value
+        match &self.0[name] {
+            Value::Count(value) => *value,
+            other => unreachable!("-{name} is a count, not {other:?}"),
+        }
     }
 
     pub(super) fn span(&self, name: &str) -> Span {
-        let Value::Span(value) = &self.all[name] else { panic!("-{name} is no duration") };
-        *value
+        match &self.0[name] {
+            Value::Span(value) => *value,
+            other => unreachable!("-{name} is a duration, not {other:?}"),
+        }
     }
 
     pub(super) fn text(&self, name: &str) -> &str {
-        let Value::Text(value) = &self.all[name] else { panic!("-{name} is no text") };
-        value
-    }
-
-    pub(super) fn has(&self, name: &str) -> bool {
-        !self.text(name).is_empty()
-    }
-
-    /// A text or path, unless it is empty.
-    pub(super) fn optional<T: From<String>>(&self, name: &str) -> Option<T> {
-        self.has(name).then(|| self.text(name).to_owned().into())
-    }
-
-    /// A count, unless it is 0.
-    pub(super) fn limit(&self, name: &str) -> Option<u64> {
-        Some(self.count(name)).filter(|count| *count > 0)
+        match &self.0[name] {
+            Value::Text(value) => value,
+            other => unreachable!("-{name} is a text, not {other:?}"),
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Tests of command-line parsing.
 
-use std::ffi::OsString;
 use std::fs;
 
 use super::*;

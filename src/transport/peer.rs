@@ -6,8 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ureq::Agent;
-
+use super::client::Cutter;
 use super::interfaces::PeerStatus;
 use super::limits::{BODIES_WAITING_MAX, BULK_MAX, URGENT_WAITING_MAX};
 use crate::os;
@@ -63,16 +62,16 @@ pub(super) enum Bulk {
     Stop,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    state: Mutex<PeerQueues>,
+    state: Mutex<State>,
     urgent_work: Condvar,
     bulk_work: Condvar,
 }
 
-#[derive(Debug, Default)]
-struct PeerQueues {
+#[derive(Debug)]
+struct State {
     address: Arc<str>,
     is_stopping: bool,
     messages: VecDeque<(Message, Index)>,
@@ -83,8 +82,8 @@ struct PeerQueues {
     bodies: VecDeque<String>,
     snapshot: Option<SnapshotOrder>,
     /// Withdrawn transfers stay open until this time.
-    kept_until: Option<Instant>,
-    cutters: [Option<Agent>; 2],
+    kept_until: Instant,
+    cutters: [Option<Cutter>; 2],
     /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],
     /// How often the peer has become reachable.
@@ -98,11 +97,32 @@ struct PeerQueues {
 impl Peer {
     pub(super) fn new(id: &NodeId, address: &str) -> Self {
         let figures = PeerStatus { id: id.clone(), ..PeerStatus::default() };
-        let state = PeerQueues { address: Arc::from(address), figures, ..PeerQueues::default() };
-        Self { id: id.clone(), state: Mutex::new(state), ..Self::default() }
+        let state = State {
+            address: Arc::from(address),
+            is_stopping: false,
+            messages: VecDeque::new(),
+            is_probe_due: false,
+            append: None,
+            is_append_out: false,
+            bodies: VecDeque::new(),
+            snapshot: None,
+            kept_until: Instant::now(),
+            cutters: [None, None],
+            exchanges: [None, None],
+            returns: 0,
+            last_contact: None,
+            reasons: Vec::new(),
+            figures,
+        };
+        Self {
+            id: id.clone(),
+            state: Mutex::new(state),
+            urgent_work: Condvar::new(),
+            bulk_work: Condvar::new(),
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, PeerQueues> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         os::lock(&self.state)
     }
 
@@ -175,14 +195,14 @@ impl Peer {
         }
         state.bodies.clear();
         state.snapshot = None;
-        state.kept_until = Some(Instant::now() + kept);
+        state.kept_until = Instant::now() + kept;
         // Abort a long request: an obsolete large entry could occupy a slow link for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
         let cutter = state.cutters[Lane::Bulk as usize].take_if(|_| is_long);
         drop(state);
         self.bulk_work.notify_one();
-        cutter.into_iter().for_each(Agent::shutdown);
+        cutter.into_iter().for_each(Cutter::cut);
     }
 
     /// Signals the peer's threads to stop and aborts their requests.
@@ -193,7 +213,7 @@ impl Peer {
         drop(state);
         self.urgent_work.notify_all();
         self.bulk_work.notify_all();
-        cutters.into_iter().flatten().for_each(Agent::shutdown);
+        cutters.into_iter().flatten().for_each(Cutter::cut);
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -210,12 +230,12 @@ impl Peer {
             state.address = Arc::from(address);
             let cutters = std::mem::take(&mut state.cutters);
             drop(state);
-            cutters.into_iter().flatten().for_each(Agent::shutdown);
+            cutters.into_iter().flatten().for_each(Cutter::cut);
         }
     }
 
     /// Stores the abort handle of a connection. Returns false if the peer is stopping.
-    pub(super) fn register(&self, lane: Lane, cutter: Agent) -> bool {
+    pub(super) fn register(&self, lane: Lane, cutter: Cutter) -> bool {
         let mut state = self.lock();
         state.cutters[lane as usize] = Some(cutter);
         !state.is_stopping
@@ -226,9 +246,12 @@ impl Peer {
         self.lock().cutters[lane as usize].is_none()
     }
 
-    /// Records when the request in flight began, or that there is none.
-    pub(super) fn note_exchange(&self, lane: Lane, since: Option<Instant>) {
-        self.lock().exchanges[lane as usize] = since;
+    pub(super) fn exchange_begins(&self, lane: Lane) {
+        self.lock().exchanges[lane as usize] = Some(Instant::now());
+    }
+
+    pub(super) fn exchange_ends(&self, lane: Lane) {
+        self.lock().exchanges[lane as usize] = None;
     }
 
     /// Waits for work.
@@ -279,8 +302,7 @@ impl Peer {
                 state = wait(&self.bulk_work, state);
                 continue;
             }
-            let now = Instant::now();
-            let left = state.kept_until.unwrap_or(now).saturating_duration_since(now);
+            let left = state.kept_until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 state.figures.snapshot = None;
                 return Bulk::Idle;
@@ -310,13 +332,21 @@ impl Peer {
 
     /// Sleeps for `time`, or until the peer becomes reachable again or is stopped.
     pub(super) fn pause(&self, lane: Lane, time: Duration) {
-        let state = self.lock();
+        let until = Instant::now() + time;
+        let mut state = self.lock();
         let returns = state.returns;
         let work = match lane {
             Lane::Urgent => &self.urgent_work,
             Lane::Bulk => &self.bulk_work,
         };
-        drop(work.wait_timeout_while(state, time, |it| !it.is_stopping && it.returns == returns));
+        while !state.is_stopping && state.returns == returns {
+            let left = until.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            let waited = work.wait_timeout(state, left);
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
     }
 
     /// Records a successful request. Returns whether the peer has just become reachable.
@@ -368,7 +398,7 @@ impl Peer {
     }
 }
 
-fn wait<'a>(work: &Condvar, state: MutexGuard<'a, PeerQueues>) -> MutexGuard<'a, PeerQueues> {
+fn wait<'a>(work: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
     work.wait(state).unwrap_or_else(PoisonError::into_inner)
 }
 

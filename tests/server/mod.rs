@@ -22,7 +22,6 @@ mod members;
 mod memory;
 mod moving;
 mod observe;
-mod one_program;
 mod overload;
 mod power_cut;
 mod process;

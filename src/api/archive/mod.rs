@@ -1,4 +1,5 @@
 //! The routes below `/db/archive`.
 
+pub(super) mod changes;
 pub(super) mod past;
 pub(super) mod revert;

@@ -53,8 +53,7 @@ impl Failure {
 
 impl From<Short> for Failure {
     fn from(short: Short) -> Self {
-        let why = short.to_string();
-        if short == Short::Never { Self::Text(413, why) } else { Self::NotDone(why) }
+        Self::not_done(short.to_string())
     }
 }
 

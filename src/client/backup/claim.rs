@@ -67,9 +67,11 @@ impl Names {
 
     /// Removes this user's leftover at the plain name. On failure the random name still works.
     pub(super) fn clear(&self) {
-        let Some(found) = fs::symlink_metadata(&self.plain).ok().filter(is_own) else { return };
-        let remove = if found.is_dir() { fs::remove_dir_all } else { fs::remove_file };
-        remove(&self.plain).ok();
+        match fs::symlink_metadata(&self.plain) {
+            Ok(found) if is_own(&found) && found.is_dir() => fs::remove_dir_all(&self.plain).ok(),
+            Ok(found) if is_own(&found) => fs::remove_file(&self.plain).ok(),
+            Ok(_) | Err(_) => None,
+        };
     }
 
     /// Like `clear`, but returns `WouldBlock` if another run still holds the file's lock.
@@ -127,7 +129,7 @@ pub(super) fn stranger_in(path: &Path) -> io::Result<Option<PathBuf>> {
     while let Some(part) = left.pop() {
         if part == Path::new("..") {
             // `at` contains no unresolved symlinks.
-            at.push(part);
+            at = if at.as_os_str().is_empty() { PathBuf::from("..") } else { at.join("..") };
             continue;
         }
         let next = at.join(&part);

@@ -1,6 +1,5 @@
 //! Classifies and describes requests that got no response.
 
-use std::fmt::Display;
 use std::io;
 
 use rustls::{AlertDescription, CertificateError};
@@ -93,22 +92,25 @@ fn describe_tls(error: &rustls::Error) -> String {
 }
 
 fn describe_certificate(error: &CertificateError) -> String {
-    let (what, why): (_, &dyn Display) = match error {
+    match error {
         // A bad signature usually means a different CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            ("is of an unknown issuer", &"-c FILE names one")
+            "the server cannot be trusted: its certificate is of an unknown issuer \
+             (-c FILE names one)"
+                .to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            ("has expired", error)
+            format!("the server cannot be trusted: its certificate has expired ({error})")
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            ("is not valid yet", error)
+            format!("the server cannot be trusted: its certificate is not valid yet ({error})")
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            ("is for another name", error)
+            format!("the server cannot be trusted: its certificate is for another name ({error})")
         }
-        CertificateError::Other(why) => ("is not valid", why),
-        error => ("is not valid", error),
-    };
-    format!("the server cannot be trusted: its certificate {what} ({why})")
+        CertificateError::Other(why) => {
+            format!("the server cannot be trusted: its certificate is not valid ({why})")
+        }
+        error => format!("the server cannot be trusted: its certificate is not valid ({error})"),
+    }
 }

@@ -2,30 +2,32 @@
 //!
 //! | file      | purpose            |
 //! |-----------|--------------------|
-//! | cell      | one value, and whether it is exact |
-//! | table     | columns; one line per value |
+//! | cell      | decodes one value  |
+//! | table     | aligned columns    |
 //! | separated | csv, tsv and list  |
 //! | json      | json and jsonl     |
+//! | line      | one line per value |
 //! | insert    | SQL statements     |
+//! | losses    | inexact values     |
 
 mod cell;
 mod insert;
 mod json;
+mod line;
+mod losses;
 mod separated;
 mod table;
 
 use std::io::{self, Write};
 
 use super::results::Rows;
-
-pub(super) use cell::{Cell, Loss};
-pub(super) use insert::insert_head;
+pub(super) use cell::Cell;
+pub(super) use losses::Loss;
 
 /// How rows are written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
     /// Aligned columns with a border, as rqlite's shell draws them
-    #[default]
     Table,
     /// Separated by commas, quoted where needed; NULL is nothing, and empty text is ""
     Csv,
@@ -44,7 +46,7 @@ pub(super) enum Format {
 }
 
 /// An output format and its options.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Style {
     pub(super) format: Format,
     /// Whether to print column names. `None` is the format's default. JSON and `line` always do.
@@ -127,7 +129,7 @@ impl Printer {
             Format::Json if style.is_rqlite => json::write_as_go(output, rows),
             Format::Json => json::write_array(output, rows),
             Format::Jsonl => json::write_lines(output, rows),
-            Format::Line => table::write_lines(output, style, rows),
+            Format::Line => line::write(output, style, rows),
             Format::List => separated::write_list(output, style, rows),
             Format::Insert => insert::write(output, style, rows),
         }

@@ -2,19 +2,20 @@
 //!
 //! Control characters are escaped so that each row stays on one line. The rqlite-compatible style
 //! leaves newlines raw, as rqlite's shell does.
-//!
-//! `name = value`, a line for each value and an empty line between rows.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-use serde_json::value::RawValue;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::Style;
 use super::cell::Cell;
 use crate::client::results::Rows;
 use crate::client::screen;
+
+/// Padding, written in chunks.
+const BLANKS: &[u8] = &[b' '; 64];
+const DASHES: &[u8] = &[b'-'; 64];
 
 /// `widths` are those of the earlier parts. A column widens when a later part needs it.
 pub(super) fn write(
@@ -25,26 +26,29 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let has_header = style.headers != Some(false) && !rows.is_continued;
     widen(widths, style, rows, has_header);
-    let dashes = widths.iter().fold(String::new(), |all, width| all + "+" + &"-".repeat(width + 2));
-    let blanks = " ".repeat(dashes.len());
+    let widths = widths.as_slice();
     if !rows.is_continued {
-        writeln!(output, "{dashes}+")?;
+        border(output, widths)?;
     }
     if has_header {
         let (before, after) =
             if style.has_colours { (screen::CYAN, screen::PLAIN) } else { ("", "") };
-        for (name, width) in rows.columns.iter().zip(&*widths) {
+        for (name, width) in rows.columns.iter().zip(widths) {
             let name = shown(style, name.into());
-            write!(output, "| {before}{name}{after}{}", &blanks[..=width - cells(&name)])?;
+            write!(output, "| {before}{name}{after}")?;
+            repeat(output, BLANKS, width - cells(&name) + 1)?;
         }
-        writeln!(output, "|\n{dashes}+")?;
+        output.write_all(b"|\n")?;
+        border(output, widths)?;
     }
-    for row in rows.values.iter() {
-        for (raw, width) in row.iter().zip(&*widths) {
-            let text = value(style, raw);
-            write!(output, "| {text}{}", &blanks[..=width - cells(&text)])?;
+    for row in &rows.values {
+        for (raw, width) in row.iter().zip(widths) {
+            let text = shown(style, Cell::of(raw).text(null(style)));
+            write!(output, "| {text}")?;
+            repeat(output, BLANKS, width - cells(&text) + 1)?;
         }
-        writeln!(output, "|\n{dashes}+")?;
+        output.write_all(b"|\n")?;
+        border(output, widths)?;
     }
     Ok(())
 }
@@ -54,16 +58,16 @@ fn widen(widths: &mut Vec<usize>, style: &Style, rows: &Rows<'_>, has_header: bo
     if !rows.is_continued {
         *widths = rows.columns.iter().map(name_width).collect();
     }
-    for row in rows.values.iter() {
+    for row in &rows.values {
         for (raw, width) in row.iter().zip(&mut *widths) {
-            *width = cells(&value(style, raw)).max(*width);
+            let text = shown(style, Cell::of(raw).text(null(style)));
+            *width = cells(&text).max(*width);
         }
     }
 }
 
-fn value<'t>(style: &'t Style, raw: &'t RawValue) -> Cow<'t, str> {
-    let null = style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" });
-    shown(style, Cell::of(raw).text(null))
+fn null(style: &Style) -> &str {
+    style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" })
 }
 
 /// Escapes a value as the style requires.
@@ -81,19 +85,19 @@ fn cells(text: &str) -> usize {
     text.split(char::is_control).map(str::width).sum()
 }
 
-pub(super) fn write_lines(
-    output: &mut dyn Write,
-    style: &Style,
-    rows: &Rows<'_>,
-) -> io::Result<()> {
-    let longest = rows.columns.iter().map(|name| name.width()).max().unwrap_or(0);
-    let padded = |name: &String| format!("{}{name}", " ".repeat(longest - name.width()));
-    let names: Vec<String> = rows.columns.iter().map(padded).collect();
-    for (number, row) in rows.values.iter().enumerate() {
-        output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
-        for (name, raw) in names.iter().zip(row) {
-            writeln!(output, "{name} = {}", Cell::of(raw).text(style.null_or("NULL")))?;
-        }
+fn border(output: &mut dyn Write, widths: &[usize]) -> io::Result<()> {
+    for width in widths {
+        output.write_all(b"+")?;
+        repeat(output, DASHES, width + 2)?;
+    }
+    output.write_all(b"+\n")
+}
+
+fn repeat(output: &mut dyn Write, many: &[u8], mut count: usize) -> io::Result<()> {
+    while count > 0 {
+        let now = count.min(many.len());
+        output.write_all(&many[..now])?;
+        count -= now;
     }
     Ok(())
 }

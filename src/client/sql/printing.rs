@@ -2,12 +2,13 @@
 
 use std::io::Write as _;
 
+use super::complain;
 use crate::client::failure::{Failure, Status};
 use crate::client::output::{Format, Printer, Style};
 use crate::client::parts::Parts;
 use crate::client::results::{Done, Outcome, Results, Rows};
 use crate::client::session::Session;
-use crate::client::terminal::{self, complain};
+use crate::client::terminal;
 
 /// The server's error for a write sent to `/db/query`.
 const WRITE_IN_QUERY: &str = "attempt to change database via query operation";

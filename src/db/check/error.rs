@@ -132,6 +132,9 @@ impl From<rusqlite::Error> for LoadError {
 impl From<io::Error> for LoadError {
     /// Extracts the `LoadError` wrapped in an upload's read error, if any.
     fn from(error: io::Error) -> Self {
-        error.downcast().unwrap_or_else(Self::Read)
+        match error.downcast::<Self>() {
+            Ok(inner) => inner,
+            Err(outer) => Self::Read(outer),
+        }
     }
 }

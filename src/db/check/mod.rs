@@ -12,3 +12,4 @@ pub mod scrub;
 mod soundness;
 mod untrusted;
 pub mod upload;
+mod watch;

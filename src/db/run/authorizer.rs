@@ -5,11 +5,10 @@
 //! module must never inspect SQL text. Parsing is left to SQLite.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
-use rusqlite::hooks::Authorization::{self, Allow, Deny, Ignore};
-use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, Result};
 
 use super::kept::Keeping;
@@ -63,66 +62,42 @@ pub(in crate::db) enum Concern {
     Layout,
 }
 
-/// A switch that a connection's thread shares with its callbacks.
-#[derive(Default)]
-pub(in crate::db) struct Flag(AtomicBool);
-
-impl Flag {
-    pub(in crate::db) fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::db) fn set(&self, is_on: bool) {
-        self.0.store(is_on, Ordering::Relaxed);
-    }
-
-    fn set_if(&self, is_on: bool) {
-        self.0.fetch_or(is_on, Ordering::Relaxed);
-    }
-
-    /// Whether it was on. It is off afterwards.
-    pub(in crate::db) fn take(&self) -> bool {
-        self.0.swap(false, Ordering::Relaxed)
-    }
+/// The verdict on an action that is not refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Permit {
+    Allow,
+    /// SQLite ignores the action.
+    Ignore,
 }
 
 /// The mutable state shared with the authorizer callback.
 #[derive(Default)]
 pub(in crate::db) struct Guard {
-    /// Whether everything is allowed, for the server's own statements.
-    pub(in crate::db) trusted: Flag,
+    trusted: AtomicBool,
     dialect: Dialect,
-    /// Whether the request uses `transaction`, which only the server may end.
-    pub(in crate::db) grouped: Flag,
-    running: Flag,
-    /// Whether a statement has got past compiling and binding.
-    pub(super) has_run: Flag,
+    grouped: AtomicBool,
+    running: AtomicBool,
+    has_run: AtomicBool,
     schema: Mutex<Schema>,
     /// Whether the request may have changed the schema.
-    /// A rollback can change it back at any time, so this holds until the request ends.
-    pub(in crate::db) reshaped: Flag,
-    /// Whether the query planner's statistics may have changed.
-    pub(in crate::db) analyzed: Flag,
-    pub(super) unparsed: Flag,
+    reshaped: AtomicBool,
+    analyzed: AtomicBool,
+    unparsed: AtomicBool,
     /// Whether the names in the schema were found exact. They stay so, because SQLite writes the rest.
-    has_exact_names: Flag,
+    has_exact_names: AtomicBool,
     concern: Mutex<Option<Concern>>,
     /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
     layout: Mutex<BTreeMap<&'static str, String>>,
-    /// Whether the connection has a temporary object or setting that must not outlive the request.
-    /// It is then replaced when the request ends.
-    pub(in crate::db) session_state: Flag,
-    /// Whether foreign keys may have been deferred.
-    pub(in crate::db) deferred: Flag,
-    /// Whether a query has set a pragma that can affect a write.
-    pub(in crate::db) passed_over: Flag,
+    session_state: AtomicBool,
+    deferred: AtomicBool,
+    passed_over: AtomicBool,
     /// Whether a query has set a pragma that only a write can set.
-    pub(in crate::db) ignored: Flag,
+    ignored: AtomicBool,
     /// Whether a read connection may begin and end transactions.
-    pub(in crate::db) controls: Flag,
+    controls: AtomicBool,
     /// The pragmas that a session keeps, as they were set since the last call of `take_pragmas`.
     pragmas: Mutex<Vec<(String, String)>>,
-    refusal: Mutex<Option<Refusal>>,
+    refusal: AtomicU8,
     /// The extended result code of the last error.
     code: AtomicI32,
 }
@@ -137,8 +112,14 @@ impl Guard {
         let guard = Arc::new(Self { dialect, ..Self::default() });
         let asked = Arc::clone(&guard);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
-            let judged = asked.judge(access, &context);
-            judged.inspect_err(|refusal| *lock(&asked.refusal) = Some(*refusal)).unwrap_or(Deny)
+            match asked.judge(access, &context) {
+                Ok(Permit::Allow) => Authorization::Allow,
+                Ok(Permit::Ignore) => Authorization::Ignore,
+                Err(refusal) => {
+                    asked.refusal.store(refusal as u8, Ordering::Relaxed);
+                    Authorization::Deny
+                }
+            }
         }))?;
         Ok(guard)
     }
@@ -148,12 +129,31 @@ impl Guard {
         self.dialect == Dialect::Legacy
     }
 
+    /// Sets whether everything is allowed, for the server's own statements.
+    pub(in crate::db) fn trust(&self, trusted: bool) {
+        self.trusted.store(trusted, Ordering::Relaxed);
+    }
+
     /// Runs the server's own statements.
     pub(in crate::db) fn trusting<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.trusted.set(true);
+        self.trust(true);
         let result = work();
-        self.trusted.set(false);
+        self.trust(false);
         result
+    }
+
+    /// Sets whether the request uses `transaction`, which only the server may end.
+    pub(in crate::db) fn group(&self, grouped: bool) {
+        self.grouped.store(grouped, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_grouped(&self) -> bool {
+        self.grouped.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether a session's read connection may begin and end transactions.
+    pub(in crate::db) fn control(&self, controls: bool) {
+        self.controls.store(controls, Ordering::Relaxed);
     }
 
     pub(super) fn note_code(&self, code: i32) {
@@ -164,6 +164,10 @@ impl Guard {
         self.code.swap(0, Ordering::Relaxed)
     }
 
+    pub(in crate::db) fn take_ignored(&self) -> bool {
+        self.ignored.swap(false, Ordering::Relaxed)
+    }
+
     pub(in crate::db) fn take_pragmas(&self) -> Vec<(String, String)> {
         std::mem::take(&mut lock(&self.pragmas))
     }
@@ -171,13 +175,19 @@ impl Guard {
     /// Sets whether a statement is running rather than compiling. This tells VACUUM's internal
     /// ATTACH, authorized at run time, from a user's, authorized at compile time.
     pub(super) fn run(&self, running: bool) {
-        self.running.set(running);
-        self.has_run.set(true);
+        self.running.store(running, Ordering::Relaxed);
+        self.has_run.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a statement has got past compiling and binding since the last call.
+    pub(super) fn take_has_run(&self) -> bool {
+        self.has_run.swap(false, Ordering::Relaxed)
     }
 
     /// Returns and clears the reason for the last refusal.
     pub(in crate::db) fn take_refusal(&self) -> Option<Refusal> {
-        lock(&self.refusal).take()
+        let code = self.refusal.swap(0, Ordering::Relaxed);
+        Refusal::ALL.into_iter().find(|&refusal| refusal as u8 == code)
     }
 
     /// Reads the schema if it has changed. Cached statements were judged by the old one.
@@ -200,11 +210,11 @@ impl Guard {
 
     /// Describes a row of the schema that DROP or ALTER would miss, if there is one.
     pub(super) fn inexact_name(&self, connection: &Connection) -> Option<String> {
-        if self.is_legacy() || self.has_exact_names.get() {
+        if self.is_legacy() || self.has_exact_names.load(Ordering::Relaxed) {
             return None;
         }
         let checked = self.trusting(|| check::schema::check(connection));
-        self.has_exact_names.set(matches!(checked, Ok(None)));
+        self.has_exact_names.store(matches!(checked, Ok(None)), Ordering::Relaxed);
         checked.unwrap_or_default()
     }
 
@@ -216,9 +226,24 @@ impl Guard {
         lock(&self.schema).has_deferred_keys
     }
 
+    /// Whether the schema may have changed. A rollback can change it back at any time, so this holds
+    /// until the request ends.
+    pub(in crate::db) fn is_reshaped(&self) -> bool {
+        self.reshaped.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::db) fn take_reshaped(&self) -> bool {
+        self.reshaped.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the query planner's statistics may have changed since the last call.
+    pub(in crate::db) fn take_analyzed(&self) -> bool {
+        self.analyzed.swap(false, Ordering::Relaxed)
+    }
+
     /// Whether the request has done something that must be undone or finished when it ends.
     pub(in crate::db) fn needs_cleanup(&self) -> bool {
-        self.session_state.get() || self.reshaped.get() || self.analyzed.get()
+        self.has_session_state() || self.is_reshaped() || self.analyzed.load(Ordering::Relaxed)
     }
 
     /// Returns what was noticed since the last call.
@@ -238,8 +263,32 @@ impl Guard {
 
     /// Records that SQLite could not parse a schema element that a statement had just written.
     pub(super) fn note_unparsed(&self) {
-        self.unparsed.set(true);
-        self.session_state.set(true);
+        self.unparsed.store(true, Ordering::Relaxed);
+        self.note_session_state();
+    }
+
+    pub(super) fn has_unparsed(&self) -> bool {
+        self.unparsed.load(Ordering::Relaxed)
+    }
+
+    /// Whether the connection has a temporary object or setting that must not outlive the request.
+    pub(in crate::db) fn has_session_state(&self) -> bool {
+        self.session_state.load(Ordering::Relaxed)
+    }
+
+    /// Records that the connection must be replaced when the request ends.
+    pub(in crate::db) fn note_session_state(&self) {
+        self.session_state.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether foreign keys may have been deferred since the last call.
+    pub(in crate::db) fn take_deferred(&self) -> bool {
+        self.deferred.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether, since the last call, a query has set a pragma that can affect a write.
+    pub(in crate::db) fn take_passed_over(&self) -> bool {
+        self.passed_over.swap(false, Ordering::Relaxed)
     }
 
     fn allow_temporary(&self, access: Access) -> Result<(), Refusal> {
@@ -249,24 +298,24 @@ impl Guard {
         if self.is_legacy() {
             return Err(Refusal::NotUpgraded);
         }
-        self.session_state.set(true);
+        self.note_session_state();
         Ok(())
     }
 
-    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Authorization, Refusal> {
+    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Permit, Refusal> {
         match context.action {
-            _ if self.trusted.get() => Ok(Allow),
+            _ if self.trusted.load(Ordering::Relaxed) => Ok(Permit::Allow),
             _ if self.is_legacy() && rules::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 let permit = self.judge_pragma(access, context, pragma_name, pragma_value)?;
-                if let Some(value) = pragma_value.filter(|_| permit == Allow) {
+                if let Some(value) = pragma_value.filter(|_| permit == Permit::Allow) {
                     self.note_pragma(pragma_name, value);
                 }
                 Ok(permit)
             }
             _ => {
                 self.notice(context)?;
-                self.judge_other(access, context).map(|()| Allow)
+                self.judge_other(access, context).map(|()| Permit::Allow)
             }
         }
     }
@@ -288,7 +337,7 @@ impl Guard {
                 | A::Insert { table_name: "sqlite_master" }
                 | A::Delete { table_name: "sqlite_master" }
         );
-        self.reshaped.set_if(reshapes);
+        self.reshaped.fetch_or(reshapes, Ordering::Relaxed);
         let changed = match context.action {
             A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. }
                 if context.database_name == Some("main") =>
@@ -307,7 +356,7 @@ impl Guard {
             _ => return Ok(()),
         };
         if changed.starts_with("sqlite_stat") {
-            self.analyzed.set(true);
+            self.analyzed.store(true, Ordering::Relaxed);
         } else if lock(&self.schema).has_shadow(changed) {
             // A trigger can be compiled while a statement runs, when a concern comes too late.
             if context.accessor.is_some() && !self.is_legacy() {
@@ -327,7 +376,7 @@ impl Guard {
             return self.allow_temporary(access);
         }
         match context.action {
-            A::Attach { filename: "" } if self.running.get() => Ok(()),
+            A::Attach { filename: "" } if self.running.load(Ordering::Relaxed) => Ok(()),
             A::Attach { .. } | A::Detach { .. } => Err(Refusal::Attach),
             A::CreateTempIndex { .. }
             | A::CreateTempTable { .. }
@@ -346,12 +395,13 @@ impl Guard {
             {
                 Err(Refusal::WriteInQuery)
             }
-            A::Transaction { .. } | A::Savepoint { .. } if self.controls.get() => Ok(()),
-            A::Transaction { .. } | A::Savepoint { .. } if access == Access::Read => {
-                Err(Refusal::WriteInQuery)
+            A::Transaction { .. } | A::Savepoint { .. }
+                if self.controls.load(Ordering::Relaxed) =>
+            {
+                Ok(())
             }
-            A::Transaction { operation: TransactionOperation::Begin } => Ok(()),
-            A::Transaction { .. } if self.grouped.get() => Err(Refusal::TransactionControl),
+            A::Transaction { operation } => self.judge_transaction(access, operation),
+            A::Savepoint { .. } if access == Access::Read => Err(Refusal::WriteInQuery),
             A::Insert { table_name }
             | A::Delete { table_name }
             | A::Update { table_name, .. }
@@ -375,10 +425,10 @@ impl Guard {
         context: &AuthContext<'_>,
         name: &str,
         value: Option<&str>,
-    ) -> Result<Authorization, Refusal> {
+    ) -> Result<Permit, Refusal> {
         // SQLite ignores a pragma that it does not know.
-        let Some((name, used)) = pragmas::find(name) else { return Ok(Ignore) };
-        self.deferred.set_if(name == "defer_foreign_keys");
+        let Some((name, used)) = pragmas::find(name) else { return Ok(Permit::Ignore) };
+        self.deferred.fetch_or(name == "defer_foreign_keys", Ordering::Relaxed);
         if CHECKS.contains(&name) {
             lock(&self.concern).get_or_insert(Concern::Check);
         }
@@ -386,16 +436,16 @@ impl Guard {
             (Use::Never, ..) => Err(Refusal::Pragma),
             (Use::Act, Access::Read, _) => Err(Refusal::WriteInQuery),
             (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, Access::Write, _) => {
-                Ok(Allow)
+                Ok(Permit::Allow)
             }
-            (Use::PassOver, ..) => Ok(Ignore),
+            (Use::PassOver, ..) => Ok(Permit::Ignore),
             (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
-                Ok(Ignore)
+                Ok(Permit::Ignore)
             }
             (Use::Keep | Use::Layout, Access::Read, _) => {
-                self.passed_over.set(true);
-                self.ignored.set(true);
-                Ok(Ignore)
+                self.passed_over.store(true, Ordering::Relaxed);
+                self.ignored.store(true, Ordering::Relaxed);
+                Ok(Permit::Ignore)
             }
             (_, Access::Write, Some(value))
                 if name == "case_sensitive_like"
@@ -405,22 +455,37 @@ impl Guard {
                 Err(Refusal::LikeInIndex)
             }
             (Use::Lend | Use::Steer, ..) => {
-                self.passed_over.set(true);
-                self.session_state.set(true);
-                Ok(Allow)
+                self.passed_over.store(true, Ordering::Relaxed);
+                self.note_session_state();
+                Ok(Permit::Allow)
             }
             (Use::Layout, Access::Write, Some(value)) => {
                 if context.database_name.is_none_or(|name| name.eq_ignore_ascii_case("main")) {
                     lock(&self.layout).insert(name, value.to_owned());
                     *lock(&self.concern) = Some(Concern::Layout);
-                    self.reshaped.set(true);
+                    self.reshaped.store(true, Ordering::Relaxed);
                 }
-                self.session_state.set(true);
-                Ok(Allow)
+                self.note_session_state();
+                Ok(Permit::Allow)
             }
             (_, Access::Read, _) => Err(Refusal::WriteInQuery),
             _ if name == "writable_schema" => Err(Refusal::WritableSchema),
             (Use::Show | Use::Server | Use::Recovery, ..) => Err(Refusal::Pragma),
+        }
+    }
+
+    fn judge_transaction(
+        &self,
+        access: Access,
+        operation: TransactionOperation,
+    ) -> Result<(), Refusal> {
+        let begins = operation == TransactionOperation::Begin;
+        match access {
+            Access::Read => Err(Refusal::WriteInQuery),
+            Access::Write if !begins && self.grouped.load(Ordering::Relaxed) => {
+                Err(Refusal::TransactionControl)
+            }
+            Access::Write => Ok(()),
         }
     }
 }

@@ -8,8 +8,7 @@ use super::outcome::Columns;
 impl Run<'_> {
     /// Returns column names and types. Call after the first step, which detects schema changes.
     pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
-        let list = || Vec::with_capacity(compiled.column_count());
-        let mut columns = Columns { names: list(), declared: list() };
+        let mut columns = Columns::default();
         each_column(compiled, |name, declared| {
             columns.names.push(name.to_owned());
             let declared =

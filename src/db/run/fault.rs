@@ -143,33 +143,44 @@ impl Fault {
 
     /// Converts an error from outside user SQL: opening, BEGIN, COMMIT or a setting.
     pub(in crate::db) fn of(error: &Error) -> Self {
-        classify(error).map_or_else(|fault| fault, |why| Self::new(FaultKind::Unavailable, why))
+        match classify(error) {
+            Verdict::Fault(fault) => fault,
+            Verdict::Outcome(message) => Self::new(FaultKind::Unavailable, message),
+        }
     }
 }
 
-/// Returns the message of an error that the statement itself has caused, or else the local fault.
-/// The result code decides, by [`codes`].
+/// The classification of an error from user SQL.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::db) enum Verdict {
+    /// The statement itself has caused this error.
+    Outcome(String),
+    /// The error is local to this node.
+    Fault(Fault),
+}
+
+/// Classifies an error by its result code, using [`codes`].
 ///
 /// `SQLITE_INTERRUPT` is a fault here. A caller with its own limit checks that limit first.
-pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
+pub(in crate::db) fn classify(error: &Error) -> Verdict {
     let message = message(error);
     let Some(code) = error.sqlite_error().map(|error| error.extended_code) else {
         // Errors from rusqlite itself concern the statement, such as a bad function argument.
-        return Ok(message);
+        return Verdict::Outcome(message);
     };
     let kind = match codes::meaning(code) {
-        Meaning::Result => return Ok(message),
+        Meaning::Result => return Verdict::Outcome(message),
         // The disk is not full, so the row ids or the page limit are exhausted.
         Meaning::Own(FaultKind::DiskFull)
             if code == ffi::SQLITE_FULL && !DISK_FULL.replace(false) =>
         {
-            return Ok(message);
+            return Verdict::Outcome(message);
         }
         Meaning::Own(kind) => kind,
     };
     let message = if code == ffi::SQLITE_IOERR_SHMMAP { NO_MAP.to_owned() } else { message };
     let needs_restart = matches!(code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC);
-    Err(Fault { needs_restart, ..Fault::new(kind, message) })
+    Verdict::Fault(Fault { needs_restart, ..Fault::new(kind, message) })
 }
 
 /// Returns SQLite's error message without rusqlite's additions.
@@ -198,7 +209,10 @@ mod tests {
     use super::*;
 
     fn fault(code: i32) -> Option<Fault> {
-        classify(&Error::SqliteFailure(ffi::Error::new(code), None)).err()
+        match classify(&Error::SqliteFailure(ffi::Error::new(code), None)) {
+            Verdict::Fault(fault) => Some(fault),
+            Verdict::Outcome(_) => None,
+        }
     }
 
     fn kind(code: i32) -> Option<FaultKind> {

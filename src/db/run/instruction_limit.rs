@@ -4,7 +4,7 @@
 //! which every node runs: such a statement must fail everywhere or nowhere.
 //! Shutdown also interrupts statements, but that is a fault and never an outcome.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rusqlite::{Connection, Result};
@@ -27,6 +27,11 @@ const PERIODS_OF_LONG: u64 = 4_096;
 /// Returns true once a statement's client has disconnected.
 pub(crate) type IsGone = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// Values of `Meter::state`.
+const RUNNING: u8 = 0;
+const EXCEEDED: u8 = 1;
+const STOPPED: u8 = 2;
+
 /// A handle that permanently interrupts the write connection at shutdown.
 #[derive(Clone, Default)]
 pub struct Interrupter(Arc<AtomicBool>);
@@ -38,13 +43,21 @@ impl Interrupter {
     }
 }
 
+/// Why a statement was ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum Ended {
+    /// It exceeded its instruction limit. That is an outcome and no fault.
+    Exceeded,
+    /// Shutdown or another local cause interrupted it.
+    Stopped,
+}
+
 /// The instruction counter of one write connection.
-#[derive(Default)]
 pub(in crate::db) struct Meter {
     left: AtomicU64,
     /// Periods of all statements so far.
     passed: AtomicU64,
-    is_exceeded: AtomicBool,
+    state: AtomicU8,
     interrupter: Interrupter,
     is_gone: Mutex<Option<IsGone>>,
 }
@@ -55,7 +68,9 @@ impl Meter {
         connection: &mut Connection,
         interrupter: Interrupter,
     ) -> Result<Arc<Self>> {
-        let meter = Arc::new(Self { interrupter, ..Self::default() });
+        let (left, state) = (AtomicU64::new(0), AtomicU8::new(RUNNING));
+        let (passed, is_gone) = (AtomicU64::new(0), Mutex::new(None));
+        let meter = Arc::new(Self { left, passed, state, interrupter, is_gone });
         meter.start(0);
         let counted = Arc::clone(&meter);
         let period = i32::try_from(PERIOD).expect("a thousand fits");
@@ -87,10 +102,12 @@ impl Meter {
         *lock(&self.is_gone) = is_gone;
     }
 
-    /// Whether the last `SQLITE_INTERRUPT` came from the instruction limit. That is an outcome, while
-    /// shutdown and other local causes are faults.
-    pub(in crate::db) fn take_exceeded(&self) -> bool {
-        self.is_exceeded.swap(false, Ordering::Relaxed)
+    /// Returns and clears the reason for the last `SQLITE_INTERRUPT`.
+    pub(in crate::db) fn take_ended(&self) -> Ended {
+        match self.state.swap(RUNNING, Ordering::Relaxed) {
+            EXCEEDED => Ended::Exceeded,
+            _ => Ended::Stopped,
+        }
     }
 
     fn tick(&self) -> bool {
@@ -104,11 +121,11 @@ impl Meter {
         let is_gone = || lock(&self.is_gone).as_ref().is_some_and(|is_gone| is_gone());
         let is_due = left.is_multiple_of(PERIODS_PER_LOOK);
         if self.interrupter.0.load(Ordering::Relaxed) || (is_due && is_gone()) {
-            self.is_exceeded.store(false, Ordering::Relaxed);
+            self.state.store(STOPPED, Ordering::Relaxed);
             return true;
         }
         if left == 0 {
-            self.is_exceeded.store(true, Ordering::Relaxed);
+            self.state.store(EXCEEDED, Ordering::Relaxed);
             return true;
         }
         self.left.store(left - 1, Ordering::Relaxed);

@@ -92,7 +92,7 @@ impl Applier {
         self.rollback()?;
         self.counts.set(counts);
         // The attempt has changed nothing, so other connections have nothing to learn.
-        self.writer.guard.analyzed.take();
+        self.writer.guard.take_analyzed();
         self.clean_up()?;
         ended
     }

@@ -172,6 +172,8 @@ pub(super) fn check_rejoin(
         None => (record.successor.clone().ok_or(Refusal::NoSuccessor)?, None),
     };
     let Successor { node, address, .. } = successor;
-    let Some(leader) = leader else { return Err(Refusal::SuccessorAway { node, address }) };
-    Ok((node, leader))
+    match leader {
+        Some(leader) => Ok((node, leader)),
+        None => Err(Refusal::SuccessorAway { node, address }),
+    }
 }

@@ -3,5 +3,6 @@
 pub(super) mod changes;
 pub(super) mod identity;
 pub(super) mod membership;
+pub(super) mod news;
 pub(super) mod peers_file;
 pub(super) mod ranking;

@@ -28,7 +28,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::index::{Base, stored_start};
@@ -59,10 +59,10 @@ pub(crate) struct Entry {
     /// One more than the highest earlier sequence number.
     pub(crate) sequence: u64,
     /// Whether the upload has completed.
-    #[serde(rename = "state", default, deserialize_with = "read_state", serialize_with = "state")]
+    #[serde(rename = "state", default, with = "state")]
     pub(crate) is_taken: bool,
     /// Wall-clock time in milliseconds since 1970.
-    #[serde(default, deserialize_with = "read_time", serialize_with = "time")]
+    #[serde(default, with = "rfc3339")]
     pub(crate) taken_at: i64,
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) index: u64,
@@ -133,8 +133,10 @@ impl Entry {
     /// Its timeline and its entry in the index of that, if an archive continues it.
     pub(crate) fn base(&self) -> Option<(String, Base)> {
         let Log { timeline, start } = self.log.clone()?;
-        let base = Base::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start);
-        Some((timeline, base))
+        Some((
+            timeline,
+            Base::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start),
+        ))
     }
 
     /// The rows of all tables, if they were counted.
@@ -194,12 +196,6 @@ impl Catalogue {
         Ok(Self { place, ..Self::of(sequence, copies) })
     }
 
-    fn of(sequence: u64, mut entries: Vec<Entry>) -> Self {
-        crate::sorting::by_key(&mut entries, |entry| entry.sequence);
-        let highest = entries.last().map_or(0, |entry| entry.sequence);
-        Self { sequence: sequence.max(highest), entries, ..Self::default() }
-    }
-
     /// One entry for each file that may exist. Begun copies are included: a file gets its name
     /// only when it is complete, and a crash may have prevented the catalogue update.
     pub(crate) fn files(&self) -> Vec<Entry> {
@@ -214,6 +210,12 @@ impl Catalogue {
         files.into_values().collect()
     }
 
+    fn of(sequence: u64, mut entries: Vec<Entry>) -> Self {
+        entries.sort_by_key(|entry| entry.sequence);
+        let highest = entries.last().map_or(0, |entry| entry.sequence);
+        Self { sequence: sequence.max(highest), entries, ..Self::default() }
+    }
+
     /// Moves to `others` the entries that the state `own` does not descend from.
     pub(crate) fn of_history(mut self, own: &Position) -> Self {
         for entry in self.entries.iter_mut().filter(|entry| entry.cluster() == own.cluster) {
@@ -226,7 +228,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.entries[..], &self.others].concat();
-        crate::sorting::by_key(&mut copies, |entry| entry.sequence);
+        copies.sort_by_key(|entry| entry.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(Stored { version: VERSION, sequence, copies, place });
         // Only a copy of an archive has this key.
@@ -240,7 +242,9 @@ impl Catalogue {
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        format!("{:#}\n", self.to_json()).into_bytes()
+        let mut text = format!("{:#}", self.to_json());
+        text.push('\n');
+        text.into_bytes()
     }
 
     /// The copies whose upload has completed.
@@ -330,25 +334,37 @@ impl Catalogue {
 }
 
 /// Leaves out a table whose count is no number.
-fn row_counts<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, u64>, D::Error> {
+fn row_counts<'de, D: serde::Deserializer<'de>>(
+    field: D,
+) -> Result<BTreeMap<String, u64>, D::Error> {
     let tables: BTreeMap<String, Value> = lenient(field)?;
     Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect())
 }
 
-fn state<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(if *is_taken { "taken" } else { "begun" })
+mod state {
+    use serde::{Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(if *is_taken { "taken" } else { "begun" })
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
+        crate::fields::lenient(field).map(|state: String| state == "taken")
+    }
 }
 
-fn read_state<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
-    lenient(field).map(|state: String| state == "taken")
-}
+mod rfc3339 {
+    use jiff::Timestamp;
+    use serde::{Deserializer, Serializer};
 
-fn time<S: Serializer>(time: &i64, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&moment(*time))
-}
+    pub(crate) fn serialize<S: Serializer>(time: &i64, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&crate::past::catalogue::moment(*time))
+    }
 
-fn read_time<'de, D: Deserializer<'de>>(field: D) -> Result<i64, D::Error> {
-    lenient(field).map(|text: String| text.parse().map_or(0, Timestamp::as_millisecond))
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<i64, D::Error> {
+        crate::fields::lenient(field)
+            .map(|text: String| text.parse().map_or(0, Timestamp::as_millisecond))
+    }
 }
 
 /// Formats a time as RFC 3339.

@@ -5,7 +5,9 @@
 
 mod sending;
 
-use super::batch::{Levels, Once};
+use super::complain;
+use super::levels::Levels;
+use super::once::Once;
 use super::printing::Printing;
 use super::source::{self, Shown, Source};
 use crate::client::failure::{Failure, Status};
@@ -13,7 +15,6 @@ use crate::client::output::Style;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
 use crate::client::stream::{self, Need, Nesting, Spool, Statement, Stream, Switch};
-use crate::client::terminal::complain;
 use crate::db::class::Class;
 use crate::db::splitter::Statements;
 
@@ -99,7 +100,8 @@ struct Runner<'a> {
 impl Script {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = self.levels.parameters()?;
+        let mut asked = Vec::new();
+        self.levels.add_to(&mut asked)?;
         self.printing.add_to(&style, &mut asked);
         let source = Source::open(&self.file)?;
         let progress = source.show(session.terminal, "running");

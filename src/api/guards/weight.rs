@@ -1,0 +1,88 @@
+//! Estimates the memory of a request from its body, before anything is parsed.
+//!
+//! A statement of four bytes takes hundreds once it is parsed and answered, so the length of a body
+//! says little.
+
+use super::memory::BODY_COPIES;
+
+/// A statement, its outcome and its part of the response.
+const STATEMENT_BYTES: u64 = 224;
+
+/// The list of a statement's parameters begins with room for four.
+const LIST_BYTES: u64 = 96;
+
+/// A parameter, and what malloc adds to its text.
+const PARAMETER_BYTES: u64 = 48;
+
+/// A name is in a map and then in a list.
+const NAME_BYTES: u64 = 192;
+
+/// The place of each statement in a text that holds several.
+const PIECE_BYTES: u64 = 16;
+
+/// JSON takes up to six bytes for one.
+const ESCAPE_BYTES: u64 = 5;
+
+/// The bytes that a JSON body takes. Invalid JSON takes less, because parsing stops at the error.
+pub(in crate::api) fn of_json(body: &[u8]) -> u64 {
+    let (mut bytes, mut depth, mut is_blob) = (STATEMENT_BYTES, 0_u32, false);
+    let mut rest = body;
+    while let Some((byte, behind)) = rest.split_first() {
+        rest = behind;
+        match byte {
+            b'"' => rest = behind_string(rest),
+            b'[' | b'{' => {
+                depth = depth.saturating_add(1);
+                is_blob = *byte == b'[' && depth > 2;
+                bytes += if depth == 2 { LIST_BYTES } else { 0 };
+            }
+            b']' | b'}' => (depth, is_blob) = (depth.saturating_sub(1), false),
+            b',' if depth == 1 => bytes += STATEMENT_BYTES,
+            b',' if !is_blob => bytes += PARAMETER_BYTES,
+            b':' => bytes += NAME_BYTES,
+            _ => {}
+        }
+    }
+    bytes + of_bytes(body)
+}
+
+/// The bytes that a body of plain SQL takes. It is turned into JSON for the log.
+pub(in crate::api) fn of_text(body: &[u8]) -> u64 {
+    let is_escaped = |byte: &&u8| matches!(byte, 0..=0x1f | b'"' | b'\\' | b'<' | b'>' | b'&');
+    let escapes = body.iter().filter(is_escaped).count() as u64;
+    STATEMENT_BYTES + of_bytes(body) + escapes * ESCAPE_BYTES * (BODY_COPIES - 1)
+}
+
+fn of_bytes(body: &[u8]) -> u64 {
+    body.len() as u64 * BODY_COPIES + memchr::memchr_iter(b';', body).count() as u64 * PIECE_BYTES
+}
+
+/// Skips to the end of a string whose first quote has been read.
+fn behind_string(mut rest: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
+        if rest[at] == b'"' {
+            return &rest[at + 1..];
+        }
+        rest = rest.get(at + 2..).unwrap_or_default();
+    }
+    &[]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn beyond_bytes(body: &str) -> u64 {
+        of_json(body.as_bytes()) - of_bytes(body.as_bytes())
+    }
+
+    #[test]
+    fn statements_and_parameters_weigh_and_their_text_does_not() {
+        assert_eq!(beyond_bytes(r#"["a,[\",:\\", "b"]"#), 2 * STATEMENT_BYTES);
+        let one = STATEMENT_BYTES + LIST_BYTES;
+        assert_eq!(beyond_bytes(r#"[["a", 1, [1,2,3,4]]]"#), one + 2 * PARAMETER_BYTES);
+        let named = one + 2 * PARAMETER_BYTES + 2 * NAME_BYTES;
+        assert_eq!(beyond_bytes(r#"[["a", {"b": [1,2], "c": 2}]]"#), named);
+        assert_eq!(beyond_bytes(r#"]]["open\"#), STATEMENT_BYTES);
+    }
+}
