@@ -36,7 +36,8 @@ const SQLITE_OPTIONS: &[&str] = &[
     "USE_URI",
 ];
 
-/// For the profile `small`. They pack the relocations, and merge functions with the same code.
+/// For `release` and the profiles that inherit from it. They pack the relocations, and merge
+/// functions with the same code.
 const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
 fn main() {
@@ -48,7 +49,7 @@ fn main() {
     // The tests build an extension.
     println!("cargo::rustc-env=SQLITE_HEADERS={}", variable("DEP_SQLITE3_INCLUDE"));
     let is_native = variable("HOST") == variable("TARGET");
-    if variable("OPT_LEVEL") == "z" && is_native {
+    if variable("PROFILE") == "release" && is_native {
         for option in LINKER_OPTIONS.iter().filter(|option| can_link_with(option).unwrap_or(false))
         {
             println!("cargo::rustc-link-arg-bins={option}");

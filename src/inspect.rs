@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::command::{Asked, Command, split_user};
 use crate::raft::EntryKind;
@@ -109,45 +109,43 @@ fn content_of(record: &Record) -> Option<String> {
 }
 
 fn json_of(piece: &Piece) -> Value {
-    let mut object = Map::new();
+    let mut object = json!({});
     let (condition, flaw) = match piece.condition {
         Condition::Good => ("good", None),
         Condition::Torn(flaw) => ("torn", Some(flaw)),
         Condition::Damaged(flaw) => ("damaged", Some(flaw)),
     };
-    object.insert("file".into(), json!(piece.path.display().to_string()));
-    object.insert("offset".into(), json!(piece.offset));
-    object.insert("bytes".into(), json!(piece.bytes));
-    object.insert("condition".into(), json!(condition));
+    object["file"] = json!(piece.path.display().to_string());
+    object["offset"] = json!(piece.offset);
+    object["bytes"] = json!(piece.bytes);
+    object["condition"] = json!(condition);
     if let Some(flaw) = flaw {
-        object.insert("flaw".into(), json!(flaw.to_string()));
+        object["flaw"] = json!(flaw.to_string());
     }
-    let Some(record) = &piece.record else { return Value::Object(object) };
-    object.insert("kind".into(), json!(kind_name(record.kind)));
-    object.insert("index".into(), json!(record.id.index));
-    object.insert("term".into(), json!(record.id.term));
-    let Some(body) = record.body.as_deref() else { return Value::Object(object) };
+    let Some(record) = &piece.record else { return object };
+    object["kind"] = json!(kind_name(record.kind));
+    object["index"] = json!(record.id.index);
+    object["term"] = json!(record.id.term);
+    let Some(body) = record.body.as_deref() else { return object };
     if record.kind == Kind::Entry(EntryKind::Command) {
         if let Ok(outline) = Command::outline(body) {
-            object.insert("request".into(), json!(outline.kind));
-            object.insert("time".into(), json!(rfc3339(outline.stamp.unix_milliseconds)));
-            object.insert("seed".into(), json!(outline.stamp.seed));
+            object["request"] = json!(outline.kind);
+            object["time"] = json!(rfc3339(outline.stamp.unix_milliseconds));
+            object["seed"] = json!(outline.stamp.seed);
             if Command::records_transaction(body) {
-                object.insert("transaction".into(), json!(outline.transaction));
+                object["transaction"] = json!(outline.transaction);
             }
-            object
-                .insert("payload".into(), json_or_text(&String::from_utf8_lossy(outline.payload)));
+            object["payload"] = json_or_text(&String::from_utf8_lossy(outline.payload));
             let asked = Command::requests(body).unwrap_or_default();
             if !asked.is_empty() {
                 // An entry may hold many requests. `payload` shows only the first.
-                let requests: Vec<Value> = asked.iter().map(request_to_json).collect();
-                object.insert("requests".into(), json!(requests));
+                object["requests"] = asked.iter().map(request_to_json).collect();
             }
         }
     } else if let Some(text) = content_of(record) {
-        object.insert("payload".into(), json_or_text(&text));
+        object["payload"] = json_or_text(&text);
     }
-    Value::Object(object)
+    object
 }
 
 /// A request, with the rows that each of its statements changed; null for one that failed.

@@ -62,12 +62,14 @@
 //! | `otlp` | pushing metrics to an OpenTelemetry collector |
 //! | [`config`] | parsing and validating the command line, from one table of flags |
 //! | [`client`] | the client: commands for scripts and the interactive shell |
+//! | `released` | adapters for released Rust items that the programs no longer use |
 //! | [`manual`] | the pages that `help TOPIC` prints |
 //!
 //! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
 //! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
 //! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP clients
-//! share), `hex`, `utc` (dates), `separated` (CSV and TSV) and [`os`] (threads, clocks, randomness).
+//! share), `hex`, `utc` (dates), `separated` (CSV and TSV), `sorting`, `streams` (readers)
+//! and [`os`] (threads, clocks, randomness).
 //!
 //! # Invariants
 //!
@@ -117,12 +119,15 @@ mod past;
 mod places;
 pub mod proxy;
 pub mod raft;
+mod released;
 mod separated;
 pub mod server;
 pub mod size;
+mod sorting;
 pub mod stats;
 mod stop;
 pub mod storage;
+mod streams;
 pub mod text;
 pub mod tls;
 pub mod transport;

@@ -6,9 +6,8 @@
 //! https uses CONNECT, which most proxies allow only to port 443. So http sends the proxy the
 //! request with an absolute URL (RFC 9112, section 3.2.2), which ureq cannot do by itself.
 
-use std::env;
-use std::fmt;
 use std::net::IpAddr;
+use std::{env, fmt};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -37,13 +36,8 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
 }
 
 /// A ureq connector that sends plain http through a proxy. It must precede the CONNECT connector.
+#[derive(Debug)]
 pub struct Forwarding;
-
-impl fmt::Debug for Forwarding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Forwarding")
-    }
-}
 
 impl<In: Transport> Connector<In> for Forwarding {
     type Out = Either<In, Forwarded>;
@@ -64,13 +58,10 @@ impl<In: Transport> Connector<In> for Forwarding {
             uri: proxy.uri(),
             addrs: details.resolver.resolve(proxy.uri(), &config, details.timeout)?,
             config: &config,
-            request_level: details.request_level,
-            resolver: details.resolver,
-            now: details.now,
-            timeout: details.timeout,
             current_time: details.current_time.clone(),
             run_connector: details.run_connector.clone(),
             register_shutdown: details.register_shutdown.clone(),
+            ..*details
         })?;
         let words = Words::of(details.uri, proxy);
         Ok(Some(Either::B(Forwarded { inner, words: Some(words) })))
@@ -90,13 +81,9 @@ impl Words {
     fn of(uri: &Uri, proxy: &Proxy) -> Self {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let names = (proxy.username(), proxy.password());
-        let user = if names == (None, None) {
-            String::new()
-        } else {
-            let (name, password) = (names.0.unwrap_or_default(), names.1.unwrap_or_default());
-            let encoded = STANDARD.encode(format!("{name}:{password}"));
-            format!("Proxy-Authorization: Basic {encoded}\r\n")
-        };
+        let encoded = STANDARD.encode([names.0, names.1].map(Option::unwrap_or_default).join(":"));
+        let user = format!("Proxy-Authorization: Basic {encoded}\r\n");
+        let user = if names == (None, None) { String::new() } else { user };
         Self { origin: format!("http://{authority}"), user }
     }
 
@@ -133,13 +120,9 @@ impl Transport for Forwarded {
             return self.inner.transmit_output(amount, timeout);
         };
         let head = words.put_into(&self.inner.buffers().output()[..amount]);
-        let mut left = &head[..];
-        while !left.is_empty() {
-            let output = self.inner.buffers().output();
-            let count = left.len().min(output.len());
-            output[..count].copy_from_slice(&left[..count]);
-            self.inner.transmit_output(count, timeout)?;
-            left = &left[count..];
+        for piece in head.chunks(self.inner.buffers().output().len()) {
+            self.inner.buffers().output()[..piece.len()].copy_from_slice(piece);
+            self.inner.transmit_output(piece.len(), timeout)?;
         }
         Ok(())
     }

@@ -14,6 +14,11 @@ pub(crate) fn name_needs_quotes(name: &str, null: &str) -> bool {
     needs_quotes(name, null) || has_blank || name.contains([';', '\t', '|'])
 }
 
+/// What must stand before this text, so that a spreadsheet does not run it as a formula.
+pub(crate) fn formula_guard(text: &str) -> &'static str {
+    if text.starts_with(['=', '+', '-', '@', '\t', '\r', '\n']) { "'" } else { "" }
+}
+
 /// Text as it stands between the quotes of a CSV field.
 pub(crate) fn within_quotes(text: &str) -> String {
     text.replace('"', "\"\"")

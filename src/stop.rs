@@ -1,5 +1,6 @@
 //! The flag that ends background work.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,5 +17,16 @@ impl Stop {
     /// Whether shutdown was requested.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Acquire)
+    }
+
+    /// Fails if shutdown was requested.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        if self.is_set() { Err(io::Error::other("the node is stopping")) } else { Ok(()) }
+    }
+
+    /// Tells long work whether it may go on.
+    pub(crate) fn goes_on(&self) -> impl Fn() -> bool + Send + use<> {
+        let stop = self.clone();
+        move || !stop.is_set()
     }
 }

@@ -39,10 +39,10 @@ const MARKS: &[(&[u8], Option<Utf16>)] =
 /// Input that needs no decoding passes through unchanged. The caller must validate it as UTF-8.
 pub struct Utf8<R> {
     source: R,
-    state: State,
+    state: Stage,
 }
 
-enum State {
+enum Stage {
     /// Nothing was read yet. Holds the encoding to assume if none is detected.
     New(Option<Box<Decoding>>),
     Plain(io::Cursor<Vec<u8>>),
@@ -62,7 +62,7 @@ struct Decoding {
 impl<R: Read> Utf8<R> {
     /// Detects the encoding from the first bytes.
     pub fn new(source: R) -> Utf8<R> {
-        Utf8 { source, state: State::New(None) }
+        Utf8 { source, state: Stage::New(None) }
     }
 
     /// Assumes `encoding`, unless the first bytes indicate another.
@@ -76,23 +76,22 @@ impl<R: Read> Utf8<R> {
             output.truncate(written);
             (result == DecoderResult::InputEmpty).then_some(read)
         });
-        Utf8 { source, state: State::New(Some(Decoding::new(encoding.name(), decoder))) }
+        Utf8 { source, state: Stage::New(Some(Decoding::new(encoding.name(), decoder))) }
     }
 
     fn begin(&mut self) -> io::Result<()> {
-        let State::New(expected) = &mut self.state else { return Ok(()) };
-        let mut start = Vec::new();
-        self.source.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+        let Stage::New(expected) = &mut self.state else { return Ok(()) };
+        let mut start = crate::streams::start(&mut self.source, START_BYTES)?;
         let (mark, decoding) = match encoding_of(&start) {
             Some((mark, utf16)) => (mark, utf16.map(Decoding::of_utf16)),
             None => (0, expected.take()),
         };
         start.drain(..mark);
         self.state = match decoding {
-            None => State::Plain(io::Cursor::new(start)),
+            None => Stage::Plain(io::Cursor::new(start)),
             Some(mut decoding) => {
                 decoding.input = start;
-                State::Decoded(decoding)
+                Stage::Decoded(decoding)
             }
         };
         Ok(())
@@ -103,12 +102,12 @@ impl<R: Read> Read for Utf8<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.begin()?;
         match &mut self.state {
-            State::New(_) => Ok(0),
-            State::Plain(start) => match start.read(buffer)? {
+            Stage::New(_) => Ok(0),
+            Stage::Plain(start) => match start.read(buffer)? {
                 0 => self.source.read(buffer),
                 count => Ok(count),
             },
-            State::Decoded(decoding) => decoding.read(&mut self.source, buffer),
+            Stage::Decoded(decoding) => decoding.read(&mut self.source, buffer),
         }
     }
 }

@@ -5,15 +5,15 @@
 //! read, and before it is parsed.
 
 use std::io::Read;
+use std::sync::Arc;
 
 use super::Limits;
 use super::encode::json::push_string;
 use super::encode::reply;
-use super::guards::memory::{Memory, refusal};
-use super::guards::weight;
+use super::guards::memory::{self, refusal};
 use crate::command::{BadBody, Statement, parse_statements_up_to};
 use crate::http::{Reply, Request};
-use crate::memory::{Held, Patience};
+use crate::memory::{Held, Patience, Pool};
 use crate::text::{self, Utf8};
 
 /// Body size limit for cluster management requests, which carry only a name or two.
@@ -49,8 +49,8 @@ pub(super) struct Submission {
 }
 
 impl Submission {
-    pub(super) fn without_body(statements: Vec<Statement>, memory: &Memory) -> Self {
-        Self { statements, payload: Vec::new(), held: memory.requests.hold() }
+    pub(super) fn without_body(statements: Vec<Statement>, pool: &Arc<Pool>) -> Self {
+        Self { statements, payload: Vec::new(), held: pool.hold() }
     }
 }
 
@@ -64,11 +64,8 @@ impl Body {
         outlives: bool,
     ) -> Result<Self, Reply> {
         let mut body = decoded(self).map_err(|bad| refuse(&bad))?;
-        let bytes = if form == Form::Json {
-            weight::of_json(&body.bytes)
-        } else {
-            weight::of_text(&body.bytes)
-        };
+        let weigh = if form == Form::Json { memory::of_json } else { memory::of_text };
+        let bytes = weigh(&body.bytes);
         if outlives || bytes > WEIGHT_FREE {
             body.held.grow_to(bytes, patience).map_err(refusal)?;
             body.held.shrink_to(bytes);

@@ -1,12 +1,14 @@
 //! Checks the origin and the user of a request, calls its route, and adds the common headers.
 
+use super::call::Call;
 use super::encode::reply;
-use super::guards::{foreign, hosts};
+use super::guards::browsers;
+use super::guards::memory::{FILE_BYTES, refusal};
 use super::params::{Origin, Params};
-use super::routes::{Match, Permission, Route};
+use super::routes::{self, BY_STATEMENT, Match, Route};
 use super::sql::keys;
-use super::{Api, RQLITE_VERSION, VERSION, hrana, remote, routes};
-use crate::auth::{Credentials, Needed, Verdict};
+use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
+use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
 use crate::stats::{self, Stat};
@@ -19,6 +21,12 @@ const OUT: &str = "X-QUORLITE-OUT";
 
 const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
     the users file, and reload this page to sign in again.";
+
+const TOO_MANY: &str =
+    "too many requests are running or waiting: try again, or raise -memory-max or -http-max-conns";
+
+/// A route's response, or the refusal to call it.
+type Answered = Result<Reply, Reply>;
 
 impl Handler for Api {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
@@ -49,7 +57,7 @@ impl Api {
 
     fn answer_from(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
         stats::add(Stat::AllRequests, 1);
-        let is_out = self.node.superseded().or_else(|| self.node.astray()).is_some();
+        let is_out = self.node.superseded().or_else(|| self.node.desk().astray()).is_some();
         let mut reply = self.route(request, origin);
         if is_out && reply.status == 503 {
             reply.headers.push((OUT, "1".into()));
@@ -67,19 +75,20 @@ impl Api {
         }
         // A forwarding node has already checked the Host header.
         if origin == Origin::Client && !self.settings.hosts.admit(request) {
-            return reply::text(403, hosts::REFUSAL);
+            return reply::text(403, browsers::REFUSAL);
         }
-        if foreign::is_foreign(request, self.settings.allow_origin.as_deref()) {
-            return reply::text(403, foreign::REFUSAL);
+        if browsers::is_foreign(request, self.settings.allow_origin.as_deref()) {
+            return reply::text(403, browsers::REFUSAL_OF_SITE);
         }
         keys::move_to_own_path(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
-            Match::Route(route) if route.permission == Permission::ByStatement => {
-                (hrana::routes::in_json(self.answer_route(route, request, origin)), None)
+            Match::Route(route) => {
+                let (Ok(reply) | Err(reply)) = self.answer_route(route, request, origin);
+                let is_hrana = route.permission == BY_STATEMENT;
+                (if is_hrana { hrana::routes::in_json(reply) } else { reply }, route.content_type)
             }
-            Match::Route(route) => (self.answer_route(route, request, origin), route.content_type),
             Match::WrongMethod(other) => {
-                let refusal = self.refusal(request, other.permission);
+                let refusal = self.authorize(request, other.permission).err();
                 (refusal.unwrap_or_else(|| reply::empty(405)), other.content_type)
             }
             Match::Unknown => (reply::empty(404), None),
@@ -94,65 +103,34 @@ impl Api {
     }
 
     /// Runs a route. Authorization comes before reading the body and before the route's counter.
-    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: Origin) -> Reply {
-        if let Some(refusal) = self.refusal(request, route.permission) {
-            return refusal;
-        }
+    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: Origin) -> Answered {
+        self.authorize(request, route.permission)?;
         // A forwarding node repeats only what was not done.
-        if origin == Origin::Client
-            && let Some(refusal) = self.once.refusal(request)
-        {
-            return refusal;
+        if origin == Origin::Client {
+            self.once.check(request)?;
         }
         if let Some(stat) = route.stat {
             origin.count(stat, 1);
         }
-        let writes = route.is_load() || route.permission == Permission::ByStatement;
-        match Params::parse(&request.query) {
-            Ok(params) => keys::refusal(request, &params, writes)
-                .unwrap_or_else(|| self.within_budget(route, request, &params.asked_by(origin))),
-            Err(bad) => reply::text(400, &bad.to_string()),
-        }
+        let parsed = Params::parse(&request.query);
+        let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
+        params.origin = origin;
+        let call = &mut Call { api: self, node: &self.node, request, params: &params };
+        keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
+        if route.uses_database() { within_budget(call, route) } else { Ok(call.run(route.answer)) }
     }
 
-    /// Calls a route. Those of SQL and backups draw their memory themselves.
-    fn within_budget(&self, route: &Route, request: &mut Request<'_>, params: &Params) -> Reply {
-        let answer = |request: &mut Request<'_>| (route.answer)(self, request, params);
-        // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
-        let is_counted = params.origin == Origin::Client || memory::shares().is_small();
-        if !route.uses_database() {
-            return answer(request);
-        }
-        let place = match is_counted.then(|| self.memory.enter()).transpose() {
-            Ok(place) => place,
-            Err(refusal) => return refusal,
-        };
-        let is_on_files = route.works_on_files();
-        let reply = if is_on_files {
-            self.on_files(request, params, route.is_load(), answer)
-        } else {
-            answer(request)
-        };
-        reply::holding(reply, place)
-    }
-
-    /// Checks the authorization of a query again, because the users may have changed.
-    pub(super) fn refusal_of_query(&self, request: &Request<'_>) -> Option<Reply> {
-        self.refusal(request, Permission::Query)
-    }
-
-    /// Checks authorization. Returns the error response, or `None` if the request is allowed.
-    fn refusal(&self, request: &Request<'_>, permission: Permission) -> Option<Reply> {
-        let needed = permission.needed();
-        let users = self.settings.users.as_ref().filter(|_| !needed.is_empty())?;
+    /// Fails unless the request's user has the permissions.
+    pub(super) fn authorize(&self, request: &Request<'_>, needed: Needed<'_>) -> Result<(), Reply> {
+        let users = self.settings.users.as_ref().filter(|_| needed != Needed::All(&[]));
+        let Some(users) = users else { return Ok(()) };
         let caller = Credentials::read(request.headers_named("Authorization"));
-        let takes_one = permission == Permission::ByStatement;
-        let needed = if takes_one { Needed::OneOf(needed) } else { Needed::All(needed) };
-        let refusal = refusal_of(&users.check(&caller, request.peer.ip(), needed))?;
-        // For an empty response, a browser shows an error page that explains nothing.
-        let is_page = matches!(permission, Permission::Ui)
-            && request.header("Accept").is_some_and(|types| types.contains("text/html"));
-        Some(if is_page && refusal.status == 401 { reply::text(401, NEEDS_UI) } else { refusal })
+        obey(&users.check(&caller, request.peer.ip(), needed)).map_err(|refusal| {
+            // For an empty response, a browser shows an error page that explains nothing.
+            let is_page = needed == Needed::All(&[Permission::Ui])
+                && request.header("Accept").is_some_and(|types| types.contains("text/html"));
+            if is_page && refusal.status == 401 { reply::text(401, NEEDS_UI) } else { refusal }
+        })
     }
 
     fn push_common_headers(&self, reply: &mut Reply) {
@@ -162,40 +140,51 @@ impl Api {
         if self.settings.users.is_none() {
             reply.headers.push(("Access-Control-Allow-Headers", "Content-Type".into()));
         } else {
-            self.push_headers_about_users(reply);
+            // These make browsers ask for a password. As in rqlite, every response has them.
+            let allowed = "Content-Type, Authorization";
+            reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
+            reply.headers.push(("Access-Control-Allow-Credentials", "true".into()));
+            // A response relayed from the leader already has this header.
+            reply.headers.retain(|(name, _)| *name != CHALLENGE.0);
+            reply.headers.push((CHALLENGE.0, CHALLENGE.1.into()));
         }
         if let Some(origin) = &self.settings.allow_origin {
             reply.headers.push(("Access-Control-Allow-Origin", origin.clone().into()));
         }
     }
-
-    /// Adds the headers that make browsers ask for a password. As in rqlite, every response has
-    /// them.
-    fn push_headers_about_users(&self, reply: &mut Reply) {
-        let allowed = "Content-Type, Authorization";
-        reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
-        reply.headers.push(("Access-Control-Allow-Credentials", "true".into()));
-        // A response relayed from the leader already has this header.
-        reply.headers.retain(|(name, _)| *name != CHALLENGE.0);
-        reply.headers.push((CHALLENGE.0, CHALLENGE.1.into()));
-    }
 }
 
-/// Counts a verdict, and returns its error response if it has one.
-pub(super) fn refusal_of(verdict: &Verdict) -> Option<Reply> {
-    match *verdict {
-        Verdict::Allowed => {
-            stats::add(Stat::AuthSuccesses, 1);
-            None
-        }
-        Verdict::Refused => {
-            stats::add(Stat::AuthFailures, 1);
-            Some(reply::empty(401))
-        }
-        Verdict::Busy(why) => Some(reply::text(503, why)),
-        Verdict::Closed(rest) => {
-            stats::add(Stat::AuthFailures, 1);
-            Some(reply::closed(rest))
-        }
-    }
+/// Calls a route for the database. Those of SQL and backups draw their memory themselves.
+fn within_budget(call: &mut Call<'_, '_>, route: &Route) -> Answered {
+    // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
+    let is_counted = call.params.origin == Origin::Client || memory::shares().is_small();
+    let enter = || call.api.at_work.enter().ok_or_else(|| reply::busy(TOO_MANY));
+    let place = is_counted.then(enter).transpose()?;
+    let reply =
+        if route.works_on_files() { on_files(call, route)? } else { call.run(route.answer) };
+    Ok(reply::holding(reply, place))
+}
+
+/// Calls a route that works on whole files. Its own message may not tell why SQLite failed.
+fn on_files(call: &mut Call<'_, '_>, route: &Route) -> Answered {
+    let bytes = if route.is_load() { memory::shares().borrowed_by_load() } else { 0 };
+    let mut borrowed = call.api.requests.hold();
+    borrowed.grow_to(bytes, &call.patience()).map_err(refusal)?;
+    let mut job = call.job(FILE_BYTES)?;
+    job.borrow(borrowed);
+    let reply = job.run(|| call.run(route.answer));
+    let has_failed = reply.status >= 400 && !reply.is_of_unknown_outcome();
+    Ok(job.shortage().filter(|_| has_failed).map_or_else(|| reply::holding(reply, job), refusal))
+}
+
+/// Counts a verdict, and fails unless it allows the request.
+pub(super) fn obey(verdict: &Verdict) -> Result<(), Reply> {
+    let (stat, outcome) = match *verdict {
+        Verdict::Allowed => (Stat::AuthSuccesses, Ok(())),
+        Verdict::Refused => (Stat::AuthFailures, Err(reply::empty(401))),
+        Verdict::Closed(rest) => (Stat::AuthFailures, Err(reply::closed(rest))),
+        Verdict::Busy(why) => return Err(reply::text(503, why)),
+    };
+    stats::add(stat, 1);
+    outcome
 }

@@ -8,6 +8,7 @@
 //! | file or folder | purpose |
 //! |---|---|
 //! | `dispatch`, `routes` | checks and headers common to all routes; the routing table |
+//! | `call` | what a route is given: its memory, its body, its errors |
 //! | `params`, `body` | request parsing |
 //! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
 //! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql`, `/db/history` |
@@ -26,6 +27,7 @@
 
 mod archive;
 mod body;
+mod call;
 mod cluster;
 mod console;
 mod copies;
@@ -47,33 +49,33 @@ mod sql;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use self::cluster::peers::Schemes;
-use self::encode::errors::Failure;
-use self::encode::reply::NOT_DONE;
-use self::encode::results::Envelope;
-use self::encode::{reply, results};
-use self::forward::remote::Remote;
-use self::forward::{Forwarder, SecretHeader};
-use self::guards::memory::Memory;
+use self::forward::{Forwarder, Remote, SecretHeader};
+use self::guards::limits::Places;
 use self::guards::once;
-use self::monitoring::{activity, backup_age};
-use self::params::Params;
+use self::monitoring::{activity, health};
 use self::queue::Queue;
 use crate::auth::Users;
 use crate::backup::Board;
-use crate::http::{Reply, Request, Tally};
+use crate::http::Tally;
+use crate::memory::Pool;
 use crate::node::Handle;
 use crate::os;
 use crate::tls::Caller;
 
-pub use guards::hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
+pub use guards::browsers::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
-pub(crate) use hrana::result::HranaResult;
-pub(crate) use monitoring::leading::LEADS;
+pub(crate) use hrana::parse::HranaResult;
+pub(crate) use monitoring::activity::record_activity;
+pub(crate) use monitoring::health::LEADS;
+pub(crate) use monitoring::metrics::samples;
+pub(crate) use monitoring::overview::own_report;
 pub(crate) use offline::query_file;
 pub(crate) use queue::Waiting;
 pub use queue::{QueueSettings, QueueThread};
@@ -97,8 +99,9 @@ pub struct TlsShown {
     /// Common name required in client certificates; empty to accept any.
     pub common_name: String,
 }
-/// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
-const NO_ROOM: u16 = 507;
+
+/// Connections that requests for the database cannot take, so `/readyz` and `/status` get through.
+const CONNECTIONS_SPARE: usize = 16;
 
 /// Configuration of the API.
 #[derive(Clone, Debug)]
@@ -126,13 +129,13 @@ pub struct Settings {
     /// Users and their permissions; `None` disables authentication.
     pub users: Option<Arc<Users>>,
     /// Extra settings that `/status` shows under `store`, with rqlite's key names.
-    pub store: BTreeMap<&'static str, serde_json::Value>,
+    pub store: BTreeMap<&'static str, Value>,
     /// Status of automatic backups, if configured.
     pub backups: Option<Board>,
 }
 
 /// Produces one section of `/status`. It must not block.
-type Section = Box<dyn Fn() -> serde_json::Value + Send>;
+type Section = Box<dyn Fn() -> Value + Send>;
 
 /// The handler for client requests.
 pub struct Api {
@@ -145,8 +148,12 @@ pub struct Api {
     remote: Arc<Remote>,
     schemes: Schemes,
     queue: Queue,
-    memory: Memory,
-    waiters: sql::waiters::Waiters,
+    /// The memory for bodies and statements.
+    requests: Arc<Pool>,
+    /// Requests for the database that are running or waiting.
+    at_work: Places,
+    /// Requests that wait for a change.
+    waiters: Places,
     once: once::Once,
     spent: hrana::Spent,
     scratch: Arc<scratch::Scratch>,
@@ -154,7 +161,7 @@ pub struct Api {
     started_wall: Duration,
     /// Milliseconds since 1970 of the last backup; 0 before the first.
     last_backup: AtomicU64,
-    last_backup_answer: backup_age::LastAnswer,
+    last_backup_answer: health::LastAnswer,
     activity: activity::Activity,
     /// Sections of `/status` from optional parts, by key.
     sections: Mutex<Vec<(&'static str, Section)>>,
@@ -171,10 +178,11 @@ pub fn start(
     let remote = Arc::new(Remote { node: node.clone(), forwarder });
     let Settings { queue, limits, apply_timeout, .. } = settings;
     let (queue, thread) = queue::start(Arc::clone(&remote), queue, limits, apply_timeout)?;
-    let memory = Memory::new(&settings.limits);
     let handle = node.clone();
     let api = Api {
-        waiters: sql::waiters::Waiters::default(),
+        requests: guards::memory::pool(&limits),
+        at_work: Places::new(usize::MAX),
+        waiters: Places::new(sql::watch::WAITERS_DEFAULT),
         once: once::Once::default(),
         spent: hrana::Spent::default(),
         scratch: scratch::Scratch::new(node.folder(), move || handle.disk().free_bytes_min),
@@ -185,11 +193,10 @@ pub fn start(
         remote,
         schemes: Schemes::default(),
         queue,
-        memory,
         started: Instant::now(),
         started_wall: os::wall_clock(),
         last_backup: AtomicU64::new(0),
-        last_backup_answer: backup_age::LastAnswer::default(),
+        last_backup_answer: health::LastAnswer::default(),
         activity: activity::Activity::default(),
         sections: Mutex::default(),
     };
@@ -198,72 +205,25 @@ pub fn start(
 
 impl Api {
     /// Adds a top-level section to `/status`. The function must not block.
-    pub fn show(
-        &self,
-        key: &'static str,
-        section: impl Fn() -> serde_json::Value + Send + 'static,
-    ) {
+    pub fn show(&self, key: &'static str, section: impl Fn() -> Value + Send + 'static) {
         os::lock(&self.sections).push((key, Box::new(section)));
     }
 
-    /// Keeps some of the listener's `connections_max` free of queries that wait for a change.
-    pub(crate) fn limit_waiters_by(&self, connections_max: usize) {
-        self.waiters.share_connections(connections_max);
-    }
-
-    /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.
-    fn fail(&self, failure: Failure, request: &Request<'_>, params: &Params) -> Reply {
-        match failure {
-            Failure::NotLeader => self.not_leader(request, params),
-            Failure::InResults(error) => reply::text(500, &error),
-            Failure::Unknown(error) => reply::text(500, &error).of_unknown_outcome(),
-            Failure::NotDone(why) => reply::text(NOT_DONE, &why),
-            Failure::NoRoom(why) => reply::text(NO_ROOM, &why),
-            Failure::Text(status, sentence) => reply::text(status, &sentence),
-            Failure::Busy(sentence) => reply::busy(&sentence),
+    /// Keeps some of the listener's `connections_max` free of queries that wait for a change. If it
+    /// `spares`, also keeps some free of all requests for the database.
+    pub(crate) fn share_connections(&self, connections_max: usize, spares: bool) {
+        self.waiters.set_max(sql::watch::waiters_max(connections_max));
+        if spares {
+            self.at_work.set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
         }
     }
 
-    /// Builds an error response for an endpoint that returns results.
-    fn fail_results(
-        &self,
-        failure: Failure,
-        request: &Request<'_>,
-        params: &Params,
-        form: results::Form,
-    ) -> Reply {
-        let with_error = |error: &str| {
-            let envelope = Envelope { error: Some(error), ..Envelope::default() };
-            self.served(reply::bytes(results::encode(&[], envelope, form)))
-        };
-        match failure {
-            Failure::InResults(error) if form.fails => {
-                Reply { status: NOT_DONE, ..with_error(&error) }
-            }
-            Failure::InResults(error) => with_error(&error),
-            Failure::Unknown(error) => {
-                let error = format!("{error}; a read at level strong shows the final outcome");
-                form.failed(with_error(&error).of_unknown_outcome())
-            }
-            Failure::NotDone(why) => Reply { status: NOT_DONE, ..with_error(&why) },
-            Failure::NoRoom(why) => Reply { status: NO_ROOM, ..with_error(&why) },
-            Failure::NotLeader | Failure::Text(..) | Failure::Busy(..) => {
-                self.fail(failure, request, params)
-            }
-        }
+    /// Adds the counters of the listener on the Raft address.
+    pub(crate) fn count_nodes(&self, listener: Arc<Tally>) {
+        self.nodes_listener.get_or_init(|| listener);
     }
 
     fn scheme(&self) -> &'static str {
         if self.settings.tls.is_some() { "https" } else { "http" }
-    }
-
-    /// Sets `X-RQLITE-SERVED-BY` to this node.
-    fn served(&self, reply: Reply) -> Reply {
-        reply::served_by(reply, &self.settings.http_address)
-    }
-
-    fn note_backup(&self) {
-        let now = u64::try_from(os::wall_clock().as_millis()).unwrap_or(u64::MAX);
-        self.last_backup.store(now, Ordering::Relaxed);
     }
 }

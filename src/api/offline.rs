@@ -10,9 +10,8 @@ use std::sync::Arc;
 use super::encode::results::{self, Endpoint, Envelope, Form};
 use super::encode::table::Table;
 use super::params::{BadParam, Params};
-use super::sql::statements::form;
 use crate::command::parse_statements;
-use crate::db::outcome::{Columns, Outcome, Receiver, Row, StatementResult};
+use crate::db::outcome::{Columns, Outcome, Receiver, Row};
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
 /// Bytes that are gathered before they are written: what a pipe holds.
@@ -37,7 +36,7 @@ pub(crate) fn query_file(
     sink: &mut dyn Write,
 ) -> Result<(), QueryFileError> {
     let params = Params::parse(query)?;
-    let form = form(Endpoint::Query, &params);
+    let form = Form::new(Endpoint::Query, &params);
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {
@@ -87,24 +86,12 @@ impl Receiver for Encoder<'_> {
         self.out.len() >= KEPT_BYTES_MAX
     }
 
-    fn end(&mut self, Outcome { result, seconds }: Outcome<()>) -> bool {
-        match self.table.take() {
-            Some(table) => table.push_end(&mut self.out),
-            None => self.open(),
+    fn end(&mut self, outcome: Outcome<()>) -> bool {
+        if self.table.is_none() {
+            self.open();
         }
-        let Self { form, out, .. } = self;
-        let seconds = seconds.filter(|_| form.timings);
-        match result {
-            StatementResult::Rows(()) => results::push_end(out, seconds),
-            StatementResult::Written { last_insert_id, rows_affected } => {
-                results::push_written(out, last_insert_id, rows_affected, seconds, *form);
-            }
-            StatementResult::Failed(error) => {
-                results::push_error(out, &error);
-                results::push_end(out, seconds);
-            }
-        }
-        out.len() >= KEPT_BYTES_MAX
+        results::push_outcome(&mut self.out, self.table.take(), &outcome, self.form);
+        self.out.len() >= KEPT_BYTES_MAX
     }
 
     fn send(&mut self, _: &dyn Fn() -> bool) -> bool {

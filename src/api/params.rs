@@ -15,8 +15,9 @@ use crate::node::Freshness;
 use crate::stats::{self, Stat};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-/// Default time that a linearizable read waits for its read index.
-const LINEARIZABLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// At least the number of names that [`Params::set`] knows.
+const VALUES_MAX: usize = 24;
 
 /// Parameters that are on or off.
 #[derive(Clone, Copy)]
@@ -34,6 +35,7 @@ pub(super) enum Flag {
     Stored,
     Exact,
     Lossless,
+    NoFormulas,
     QualifyColumns,
     RaftIndex,
     KeepRandom,
@@ -49,38 +51,6 @@ pub(super) enum Flag {
     Leader,
 }
 
-/// Parameters with a value.
-#[derive(Clone, Copy)]
-enum Key {
-    Timeout,
-    DbTimeout,
-    LinearizableTimeout,
-    Freshness,
-    Level,
-    Retries,
-    TrailingLogs,
-    Index,
-    Sql,
-    Format,
-    Tables,
-    Version,
-    Path,
-    BackupMaxAge,
-    BackupTarget,
-    Before,
-    Request,
-    At,
-    Grep,
-    Watch,
-    Text,
-    Origin,
-}
-
-enum Name {
-    Flag(Flag),
-    Key(Key),
-}
-
 /// The requested read consistency level. `auto` depends on this node's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Level {
@@ -88,18 +58,26 @@ pub(super) enum Level {
     Fixed(crate::node::Level),
 }
 
+impl Default for Level {
+    fn default() -> Self {
+        Self::Fixed(crate::node::Level::Weak)
+    }
+}
+
 /// The requested backup format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Format {
+    #[default]
     Binary,
     Delete,
     Sql,
 }
 
 /// The sender of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A client of this node.
+    #[default]
     Client,
     /// Another node that forwards a request because it considers this node the leader.
     Node,
@@ -115,20 +93,18 @@ impl Origin {
 }
 
 /// All parameters of a request.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Params {
     flags: u32,
     /// Determined by the listener that received the request, not by the query string.
     pub(super) origin: Origin,
     /// Extra attempts to reach the leader.
     pub(super) retries: u32,
-    /// Longest wait for a queued batch or another node.
-    pub(super) timeout: Duration,
-    /// How long a write may wait for its turn. Only a `timeout` that the client gives limits it.
-    pub(super) turn_timeout: Option<Duration>,
+    /// The parameter `timeout`, if the client gives it.
+    pub(super) given_timeout: Option<Duration>,
     /// Time limit per statement, if requested.
     pub(super) db_timeout: Option<Duration>,
-    pub(super) linearizable_timeout: Duration,
+    pub(super) linearizable_timeout: Option<Duration>,
     pub(super) freshness: Option<Freshness>,
     pub(super) level: Level,
     pub(super) trailing_logs: u64,
@@ -171,52 +147,20 @@ pub(crate) enum BadParam {
     #[error("invalid URL escape {0:?}")]
     Escape(String),
     #[error("{0} is not a valid duration")]
-    Duration(&'static str),
+    Duration(String),
     #[error("{0} is not a valid integer")]
-    Integer(&'static str),
+    Integer(String),
     #[error("freshness_strict requires freshness")]
     StrictWithoutFreshness,
     #[error("query parameter not set")]
     EmptySql,
 }
 
-impl Default for Params {
-    fn default() -> Self {
-        Self {
-            flags: 0,
-            origin: Origin::Client,
-            retries: 0,
-            timeout: TIMEOUT_DEFAULT,
-            turn_timeout: None,
-            db_timeout: None,
-            linearizable_timeout: LINEARIZABLE_TIMEOUT_DEFAULT,
-            freshness: None,
-            level: Level::Fixed(crate::node::Level::Weak),
-            trailing_logs: 0,
-            index: 0,
-            sql: None,
-            format: Format::Binary,
-            tables: Vec::new(),
-            wants_node_list: false,
-            key: None,
-            backup_max_age: None,
-            backup_target: None,
-            before: None,
-            request: None,
-            at: None,
-            grep: String::new(),
-            watch: None,
-            text: None,
-            ancestors: Lineage::default(),
-        }
-    }
-}
-
 impl Params {
     /// Parses a query string without its leading `?`.
     pub(super) fn parse(query: &str) -> Result<Self, BadParam> {
         let mut params = Self::default();
-        let mut seen = 0_u32;
+        let (mut seen, mut count) = ([const { Cow::Borrowed("") }; VALUES_MAX], 0);
         if query.contains(';') {
             return Err(BadParam::Semicolon);
         }
@@ -224,80 +168,64 @@ impl Params {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
             let value = decode(value)?;
-            match lookup(&name) {
-                Some(Name::Flag(flag)) => params.flags |= 1 << flag as u32,
-                Some(Name::Key(key)) if seen & (1 << key as u32) == 0 => {
-                    seen |= 1 << key as u32;
-                    params.set(key, value)?;
-                }
-                Some(Name::Key(_)) | None => {}
+            if let Some(flag) = flag(&name) {
+                params.flags |= 1 << flag as u32;
+            } else if !seen[..count].contains(&name) && params.set(&name, value)? {
+                seen[count] = name;
+                count += 1;
             }
         }
         params.resolve()
     }
 
-    pub(super) fn asked_by(self, origin: Origin) -> Self {
-        Self { origin, ..self }
+    /// Longest wait for a queued batch or another node.
+    pub(super) fn timeout(&self) -> Duration {
+        self.given_timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
 
     pub(super) fn has(&self, flag: Flag) -> bool {
         self.flags & (1 << flag as u32) != 0
     }
 
-    fn set(&mut self, key: Key, value: Cow<'_, str>) -> Result<(), BadParam> {
-        match key {
-            Key::Timeout => {
-                self.timeout = read_duration("timeout", &value)?;
-                self.turn_timeout = nonzero(self.timeout);
+    /// Returns whether a parameter has this name.
+    fn set(&mut self, name: &str, value: Cow<'_, str>) -> Result<bool, BadParam> {
+        // A negative duration or number counts as zero.
+        let span = || value.parse().map(Span::or_zero).map_err(|_| BadParam::Duration(name.into()));
+        let integer = || value.parse::<i64>().map_err(|_| BadParam::Integer(name.into()));
+        let count = || integer().map(|number| number.max(0).unsigned_abs());
+        match name {
+            "timeout" => self.given_timeout = Some(span()?),
+            "db_timeout" => self.db_timeout = Some(span()?).filter(|time| !time.is_zero()),
+            "linearizable_timeout" => self.linearizable_timeout = Some(span()?),
+            "freshness" => {
+                self.freshness = Some(Freshness { staleness_max: span()?, strict: false });
             }
-            Key::DbTimeout => self.db_timeout = nonzero(read_duration("db_timeout", &value)?),
-            Key::LinearizableTimeout => {
-                self.linearizable_timeout = read_duration("linearizable_timeout", &value)?;
-            }
-            Key::Freshness => {
-                let staleness_max = read_duration("freshness", &value)?;
-                self.freshness = Some(Freshness { staleness_max, strict: false });
-            }
-            Key::Level => self.level = read_level(&value),
-            Key::Retries => {
-                let retries = read_integer("retries", &value)?;
-                self.retries = u32::try_from(retries.max(0)).unwrap_or(u32::MAX);
-            }
-            Key::TrailingLogs => {
-                self.trailing_logs =
-                    read_integer("trailing_logs", &value)?.try_into().unwrap_or_default();
-            }
-            Key::Index => {
-                self.index = read_integer("index", &value)?.try_into().unwrap_or_default();
-            }
-            Key::Sql if value.is_empty() => return Err(BadParam::EmptySql),
-            Key::Sql => self.sql = Some(value.into_owned()),
-            Key::Format => self.format = read_format(&value),
-            Key::Tables => {
+            "level" => self.level = read_level(&value),
+            "retries" => self.retries = count()?.try_into().unwrap_or(u32::MAX),
+            "trailing_logs" => self.trailing_logs = count()?,
+            "index" => self.index = count()?,
+            "q" if value.is_empty() => return Err(BadParam::EmptySql),
+            "q" => self.sql = Some(value.into_owned()),
+            "fmt" => self.format = read_format(&value),
+            "tables" => {
                 let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
                 self.tables = names.map(str::to_owned).collect();
             }
-            Key::Before => {
-                self.before = Some(read_integer("before", &value)?.try_into().unwrap_or_default());
-            }
-            Key::Request => {
-                self.request =
-                    Some(read_integer("request", &value)?.try_into().unwrap_or_default());
-            }
-            Key::At => self.at = Some(value.into_owned()),
-            Key::Grep => self.grep = value.into_owned(),
-            Key::Watch if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
-            Key::Watch => self.watch = Some(read_duration("watch", &value)?),
-            Key::Text => self.text = Some(value.into_owned()),
-            Key::Origin => self.ancestors = Lineage::parse(&value),
-            Key::Version => self.wants_node_list = value == "2",
-            Key::Path => self.key = Some(value.into_owned()),
-            Key::BackupTarget => self.backup_target = Some(value.into_owned()),
-            Key::BackupMaxAge => {
-                self.backup_max_age = Some(read_duration("backup_max_age", &value)?);
-            }
+            "before" => self.before = Some(count()?),
+            "request" => self.request = Some(count()?.try_into().unwrap_or_default()),
+            "at" => self.at = Some(value.into_owned()),
+            "grep" => self.grep = value.into_owned(),
+            "watch" if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
+            "watch" => self.watch = Some(span()?),
+            "format" => self.text = Some(value.into_owned()),
+            "origin" => self.ancestors = Lineage::parse(&value),
+            "ver" => self.wants_node_list = value == "2",
+            "key" => self.key = Some(value.into_owned()),
+            "backup_target" => self.backup_target = Some(value.into_owned()),
+            "backup_max_age" => self.backup_max_age = Some(span()?),
+            _ => return Ok(false),
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Resolves parameters that depend on each other, since they can come in any order.
@@ -306,64 +234,41 @@ impl Params {
         if strict && self.freshness.is_none() {
             return Err(BadParam::StrictWithoutFreshness);
         }
-        self.freshness = self
-            .freshness
-            .filter(|freshness| !freshness.staleness_max.is_zero())
-            .map(|freshness| Freshness { strict, ..freshness });
+        let limited = self.freshness.filter(|freshness| !freshness.staleness_max.is_zero());
+        self.freshness = limited.map(|freshness| Freshness { strict, ..freshness });
         Ok(self)
     }
 }
 
-fn lookup(name: &str) -> Option<Name> {
+fn flag(name: &str) -> Option<Flag> {
     Some(match name {
-        "pretty" => Name::Flag(Flag::Pretty),
-        "timings" => Name::Flag(Flag::Timings),
-        "transaction" => Name::Flag(Flag::Transaction),
-        "queue" => Name::Flag(Flag::Queue),
-        "wait" => Name::Flag(Flag::Wait),
-        "freshness_strict" => Name::Flag(Flag::FreshnessStrict),
-        "redirect" => Name::Flag(Flag::Redirect),
-        "noleader" => Name::Flag(Flag::NoLeader),
-        "associative" => Name::Flag(Flag::Associative),
-        "blob_array" => Name::Flag(Flag::BlobArray),
-        "stored" => Name::Flag(Flag::Stored),
-        "exact" => Name::Flag(Flag::Exact),
-        "lossless" => Name::Flag(Flag::Lossless),
-        "qualify_columns" => Name::Flag(Flag::QualifyColumns),
-        "raft_index" => Name::Flag(Flag::RaftIndex),
-        "norwrandom" => Name::Flag(Flag::KeepRandom),
-        "norwtime" => Name::Flag(Flag::KeepTime),
-        "vacuum" => Name::Flag(Flag::Vacuum),
-        "compress" => Name::Flag(Flag::Compress),
-        "nonvoters" => Name::Flag(Flag::NonVoters),
-        "sync" => Name::Flag(Flag::Sync),
-        "use_reserve" => Name::Flag(Flag::UseReserve),
-        "force" => Name::Flag(Flag::Force),
-        "incomplete" => Name::Flag(Flag::Incomplete),
-        "fail" => Name::Flag(Flag::Fail),
-        "leader" => Name::Flag(Flag::Leader),
-        "watch" => Name::Key(Key::Watch),
-        "format" => Name::Key(Key::Text),
-        "timeout" => Name::Key(Key::Timeout),
-        "db_timeout" => Name::Key(Key::DbTimeout),
-        "linearizable_timeout" => Name::Key(Key::LinearizableTimeout),
-        "freshness" => Name::Key(Key::Freshness),
-        "level" => Name::Key(Key::Level),
-        "retries" => Name::Key(Key::Retries),
-        "trailing_logs" => Name::Key(Key::TrailingLogs),
-        "before" => Name::Key(Key::Before),
-        "request" => Name::Key(Key::Request),
-        "at" => Name::Key(Key::At),
-        "origin" => Name::Key(Key::Origin),
-        "grep" => Name::Key(Key::Grep),
-        "index" => Name::Key(Key::Index),
-        "q" => Name::Key(Key::Sql),
-        "fmt" => Name::Key(Key::Format),
-        "tables" => Name::Key(Key::Tables),
-        "ver" => Name::Key(Key::Version),
-        "key" => Name::Key(Key::Path),
-        "backup_max_age" => Name::Key(Key::BackupMaxAge),
-        "backup_target" => Name::Key(Key::BackupTarget),
+        "pretty" => Flag::Pretty,
+        "timings" => Flag::Timings,
+        "transaction" => Flag::Transaction,
+        "queue" => Flag::Queue,
+        "wait" => Flag::Wait,
+        "freshness_strict" => Flag::FreshnessStrict,
+        "redirect" => Flag::Redirect,
+        "noleader" => Flag::NoLeader,
+        "associative" => Flag::Associative,
+        "blob_array" => Flag::BlobArray,
+        "stored" => Flag::Stored,
+        "exact" => Flag::Exact,
+        "lossless" => Flag::Lossless,
+        "no_formulas" => Flag::NoFormulas,
+        "qualify_columns" => Flag::QualifyColumns,
+        "raft_index" => Flag::RaftIndex,
+        "norwrandom" => Flag::KeepRandom,
+        "norwtime" => Flag::KeepTime,
+        "vacuum" => Flag::Vacuum,
+        "compress" => Flag::Compress,
+        "nonvoters" => Flag::NonVoters,
+        "sync" => Flag::Sync,
+        "use_reserve" => Flag::UseReserve,
+        "force" => Flag::Force,
+        "incomplete" => Flag::Incomplete,
+        "fail" => Flag::Fail,
+        "leader" => Flag::Leader,
         _ => return None,
     })
 }
@@ -383,19 +288,6 @@ fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
     Ok(Cow::Owned(percent_decode_str(&spaced).decode_utf8_lossy().into_owned()))
 }
 
-/// Parses a duration. Negative values count as zero.
-fn read_duration(name: &'static str, value: &str) -> Result<Duration, BadParam> {
-    value.parse().map(Span::or_zero).map_err(|_| BadParam::Duration(name))
-}
-
-fn nonzero(duration: Duration) -> Option<Duration> {
-    (!duration.is_zero()).then_some(duration)
-}
-
-fn read_integer(name: &'static str, value: &str) -> Result<i64, BadParam> {
-    value.parse().map_err(|_| BadParam::Integer(name))
-}
-
 /// Parses a level. Unknown names mean weak, because some clients use their own names for it.
 fn read_level(value: &str) -> Level {
     const LEVELS: &[(&str, Level)] = &[
@@ -404,19 +296,17 @@ fn read_level(value: &str) -> Level {
         ("strong", Level::Fixed(crate::node::Level::Strong)),
         ("auto", Level::Auto),
     ];
-    LEVELS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(value))
-        .map_or(Level::Fixed(crate::node::Level::Weak), |(_, level)| *level)
+    let named = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
+    named.map_or_else(Level::default, |(_, level)| *level)
 }
 
 /// Unknown formats mean the default one.
 fn read_format(value: &str) -> Format {
-    const FORMATS: &[(&str, Format)] = &[("sql", Format::Sql), ("delete", Format::Delete)];
-    FORMATS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(value))
-        .map_or(Format::Binary, |(_, format)| *format)
+    match value {
+        _ if value.eq_ignore_ascii_case("sql") => Format::Sql,
+        _ if value.eq_ignore_ascii_case("delete") => Format::Delete,
+        _ => Format::Binary,
+    }
 }
 
 #[cfg(test)]
@@ -430,7 +320,7 @@ mod tests {
              &key=store.raft&trailing_logs=9&index=7&db_timeout=1ms&retries=-1&unknown=%41&pretty=false",
         )
         .unwrap();
-        assert_eq!(params.timeout, Duration::from_secs(2));
+        assert_eq!(params.timeout(), Duration::from_secs(2));
         assert_eq!(params.level, Level::Fixed(crate::node::Level::Strong));
         assert_eq!(params.sql.as_deref(), Some("SELECT '1'+1"));
         assert_eq!(params.format, Format::Sql);
@@ -443,6 +333,16 @@ mod tests {
         assert_eq!(params.db_timeout, Some(Duration::from_millis(1)));
         assert_eq!(Params::parse("&&level=nonsense&fmt=x").unwrap(), Params::default());
         assert_eq!(Params::parse("Pretty").unwrap(), Params::default());
+    }
+
+    #[test]
+    fn all_parameters_fit_into_one_query_twice() {
+        let arms = include_str!("params.rs").lines().map(str::trim);
+        let names: Vec<_> = arms.filter_map(|arm| arm.strip_prefix('"')?.split_once('"')).collect();
+        let query = |value| names.iter().flat_map(|it| [it.0, "=", value, "&"]).collect::<String>();
+        let once = Params::parse(&query("0")).unwrap();
+        assert_eq!((once.before, once.backup_max_age), (Some(0), Some(Duration::ZERO)));
+        assert_eq!(Params::parse(&(query("0") + &query("x") + "%71=x")), Ok(once));
     }
 
     #[test]

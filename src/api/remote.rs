@@ -4,14 +4,15 @@
 
 use std::time::Duration;
 
-use super::Api;
+use super::call::Call;
 use super::encode::errors::Failure;
 use super::encode::reply;
 use super::encode::results::{Endpoint, Form};
 use super::forward::{
     Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
-use super::params::{Flag, Origin, Params};
+use super::guards::memory::FORWARD_BYTES;
+use super::params::{Flag, Origin};
 use super::sql::keys;
 use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
@@ -49,81 +50,78 @@ pub(super) enum Carried<'b> {
     Unread,
 }
 
-impl Api {
-    /// Forwards or redirects the request to the leader. Returns `None` if this node is the leader.
-    pub(super) fn elsewhere(
-        &self,
-        request: &mut Request<'_>,
-        params: &Params,
-        body: Carried<'_>,
-        task: Task,
-    ) -> Option<Reply> {
+impl Call<'_, '_> {
+    /// Goes on if this node leads, and otherwise forwards or redirects the request.
+    /// `Err` holds the final response, which may be the leader's success.
+    pub(super) fn lead(&mut self, body: Carried<'_>, task: Task) -> Result<(), Reply> {
+        let Self { api, params, .. } = *self;
         if self.node.superseded().is_some() {
-            return Some(self.not_leader(request, params));
+            return Err(self.not_leader());
         }
         self.node.await_hand_over();
         if self.node.is_leader() {
-            return None;
+            return Ok(());
         }
         if params.origin == Origin::Node || params.has(Flag::Redirect) {
-            return match self.remote.find() {
-                Lookup::Here => None,
-                Lookup::There(_) | Lookup::Nobody => Some(self.not_leader(request, params)),
+            return match api.remote.find() {
+                Lookup::Here => Ok(()),
+                Lookup::There(_) | Lookup::Nobody => Err(self.not_leader()),
             };
         }
-        request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER));
-        request.headers.push((CLUSTER.to_owned(), self.node.cluster_name()));
-        let client = request.client.clone();
-        let Request { method, path, query, headers, body: stream, .. } = request;
+        let Request { method, path, query, headers, body: stream, client, .. } = &mut *self.request;
+        headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER));
+        headers.push((CLUSTER.to_owned(), self.node.cluster_name()));
         let upload = match body {
             Carried::AsSent(bytes) => Upload::Bytes(bytes, None),
             Carried::AsJson(bytes) => Upload::Bytes(bytes, Some("application/json")),
             Carried::Unread => Upload::Stream(stream),
         };
         let terms = Terms {
-            timeout: if matches!(task, Task::Session) { SESSION_WAIT_MAX } else { params.timeout },
+            timeout: if let Task::Session = task { SESSION_WAIT_MAX } else { params.timeout() },
             retries: params.retries,
             is_transfer: matches!(task, Task::Transfer | Task::Backup),
-            watch: Some(self.remote.watch(client)),
+            watch: Some(api.remote.watch(client.clone())),
         };
         let outgoing = Outgoing { method, path, query, headers };
-        let find = || self.remote.find();
-        match self.remote.forwarder.pass_on(outgoing, upload, &terms, &find) {
-            Passed::Here => None,
+        match api.remote.forwarder.pass_on(outgoing, upload, &terms, &|| api.remote.find()) {
+            Passed::Here => Ok(()),
             Passed::Answer(reply) => {
                 stats::add(Stat::Forwarded, 1);
                 // A 401 means that the leader has different users, or that this node has none.
-                let is_refused = reply.status == 401;
-                Some(if is_refused {
-                    unauthorised(request, task)
-                } else {
-                    keys::relayed(request, reply)
-                })
+                if reply.status == 401 {
+                    return Err(unauthorised(self.request, task));
+                }
+                Err(keys::relayed(self.request, reply))
             }
-            Passed::NoLeader => Some(self.not_leader(request, params)),
+            Passed::NoLeader => Err(self.not_leader()),
             Passed::Failed { fate, why } => {
                 stats::add(Stat::ForwardedFailed, 1);
-                Some(self.unanswered(fate, &why, task, request, params))
+                Err(self.unanswered(fate, &why, task))
             }
         }
     }
 
+    /// Like [`Self::lead`] for statements. Forwarding them takes memory from the budget.
+    pub(super) fn lead_within_budget(&mut self, body: &[u8], task: Task) -> Result<(), Reply> {
+        let job = self.job(FORWARD_BYTES)?;
+        self.lead(Carried::AsSent(body), task).map_err(|answer| reply::holding(answer, job))
+    }
+
+    /// Forwards a request that was not executed here because this node is not the leader.
+    pub(super) fn retry_elsewhere(&mut self, payload: &[u8], form: Form) -> Reply {
+        let answer = self.lead(Carried::AsJson(payload), Task::Data(form)).err();
+        answer.unwrap_or_else(|| self.not_leader())
+    }
+
     /// Builds the error for a forwarded request that got no response.
-    fn unanswered(
-        &self,
-        fate: Fate,
-        why: &str,
-        task: Task,
-        request: &Request<'_>,
-        params: &Params,
-    ) -> Reply {
+    fn unanswered(&self, fate: Fate, why: &str, task: Task) -> Reply {
         match fate {
             Fate::Unsent | Fate::Undone => {
                 reply::text(503, &format!("leader not reachable, nothing was done: {why}"))
             }
             Fate::CutByClient => reply::text(400, &format!("cannot read the request body: {why}")),
             Fate::Unknown => {
-                let lost = if changes_nothing(&request.method, task) {
+                let lost = if changes_nothing(&self.request.method, task) {
                     Failure::NotDone(format!("the answer was lost, ask again: {why}"))
                 } else {
                     Failure::Unknown(format!(
@@ -132,15 +130,16 @@ impl Api {
                     ))
                 };
                 match task {
-                    Task::Data(form) => self.fail_results(lost, request, params, form),
-                    _ => self.fail(lost, request, params),
+                    Task::Data(form) => self.fail_results(lost, form),
+                    _ => self.fail(lost),
                 }
             }
         }
     }
 
     /// Builds a non-leader's response to a request that needs the leader.
-    pub(super) fn not_leader(&self, request: &Request<'_>, params: &Params) -> Reply {
+    pub(super) fn not_leader(&self) -> Reply {
+        let Self { api, request, params, .. } = self;
         if params.origin == Origin::Node {
             return misdirected();
         }
@@ -148,10 +147,10 @@ impl Api {
             return reply::text(503, &why);
         }
         if params.has(Flag::Redirect)
-            && let Lookup::There(leader) = self.remote.find()
+            && let Lookup::There(leader) = api.remote.find()
             && !leader.http_address.is_empty()
         {
-            let scheme = self.scheme_of_leader();
+            let scheme = api.scheme_of_leader();
             let location = location(scheme, &leader.http_address, &request.path, &request.query);
             return reply::redirect(301, location);
         }
@@ -162,9 +161,7 @@ impl Api {
 
 /// Tells a forwarding node that this one is not its leader.
 pub(super) fn misdirected() -> Reply {
-    let mut refusal = reply::text(NOT_LEADER_STATUS, "not leader");
-    refusal.headers.push((NOT_LEADER, "1".into()));
-    refusal
+    reply::text(NOT_LEADER_STATUS, "not leader").with(NOT_LEADER, "1")
 }
 
 /// Builds the error for a request that this node authorized but the leader did not.

@@ -5,72 +5,26 @@
 use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
-use super::archive::{changes, past, revert};
-use super::cluster::{members, roles, scrub, takeover};
-use super::copies::{backup, delta, digest, inspect, load, mirror, scheduled, undo};
+use super::archive::{past, revert};
+use super::call::{Call, Routed};
+use super::cluster::{members, scrub};
+use super::console;
+use super::copies::{backup, delta, inspect, load};
 use super::encode::reply::{self, JSON, PLAIN};
+use super::hrana::parse::Endpoint;
 use super::hrana::routes as hrana;
-use super::monitoring::{leading, metrics, overview, status};
-use super::params::Params;
-use super::sql::{analyze, history, query, statements};
-use super::{Api, console};
-use crate::auth;
-use crate::http::{Content, Method, Reply, Request};
+use super::monitoring::{health, metrics, overview, status};
+use super::sql::{analyze, statements, watch};
+use crate::auth::Needed::{self, All};
+use crate::auth::Permission::{
+    Backup, Execute, Join, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
+};
+use crate::http::{Content, Method, Reply};
+use crate::node::Step;
 use crate::stats::Stat;
 
-/// The permission that a route requires. Shown in `/status`, and enforced only with `-auth`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Permission {
-    None,
-    Execute,
-    Query,
-    QueryAndExecute,
-    /// `query` or `execute`. The route checks which one each statement needs.
-    ByStatement,
-    Backup,
-    BackupAndQuery,
-    BackupAndLoad,
-    Load,
-    Snapshot,
-    Join,
-    Remove,
-    Status,
-    LeaderOps,
-    Ready,
-    Ui,
-}
-
-impl Permission {
-    /// Returns the user permissions. All are required, except for `ByStatement`.
-    pub(super) const fn needed(self) -> &'static [auth::Permission] {
-        match self {
-            Self::None => &[],
-            Self::Execute => &[auth::Permission::Execute],
-            Self::Query => &[auth::Permission::Query],
-            Self::QueryAndExecute | Self::ByStatement => {
-                &[auth::Permission::Query, auth::Permission::Execute]
-            }
-            Self::Backup => &[auth::Permission::Backup],
-            Self::BackupAndQuery => &[auth::Permission::Backup, auth::Permission::Query],
-            Self::BackupAndLoad => &[auth::Permission::Backup, auth::Permission::Load],
-            Self::Load => &[auth::Permission::Load],
-            Self::Snapshot => &[auth::Permission::Snapshot],
-            Self::Join => &[auth::Permission::Join],
-            Self::Remove => &[auth::Permission::Remove],
-            Self::Status => &[auth::Permission::Status],
-            Self::LeaderOps => &[auth::Permission::LeaderOps],
-            Self::Ready => &[auth::Permission::Ready],
-            Self::Ui => &[auth::Permission::Ui],
-        }
-    }
-
-    pub(super) fn names(self) -> Vec<&'static str> {
-        if self == Self::ByStatement {
-            return vec!["query or execute"];
-        }
-        self.needed().iter().map(|one| one.name()).collect()
-    }
-}
+/// The route checks which of the two each statement needs.
+pub(super) const BY_STATEMENT: Needed<'static> = Needed::OneOf(&[Query, Execute]);
 
 /// A path pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,13 +50,14 @@ impl Path {
     }
 }
 
-type Answer = fn(&Api, &mut Request<'_>, &Params) -> Reply;
+type Answer = fn(&mut Call<'_, '_>) -> Routed;
 
 /// One endpoint and method.
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: Path,
-    pub(super) permission: Permission,
+    /// Shown in `/status`, and enforced only with `-auth`.
+    pub(super) permission: Needed<'static>,
     /// The request counter; `None` if there is none or the handler does the counting.
     pub(super) stat: Option<Stat>,
     /// Default for responses that set no content type.
@@ -111,30 +66,35 @@ pub(super) struct Route {
 }
 
 impl Route {
+    pub(super) fn permission_names(&self) -> Vec<&'static str> {
+        let All(needed) = self.permission else { return vec!["query or execute"] };
+        needed.iter().map(|one| one.name()).collect()
+    }
+
     /// Whether it reads or writes the database. The others are for monitoring and administration.
     pub(super) fn uses_database(&self) -> bool {
         self.path.text().starts_with("/db/")
             || matches!(self.path, Exact("/boot" | "/dump"))
-            || self.permission == Permission::ByStatement
+            || self.permission == BY_STATEMENT
     }
 
     /// Whether it checks a file or a script, or loads one.
-    pub(super) const fn is_load(&self) -> bool {
-        matches!(self.permission, Permission::Load | Permission::BackupAndLoad)
+    pub(super) fn is_load(&self) -> bool {
+        matches!(self.permission, All(needed) if needed.contains(&Load))
     }
 
     /// Whether it works on uploaded or archived files.
     pub(super) fn works_on_files(&self) -> bool {
         self.is_load()
             || self.method == Post && matches!(self.path, Exact("/db/delta" | "/db/mirror"))
-            || self.permission == Permission::Backup && self.path.text().starts_with("/db/archive")
+            || self.permission == All(&[Backup]) && self.path.text().starts_with("/db/archive")
     }
 }
 
 const fn route(
     method: Method,
     path: Path,
-    permission: Permission,
+    permission: Needed<'static>,
     answer: Answer,
     stat: Option<Stat>,
     content_type: Option<&'static str>,
@@ -145,73 +105,73 @@ const fn route(
 /// All routes, busiest first. As in rqlite, `/db/load` returns JSON labelled as plain text.
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
-    route(Post, Prefix("/db/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
-    route(Get, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
-    route(Post, Exact("/db/once/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
-    route(Post, Exact("/db/once/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
-    route(Post, Exact("/v2/pipeline"), Permission::ByStatement, hrana::pipeline, None, None),
-    route(Post, Exact("/v3/pipeline"), Permission::ByStatement, hrana::pipeline, None, None),
-    route(Post, Exact("/v3/cursor"), Permission::ByStatement, hrana::cursor, None, None),
-    route(Post, Exact("/v1/execute"), Permission::ByStatement, hrana::execute, None, None),
-    route(Post, Exact("/v1/batch"), Permission::ByStatement, hrana::batch, None, None),
-    route(Get, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
-    route(Post, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
-    route(Get, Prefix("/db/backup"), Permission::Backup, backup::backup, Some(Stat::Backups), None),
-    route(Head, Prefix("/db/backup"), Permission::Backup, backup::backup, None, None),
-    route(Post, Exact("/db/delta"), Permission::Backup, delta::delta, Some(Stat::Backups), None),
-    route(Get, Exact("/db/checksums"), Permission::Backup, delta::checksums, None, None),
-    route(Get, Exact("/db/mirror"), Permission::Backup, mirror::follow, None, None),
-    route(Post, Exact("/db/mirror"), Permission::Backup, mirror::compare, None, None),
-    route(Post, Exact("/db/patch"), Permission::Load, delta::patch, Some(Stat::Loads), Some(JSON)),
-    route(Get, Prefix("/db/digest"), Permission::Backup, digest::digest, Some(Stat::Digests), Some(JSON)),
-    route(Post, Prefix("/db/load"), Permission::Load, load::load, Some(Stat::Loads), Some(PLAIN)),
-    route(Get, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
-    route(Post, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
-    route(Post, Exact("/boot"), Permission::Load, load::boot, Some(Stat::Boots), None),
-    route(Post, Exact("/snapshot"), Permission::Snapshot, members::snapshot, Some(Stat::UserSnapshots), None),
-    route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
-    route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
-    route(Post, Exact("/repair/page"), Permission::Snapshot, scrub::offer_page, None, Some(JSON)),
-    route(Get, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
-    route(Post, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
-    route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
-    route(Get, Exact("/db/archive"), Permission::Backup, changes::changes, None, Some(JSON)),
-    route(Post, Exact("/db/archive/state"), Permission::Backup, past::state, None, Some(JSON)),
-    route(Post, Exact("/db/archive/query"), Permission::BackupAndQuery, past::query, None, Some(JSON)),
-    route(Post, Exact("/db/archive/restore"), Permission::BackupAndLoad, past::restore, Some(Stat::Loads), Some(JSON)),
-    route(Post, Exact("/db/archive/preview"), Permission::Backup, revert::preview, None, Some(JSON)),
-    route(Post, Exact("/db/archive/revert"), Permission::BackupAndLoad, revert::revert, Some(Stat::Loads), Some(JSON)),
-    route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
-    route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
-    route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
-    route(Post, Exact("/promote"), Permission::Join, roles::promote, None, None),
-    route(Post, Exact("/demote"), Permission::Remove, roles::demote, None, None),
-    route(Get, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
-    route(Post, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
-    route(Get, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
-    route(Post, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
-    route(Get, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Head, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),
-    route(Get, Prefix("/nodes"), Permission::Status, members::nodes, None, Some(JSON)),
-    route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),
-    route(Post, Exact("/leader"), Permission::LeaderOps, members::step_down, None, Some(JSON)),
-    route(Post, Exact("/clock"), Permission::LeaderOps, members::clock, None, None),
-    route(Get, Exact("/overview"), Permission::Status, overview::overview, None, Some(JSON)),
-    route(Get, Exact("/licenses"), Permission::Status, metrics::licenses, None, Some(PLAIN)),
-    route(Get, Exact("/debug/vars"), Permission::Status, metrics::vars, None, Some(JSON)),
-    route(Get, Exact("/metrics"), Permission::Status, metrics::metrics, None, Some(metrics::PROMETHEUS)),
-    route(Get, Prefix("/debug/pprof"), Permission::Status, no_profiles, None, None),
-    route(Get, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
-    route(Head, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
-    route(Get, Exact("/dump"), Permission::Backup, hrana::dump, Some(Stat::Backups), None),
-    route(Get, Exact("/health"), Permission::Ready, hrana::health, None, None),
-    route(Get, Exact("/version"), Permission::Status, hrana::version, None, None),
-    route(Get, Exact("/v2"), Permission::None, hrana::probe, None, None),
-    route(Get, Exact("/v3"), Permission::None, hrana::probe, None, None),
-    route(Get, Exact("/"), Permission::None, to_console, None, Some("text/html; charset=utf-8")),
+    route(Post, Prefix("/db/execute"), All(&[Execute]), statements::execute, None, Some(JSON)),
+    route(Get, Prefix("/db/query"), All(&[Query]), watch::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/query"), All(&[Query]), watch::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
+    route(Post, Exact("/db/once/execute"), All(&[Execute]), statements::execute, None, Some(JSON)),
+    route(Post, Exact("/db/once/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
+    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Pipeline), None, None),
+    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Pipeline), None, None),
+    route(Post, Exact("/v3/cursor"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Cursor), None, None),
+    route(Post, Exact("/v1/execute"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Execute), None, None),
+    route(Post, Exact("/v1/batch"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Batch), None, None),
+    route(Get, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
+    route(Post, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
+    route(Get, Prefix("/db/backup"), All(&[Backup]), backup::backup, Some(Stat::Backups), None),
+    route(Head, Prefix("/db/backup"), All(&[Backup]), backup::backup, None, None),
+    route(Post, Exact("/db/delta"), All(&[Backup]), delta::delta, Some(Stat::Backups), None),
+    route(Get, Exact("/db/checksums"), All(&[Backup]), delta::checksums, None, None),
+    route(Get, Exact("/db/mirror"), All(&[Backup]), delta::follow, None, None),
+    route(Post, Exact("/db/mirror"), All(&[Backup]), delta::compare, None, None),
+    route(Post, Exact("/db/patch"), All(&[Load]), delta::patch, Some(Stat::Loads), Some(JSON)),
+    route(Get, Prefix("/db/digest"), All(&[Backup]), scrub::digest, Some(Stat::Digests), Some(JSON)),
+    route(Post, Prefix("/db/load"), All(&[Load]), load::load, Some(Stat::Loads), Some(PLAIN)),
+    route(Get, Exact("/db/undo"), All(&[Load]), load::undo, None, Some(JSON)),
+    route(Post, Exact("/db/undo"), All(&[Load]), load::undo, None, Some(JSON)),
+    route(Post, Exact("/boot"), All(&[Load]), load::boot, Some(Stat::Boots), None),
+    route(Post, Exact("/snapshot"), All(&[Snapshot]), members::snapshot, Some(Stat::UserSnapshots), None),
+    route(Post, Exact("/scrub"), All(&[Snapshot]), scrub::scrub, None, Some(JSON)),
+    route(Post, Exact("/repair"), All(&[Snapshot]), scrub::repair, None, Some(JSON)),
+    route(Post, Exact("/repair/page"), All(&[Snapshot]), scrub::offer_page, None, Some(JSON)),
+    route(Get, Exact("/backups"), All(&[Backup]), past::backups, None, Some(JSON)),
+    route(Post, Exact("/backups"), All(&[Backup]), past::backups, None, Some(JSON)),
+    route(Get, Exact("/db/history"), All(&[Backup]), past::history, None, Some(JSON)),
+    route(Get, Exact("/db/archive"), All(&[Backup]), past::changes, None, Some(JSON)),
+    route(Post, Exact("/db/archive/state"), All(&[Backup]), past::state, None, Some(JSON)),
+    route(Post, Exact("/db/archive/query"), All(&[Backup, Query]), past::query, None, Some(JSON)),
+    route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), past::restore, Some(Stat::Loads), Some(JSON)),
+    route(Post, Exact("/db/archive/preview"), All(&[Backup]), revert::preview, None, Some(JSON)),
+    route(Post, Exact("/db/archive/revert"), All(&[Backup, Load]), revert::revert, Some(Stat::Loads), Some(JSON)),
+    route(Post, Exact("/db/inspect"), All(&[Load]), inspect::inspect, None, Some(JSON)),
+    route(Post, Exact("/reap"), All(&[Snapshot]), members::reap, Some(Stat::UserReaps), Some(JSON)),
+    route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),
+    route(Post, Exact("/promote"), All(&[Join]), |call| members::assign(call, true), None, None),
+    route(Post, Exact("/demote"), All(&[Remove]), |call| members::assign(call, false), None, None),
+    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::order(call, Step::Takeover), None, Some(JSON)),
+    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::order(call, Step::Takeover), None, Some(JSON)),
+    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, Step::Rejoin), None, Some(JSON)),
+    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, Step::Rejoin), None, Some(JSON)),
+    route(Get, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Head, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Get, Prefix("/status"), All(&[Status]), status::status, Some(Stat::StatusRequests), Some(JSON)),
+    route(Get, Prefix("/nodes"), All(&[Status]), members::nodes, None, Some(JSON)),
+    route(Get, Exact("/leader"), All(&[LeaderOps]), members::leader, None, Some(JSON)),
+    route(Post, Exact("/leader"), All(&[LeaderOps]), members::step_down, None, Some(JSON)),
+    route(Post, Exact("/clock"), All(&[LeaderOps]), members::clock, None, None),
+    route(Get, Exact("/overview"), All(&[Status]), overview::overview, None, Some(JSON)),
+    route(Get, Exact("/licenses"), All(&[Status]), metrics::licenses, None, Some(PLAIN)),
+    route(Get, Exact("/debug/vars"), All(&[Status]), metrics::vars, None, Some(JSON)),
+    route(Get, Exact("/metrics"), All(&[Status]), metrics::metrics, None, Some(metrics::PROMETHEUS)),
+    route(Get, Prefix("/debug/pprof"), All(&[Status]), no_profiles, None, None),
+    route(Get, Prefix("/console"), All(&[Ui]), console::console, Some(Stat::Ui), Some(JSON)),
+    route(Head, Prefix("/console"), All(&[Ui]), console::console, Some(Stat::Ui), Some(JSON)),
+    route(Get, Exact("/dump"), All(&[Backup]), hrana::dump, Some(Stat::Backups), None),
+    route(Get, Exact("/health"), All(&[Ready]), hrana::health, None, None),
+    route(Get, Exact("/version"), All(&[Status]), hrana::version, None, None),
+    route(Get, Exact("/v2"), All(&[]), hrana::probe, None, None),
+    route(Get, Exact("/v3"), All(&[]), hrana::probe, None, None),
+    route(Get, Exact("/"), All(&[]), to_console, None, Some("text/html; charset=utf-8")),
 ];
 
 /// Endpoints that need a leader, and so are forwarded.
@@ -261,24 +221,24 @@ pub(super) fn find(method: &Method, path: &str) -> Match {
     on_path.find(|route| route.method == *method).map_or(Match::WrongMethod(first), Match::Route)
 }
 
-fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
+fn to_console(call: &mut Call<'_, '_>) -> Routed {
     // libSQL's clients send their handshake here.
-    if request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
-        let (scheme, host) = (api.scheme(), request.header("Host").unwrap_or("HOST:PORT"));
+    if call.request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
+        let (scheme, host) =
+            (call.api.scheme(), call.request.header("Host").unwrap_or("HOST:PORT"));
         let sentence =
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
         // These clients show only the status.
         log::info!("a handshake was refused: {sentence}");
-        return reply::text(400, &sentence);
+        return Ok(reply::text(400, &sentence));
     }
-    let mut reply = reply::redirect(302, "console/".to_owned());
-    reply.content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
-    reply
+    let content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
+    Ok(Reply { content, ..reply::redirect(302, "console/".to_owned()) })
 }
 
 /// Rejects pprof requests, which are specific to the Go runtime.
-fn no_profiles(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb")
+fn no_profiles(_: &mut Call<'_, '_>) -> Routed {
+    Ok(reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb"))
 }
 
 #[cfg(test)]
@@ -346,13 +306,13 @@ mod tests {
             let same = ROUTES.iter().filter(|other| other.path == route.path);
             assert!(same.into_iter().all(|other| other.permission == route.permission));
         }
-        let open = ROUTES.iter().filter(|route| route.permission == Permission::None);
+        let open = ROUTES.iter().filter(|route| route.permission == All(&[]));
         assert_eq!(open.map(|route| route.path.text()).collect::<Vec<_>>(), ["/v2", "/v3", "/"]);
     }
 
     #[test]
     fn statements_that_may_write_need_both_permissions() {
         let Match::Route(route) = find(&Post, "/db/request") else { panic!("no such route") };
-        assert_eq!(route.permission.names(), ["query", "execute"]);
+        assert_eq!(route.permission_names(), ["query", "execute"]);
     }
 }

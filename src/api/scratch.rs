@@ -3,15 +3,15 @@
 //! Requests take turns, so the disk never holds two. A state stays for the next request. While it
 //! does, the thread `scratch` removes it as soon as it is idle or the node needs the room.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::encode::errors::Failure;
+use crate::db::readers::Gone;
 use crate::db::upload::Room;
 use crate::os;
 use crate::past::Point;
@@ -35,14 +35,14 @@ const BUSY: &str = "the node is busy with another past state or dry run: try aga
 
 /// A database that was rebuilt from the archive.
 #[derive(Clone)]
-pub(super) struct State {
+pub(super) struct Rebuilt {
     pub(super) timeline: String,
     pub(super) point: Point,
     pub(super) file: PathBuf,
 }
 
 struct Kept {
-    state: State,
+    state: Rebuilt,
     used: Instant,
     /// Dropping it ends the thread.
     _sweeping: Sender<()>,
@@ -69,12 +69,9 @@ impl Scratch {
         directory: &Path,
         free_bytes_min: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let scratch = Arc::new(Self {
-            directory: directory.to_owned(),
-            free_bytes_min: Box::new(free_bytes_min),
-            folder: directory.join(FOLDER),
-            free: bounded(1),
-        });
+        let (directory, folder) = (directory.to_owned(), directory.join(FOLDER));
+        let free_bytes_min = Box::new(free_bytes_min);
+        let scratch = Arc::new(Self { directory, free_bytes_min, folder, free: bounded(1) });
         drop(Turn { scratch: Arc::clone(&scratch), kept: None });
         scratch
     }
@@ -111,7 +108,7 @@ impl Drop for Scratch {
 
 impl Turn {
     /// Returns the kept state if it is the one after this entry.
-    pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<State> {
+    pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<Rebuilt> {
         let Kept { state, used, .. } = self.kept.as_mut()?;
         *used = os::now();
         (state.timeline == timeline && state.point.entry == entry).then(|| state.clone())
@@ -120,7 +117,7 @@ impl Turn {
     /// Runs `work` in the emptied folder. Calls `halt` if the disk gets full or the client leaves.
     pub(super) fn fill<T>(
         &mut self,
-        is_gone: impl Fn() -> bool + Send + 'static,
+        is_gone: Gone,
         halt: impl FnOnce() + Send + 'static,
         work: impl FnOnce(&Room) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -150,7 +147,7 @@ impl Turn {
     }
 
     /// Keeps the folder, which holds this state, for later turns.
-    pub(super) fn keep(&mut self, state: State) -> Result<(), Failure> {
+    pub(super) fn keep(&mut self, state: Rebuilt) -> Result<(), Failure> {
         let ((sweeping, ended), scratch) = (bounded(0), Arc::downgrade(&self.scratch));
         let sweep = move || {
             while ended.recv_timeout(SWEEP_EVERY) == Err(RecvTimeoutError::Timeout)
@@ -198,8 +195,8 @@ mod tests {
         let scratch = Scratch::new(directory.path(), || 0);
         let mut turn = scratch.turn(Duration::ZERO).unwrap();
         assert_eq!(scratch.turn(Duration::ZERO).err(), Some(Failure::Busy(BUSY.into())));
-        let file = turn.fill(|| false, || (), |room| Ok(room.folder.clone())).unwrap();
-        let state = State { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
+        let file = turn.fill(Arc::new(|| false), || (), |room| Ok(room.folder.clone())).unwrap();
+        let state = Rebuilt { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
         // Without the thread, nobody else takes a turn.
         turn.kept = Some(Kept { state, used: os::now(), _sweeping: bounded(0).0 });
         let found = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| turn.find(name, at).is_some());
@@ -216,10 +213,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let turn =
             |min: u64| Scratch::new(directory.path(), move || min).turn(Duration::ZERO).unwrap();
-        let refused = turn(u64::MAX).fill(|| false, || (), |_| Ok(()));
+        let refused = turn(u64::MAX).fill(Arc::new(|| false), || (), |_| Ok(()));
         assert!(matches!(refused, Err(Failure::NoRoom(_))));
         let (halt, halted) = bounded(1);
-        let done = turn(0).fill(|| true, move || halt.send(()).unwrap(), |_| Ok(halted.recv()));
+        let done =
+            turn(0).fill(Arc::new(|| true), move || halt.send(()).unwrap(), |_| Ok(halted.recv()));
         assert_eq!(done, Ok(Ok(())));
     }
 }

@@ -1,13 +1,23 @@
-//! What the archive and the backups need to know of the cluster.
+//! The archive's view of its node: whether it leads, what its clock did, and which log it must
+//! keep.
+//!
+//! The clock is watched because the entries show a step back only as far as the last one before it.
+//! The idle time between that entry and the step occurs twice too.
 
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::node::{Handle, ReadError};
+use crate::os;
+use crate::past::index::Setback;
 
 /// Timeout for a majority to confirm this node's leadership.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
+
+/// A smaller step back is not a clock's: two threads stamp entries just before they are appended.
+pub(super) const SETBACK_MIN_MS: i64 = 1000;
 
 /// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
 pub trait Peers: Send + Sync {
@@ -42,4 +52,77 @@ pub(crate) fn confirm_lead(node: &Handle) -> Result<u64, NotLeading> {
         ReadError::TimedOut => NotLeading::Unconfirmed,
         _ => NotLeading::Deposed,
     })
+}
+
+/// The times that the clock has shown since its last step, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shown {
+    first: i64,
+    last: i64,
+    /// When it showed `last`, and the last entry by then.
+    at: Instant,
+    entry: u64,
+}
+
+impl Shown {
+    pub(super) fn now(node: &Handle) -> Self {
+        let time = os::unix_milliseconds();
+        Self::new(time, os::now(), node.progress().1)
+    }
+
+    const fn new(time: i64, at: Instant, entry: u64) -> Self {
+        Self { first: time, last: time, at, entry }
+    }
+
+    /// Takes the next look at the clock. Returns the times that it will show again.
+    pub(super) fn follow(&mut self, now: Self) -> Option<Setback> {
+        let passed = os::milliseconds(now.at.saturating_duration_since(self.at));
+        let expected = self.last.saturating_add(passed);
+        let before = std::mem::replace(self, now);
+        if expected.abs_diff(now.last) <= SETBACK_MIN_MS.unsigned_abs() {
+            self.first = before.first;
+            return None;
+        }
+        let to = now.last.max(before.first);
+        (to < expected).then_some(Setback { entry: before.entry + 1, from: expected, to })
+    }
+}
+
+/// The last entry of each archive. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Progress(Arc<Mutex<Vec<u64>>>);
+
+impl Progress {
+    pub(crate) fn new(archives: usize) -> Self {
+        Self(Arc::new(Mutex::new(vec![0; archives])))
+    }
+
+    /// Lets the node drop the entries that all archives have.
+    pub(super) fn note(&self, number: usize, archived: u64, node: &Handle) {
+        let mut all = os::lock(&self.0);
+        all[number] = archived;
+        node.keep_log_after(all.iter().copied().fold(archived, u64::min));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_times_that_were_shown_occur_twice() {
+        let (begin, hour) = (Instant::now(), 3_600_000);
+        let look = |time, hours| Shown::new(time, begin + Duration::from_hours(hours), 7);
+        let mut shown = look(0, 0);
+        assert_eq!(shown.follow(look(2 * hour, 2)), None);
+        assert_eq!(
+            shown.follow(look(hour, 2)),
+            Some(Setback { entry: 8, from: 2 * hour, to: hour })
+        );
+        assert_eq!(shown.follow(look(9000 * hour, 2)), None, "a step forward");
+        let again = Setback { entry: 8, from: 9001 * hour, to: 9000 * hour };
+        assert_eq!(shown.follow(look(2 * hour, 3)), Some(again));
+    }
 }

@@ -13,6 +13,7 @@ use super::cluster::Peers;
 use super::status::SharedStatus;
 use crate::node::Handle;
 use crate::os::{self, Worker};
+use crate::stop::Stop;
 
 /// Interval between checks of the progress, and between questions to the leader.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -29,16 +30,37 @@ const ATTEMPTS: u32 = 2;
 /// How much later the leader may get the signal when a whole cluster is stopped.
 const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
-pub(super) struct Drain {
+/// The running thread. Dropping this sends the last entries and ends it.
+pub(crate) struct Archiving {
+    pub(super) stop: Stop,
+    pub(super) worker: Worker,
     pub(super) node: Handle,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) status: SharedStatus,
     pub(super) has_given_up: bool,
 }
 
-impl Drain {
+impl Drop for Archiving {
+    fn drop(&mut self) {
+        self.worker.stop();
+        // A target that hangs must not keep the node from stopping. The worker then waits again.
+        self.stop.set();
+    }
+}
+
+impl Archiving {
+    /// Sends the newest entries without waiting for the interval.
+    pub(crate) fn send_now(&self) {
+        self.worker.wake();
+    }
+
+    /// Whether a wait for this archive is likely to be in vain.
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.status.with(|status| status.alarm().is_some())
+    }
+
     /// Waits until the entries applied so far can be restored, or `is_hurried` says yes.
-    pub(super) fn wait(&mut self, archiver: &Worker, is_hurried: &mut dyn FnMut() -> bool) {
+    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
         self.status.with(|status| status.is_stopping = true);
         if self.has_given_up {
             return;
@@ -47,7 +69,7 @@ impl Drain {
             return self.stand_by(is_hurried);
         }
         self.status.with(|status| status.is_draining = true);
-        if let Err(why) = self.lead(archiver, is_hurried) {
+        if let Err(why) = self.lead(is_hurried) {
             self.has_given_up = true;
             if self.node.is_empty() != Ok(true) {
                 log::error!(
@@ -59,11 +81,7 @@ impl Drain {
         self.status.with(|status| status.is_draining = false);
     }
 
-    fn lead(
-        &self,
-        archiver: &Worker,
-        is_hurried: &mut dyn FnMut() -> bool,
-    ) -> Result<(), Undrained> {
+    fn lead(&self, is_hurried: &mut dyn FnMut() -> bool) -> Result<(), Undrained> {
         let (goal, began) = (self.node.progress().1, os::now());
         let (mut moved, mut reached, mut attempts, mut has_told) = (began, 0, 0, false);
         while !self.status.with(|status| status.can_restore(goal)) {
@@ -79,7 +97,7 @@ impl Drain {
                     attempts += 1;
                     // Both threads now try again without their pauses.
                     self.status.with(|it| (it.error, it.has_backup_failed) = (None, false));
-                    archiver.wake();
+                    self.send_now();
                 }
             }
             let is_copying = needs_copy && self.status.with(|status| status.is_copying);

@@ -1,4 +1,4 @@
-//! Tells a target that is away from one that has no archive of this cluster yet.
+//! Opens the archive on the leader, and tells a target that is away from one that has none yet.
 //!
 //! A bare mount point, or a command that hides its errors, looks like an empty target. So each
 //! node remembers the cluster's timeline, and a leader that does not find it waits for it.
@@ -9,21 +9,24 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::settings::Settings;
-use crate::hex;
-use crate::os;
+use super::status::{Settings, SharedStatus};
 use crate::past::index::Index;
 use crate::past::log_file::Defect;
 use crate::past::store::{ArchiveError, Flaw, Store, TIMELINES};
+use crate::past::{Archive, Moment};
 use crate::places::memory::{Fact, Memory};
+use crate::stop::Stop;
+use crate::{hex, os};
 
 /// How long a leader waits. It covers the restart of a file server. A new disk or an emptied
 /// bucket must get an archive even if nobody reads the alarm.
 const AWAY_MAX: Duration = Duration::from_hours(1);
 
+const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet. Try again soon";
+
 pub(super) struct Presence {
     /// Identifies the target without showing its settings.
-    key: String,
+    pub(super) key: String,
     memory: Memory,
     /// Commands see names without the archive's folder.
     is_flat: bool,
@@ -38,10 +41,6 @@ impl Presence {
         let key = hex::encode(&Sha256::digest(address.to_string()));
         let is_flat = settings.address.kind == "exec";
         Self { memory: Memory::new(folder, key.clone()), key, is_flat, missed_since: None }
-    }
-
-    pub(super) fn key(&self) -> &str {
-        &self.key
     }
 
     pub(super) fn remember(&mut self, timeline: &str) {
@@ -89,4 +88,27 @@ impl Presence {
              after an hour, or at once if you {way}"
         )))
     }
+}
+
+impl SharedStatus {
+    /// The name of the timeline that this node writes, once it has a copy.
+    pub(crate) fn timeline(&self) -> Result<String, ArchiveError> {
+        let (timeline, error) = self.with(|status| {
+            let index = status.index.as_ref().filter(|index| !index.bases.is_empty());
+            (index.map(|index| index.timeline.clone()), status.error.clone())
+        });
+        timeline.ok_or_else(|| unreadable(error.as_deref().unwrap_or(NOT_READY)))
+    }
+
+    /// Reads a timeline from the configured target. `stop` ends all work on the result.
+    pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+        let settings = self.with(|status| status.settings.clone());
+        let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
+        let store = Store::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
+        Ok(Archive::pick(Archive::all(&store, Some(timeline), stop)?, Moment::Latest)?)
+    }
+}
+
+fn unreadable(why: impl std::fmt::Display) -> ArchiveError {
+    ArchiveError::Target(format!("cannot read the archive: {why}"))
 }

@@ -1,13 +1,14 @@
-//! The state that the archive's thread shares with the backup thread, `/status` and `/metrics`.
+//! The archive's settings, and the state that its thread shares with the other threads.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::settings::Settings;
+use crate::encrypt::Keys;
 use crate::past::index::{Base, Index, Proof};
 use crate::past::store::Flaw;
+use crate::places::Address;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled copy is taken even if they changed nothing.
@@ -15,7 +16,7 @@ const ENTRIES_WITHOUT_COPY_MAX: u64 = 10_000;
 
 const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent messages between threads")]
 pub(crate) struct Status {
     /// Where the archive is.
@@ -56,7 +57,7 @@ pub(crate) struct Status {
 }
 
 /// The status of the archive, if there is one. Clones share it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct SharedStatus(Option<Arc<Mutex<Status>>>);
 
 impl SharedStatus {
@@ -151,15 +152,13 @@ impl Status {
     /// The newest proof that was tried, with the name of its copy.
     fn proof(&self) -> Option<(&str, &Proof)> {
         let mut bases = self.index.as_ref()?.bases.iter().rev();
-        bases
-            .find(|base| base.proof != Proof::Untried)
-            .map(|base| (base.name.as_str(), &base.proof))
+        let tried = bases.find(|base| base.proof != Proof::Untried)?;
+        Some((&tried.name, &tried.proof))
     }
 
     /// Whether a proof has failed because this copy is damaged.
     pub(crate) fn blames(&self, name: &str) -> bool {
-        let mut bases = self.index.iter().flat_map(|index| &index.bases);
-        bases.any(|base| matches!(&base.proof, Proof::Failed(why) if Flaw::blames(why, name)))
+        self.index.iter().any(|index| Flaw::is_blamed(index, name))
     }
 
     /// The ranges of entries that cannot be restored: from a break up to the next copy.
@@ -212,13 +211,10 @@ impl Status {
     pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         let (entries, gaps) = (self.applied.saturating_sub(self.archived), self.gaps().len());
         let has_failed = matches!(self.proof(), Some((_, Proof::Failed(_))));
+        let seconds = self.lag().as_secs();
         vec![
             ("archive_lag_entries", "Applied entries that the archive lacks.", entries),
-            (
-                "archive_lag_seconds",
-                "How long the oldest of them has waited.",
-                self.lag().as_secs(),
-            ),
+            ("archive_lag_seconds", "How long the oldest of them has waited.", seconds),
             ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
             ("archive_proof_failed", "1 if the archive failed its last proof.", has_failed.into()),
         ]
@@ -228,6 +224,21 @@ impl Status {
 /// The earliest entry from which the log reaches the newest one.
 fn needed(index: &Index) -> u64 {
     index.breaks.last().map_or(0, |found| found.last).max(index.expired)
+}
+
+#[derive(Clone)]
+pub(crate) struct Settings {
+    /// The interval at which entries are sent.
+    pub(crate) every: Duration,
+    pub(crate) proves: bool,
+    /// Whether the log is removed together with its copies.
+    pub(crate) expires: bool,
+    /// Bytes of disk space to leave free.
+    pub(crate) min_free: u64,
+    pub(crate) address: Address,
+    pub(crate) keys: Keys,
+    /// Its position among the node's archives.
+    pub(crate) number: usize,
 }
 
 #[cfg(test)]

@@ -1,23 +1,19 @@
 //! The `archive` thread. On the leader it sends the log and starts proofs. On a follower it learns
 //! how much of the log the node must keep in case it becomes the leader.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
-use super::clock::Shown;
-use super::cluster::{Peers, is_on_duty};
-use super::drain::{self, Drain};
+use super::cluster::{Peers, Progress, Shown, is_on_duty};
+use super::drain::{self, Archiving};
 use super::presence::Presence;
-use super::progress::Progress;
-use super::settings::Settings;
-use super::status::SharedStatus;
+use super::status::{Settings, SharedStatus};
 use super::writer::{WriteError, Writer, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
@@ -47,39 +43,6 @@ const PROOF_FOLDER: &str = "proof";
 
 /// Disk space for a proof besides the database: its WAL and one detached body.
 const PROOF_BYTES: u64 = 256 << 20;
-
-/// The running thread. Dropping this sends the last entries and ends it.
-pub(crate) struct Archiving {
-    stop: Stop,
-    /// Waking it makes it send at once.
-    worker: Worker,
-    drain: Drain,
-}
-
-impl Archiving {
-    /// Sends the newest entries without waiting for the interval.
-    pub(crate) fn send_now(&self) {
-        self.worker.wake();
-    }
-
-    /// Whether a wait for this archive is likely to be in vain.
-    pub(crate) fn has_alarm(&self) -> bool {
-        self.drain.status.with(|status| status.alarm().is_some())
-    }
-
-    /// Waits until the archive can restore all writes so far, or `is_hurried` says yes.
-    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
-        self.drain.wait(&self.worker, is_hurried);
-    }
-}
-
-impl Drop for Archiving {
-    fn drop(&mut self) {
-        self.worker.stop();
-        // A target that hangs must not keep the node from stopping. The worker then waits again.
-        self.stop.set();
-    }
-}
 
 /// A running proof and its two copies.
 type Proving = (JoinHandle<Result<(), ArchiveError>>, [Base; 2]);
@@ -121,16 +84,11 @@ pub(crate) fn start(
     progress: &Progress,
 ) -> io::Result<Option<Archiving>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
-    let drain = Drain {
-        node: node.clone(),
-        peers: Arc::clone(&peers),
-        status: status.clone(),
-        has_given_up: false,
-    };
     let mut archiver = Archiver::new(settings, status, folder, node, peers, progress.clone())?;
-    let stop = archiver.stop.clone();
+    let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
+    let (node, status) = (node.clone(), status.clone());
     let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| archiver.run(sleeper))?;
-    Ok(Some(Archiving { stop, worker, drain }))
+    Ok(Some(Archiving { stop, worker, node, peers, status, has_given_up: false }))
 }
 
 impl Archiver {
@@ -147,7 +105,7 @@ impl Archiver {
         let store = Store::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
         let presence = Presence::new(&settings, &target.describe(), folder);
-        status.with(|status| presence.key().clone_into(&mut status.key));
+        status.with(|status| presence.key.clone_into(&mut status.key));
         Ok(Self {
             store,
             target,
@@ -207,7 +165,7 @@ impl Archiver {
 
     fn follow_catalogue(&mut self) -> Result<(), WriteError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        let copies = self.status.with(|status| status.copies_of(&writer.index().timeline));
+        let copies = self.status.with(|status| status.copies_of(&writer.index.timeline));
         let Some(copies) = copies else { return Ok(()) };
         writer.follow_catalogue(&copies, self.status.with(|status| status.retired))
     }
@@ -219,7 +177,7 @@ impl Archiver {
             // The writer stays for the last upload, because the successor may be stopping too.
             return;
         }
-        self.writer.take_if(|writer| !is_leading || writer.term() != term);
+        self.writer.take_if(|writer| !is_leading || writer.term != term);
         self.publish();
         if !is_leading {
             self.status.with(|status| status.error = None);
@@ -236,7 +194,7 @@ impl Archiver {
             if self.status.with(|status| status.error.is_none()) {
                 log::warn!("cannot archive the log at {}: {why}", self.target.describe());
             }
-            self.writer.take_if(|writer| writer.is_orphaned());
+            self.writer.take_if(|writer| writer.is_orphaned);
             self.retry_at = os::now() + self.settings.every.min(RETRY_MAX);
             self.due = self.retry_at;
         }
@@ -251,14 +209,14 @@ impl Archiver {
     fn publish(&self) {
         let (writer, applied) = (self.writer.as_ref(), self.node.progress().1);
         let archived = self.status.with(|status| {
-            if status.index.as_ref() != writer.map(Writer::saved) {
-                status.index = writer.map(Writer::saved).cloned();
+            if status.index.as_ref() != writer.map(|it| &it.saved) {
+                status.index = writer.map(|it| &it.saved).cloned();
             }
             if writer.is_none() {
                 status.retired = 0;
             }
             status.lag_max = self.settings.every.saturating_add(SEND_MAX);
-            status.archived = writer.map_or(status.archived, Writer::archived);
+            status.archived = writer.map_or(status.archived, |it| it.archived);
             status.applied = applied;
             let since = status.behind_since.unwrap_or_else(os::now);
             status.behind_since = (status.archived < applied).then_some(since);
@@ -273,10 +231,10 @@ impl Archiver {
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
         let cluster = self.node.cluster();
-        let question = json!({ "target": self.presence.key() });
+        let question = json!({ "target": self.presence.key });
         let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
         let Some(Ok(answer)) = answer else { return };
-        let is_same_target = answer["target"] == self.presence.key();
+        let is_same_target = answer["target"] == self.presence.key;
         if let Some(timeline) = answer["timeline"].as_str().filter(|_| is_same_target) {
             self.presence.remember(timeline);
         }
@@ -304,7 +262,7 @@ impl Archiver {
         }
         // This comes first, because it can make room at a full target.
         let updated = self.update_index();
-        let archived = self.writer.as_ref().map_or(0, Writer::archived);
+        let archived = self.writer.as_ref().map_or(0, |it| it.archived);
         if os::now() >= self.due || self.node.has_load_after(archived) {
             self.due = os::now() + self.settings.every;
             self.send()?;
@@ -333,7 +291,7 @@ impl Archiver {
     /// Sends all entries that are applied now.
     fn send(&mut self) -> Result<(), WriteError> {
         let (began, (applied, lineage)) = (os::now(), self.node.lineage());
-        while let Some(writer) = self.writer.as_mut().filter(|it| it.archived() < applied) {
+        while let Some(writer) = self.writer.as_mut().filter(|it| it.archived < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
             if let Some(free) = free.filter(|free| *free < self.settings.min_free) {
@@ -376,7 +334,7 @@ impl Archiver {
                 }
                 Err(why) => {
                     log::warn!("cannot prove the archive now: {why}");
-                    (unproven, self.prove_at) = (Some(why.into()), os::now() + PROOF_RETRY);
+                    (unproven, self.prove_at) = (Some(why.to_string()), os::now() + PROOF_RETRY);
                 }
             }
             self.status.with(|status| status.unproven = unproven);
@@ -390,7 +348,7 @@ impl Archiver {
         let is_wanted = is_possible && !self.status.with(|status| status.is_stopping);
         let is_due = is_wanted && self.proof.is_none() && os::now() >= self.prove_at;
         let Some(writer) = self.writer.as_ref().filter(|_| is_due) else { return Ok(()) };
-        let Some(pair) = writer.index().unproven(writer.archived()) else { return Ok(()) };
+        let Some(pair) = writer.index.unproven(writer.archived) else { return Ok(()) };
         let is_locked = self.locked.as_ref() == Some(&pair[1].name);
         if is_locked || !self.status.with(|status| status.lists(&pair[0])) {
             return Ok(());
@@ -399,7 +357,7 @@ impl Archiver {
         let (bytes, left) =
             (self.status.with(|status| status.newest_bytes), self.settings.min_free);
         let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
-        let archive = Archive::new(&self.store, writer.index().clone(), &self.stop).leaving(left);
+        let archive = Archive::new(&self.store, writer.index.clone(), &self.stop).leaving(left);
         let work = move || prove(&archive, &copies, &folder, needed);
         self.proof = Some((os::spawn("proof", work)?, pair.clone()));
         Ok(())
@@ -474,7 +432,7 @@ mod tests {
             std::thread::sleep(Duration::from_millis(5));
         }
         archiver.lead().unwrap();
-        let timeline = archiver.writer.as_ref().unwrap().index().timeline.clone();
+        let timeline = archiver.writer.as_ref().unwrap().index.timeline.clone();
         let catalogue = |copies: &[Base]| {
             let copies = copies.iter().map(|copy| (timeline.clone(), copy.clone()));
             status.with(|status| status.copies = Some(copies.collect()));

@@ -11,15 +11,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::clock::SETBACK_MIN_MS;
-use super::cluster::{NotLeading, confirm_lead};
+use super::cluster::{NotLeading, SETBACK_MIN_MS, confirm_lead};
 use super::expiry;
 use super::presence::Presence;
 use crate::db::lineage::Lineage;
 use crate::encrypt::WasEncrypted;
-use crate::node::{Fork, Handle};
+use crate::node::{Fork, Handle, body_of};
 use crate::past::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback, Takeover};
-use crate::past::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load, time_of};
+use crate::past::log_file::{self, Defect, Summary, ZSTD_LEVEL, is_load, time_of};
 use crate::past::store::{ArchiveError, Flaw, Store};
 use crate::places::PlaceError;
 use crate::places::throttle::Metered;
@@ -103,16 +102,17 @@ pub(super) struct Writer {
     store: Store,
     node: Handle,
     stop: Stop,
-    term: u64,
+    pub(super) term: u64,
     opened_at: Instant,
     /// The writer's age and last entry when it last read the index back.
     checked: (Duration, u64),
-    is_orphaned: bool,
-    index: Index,
+    /// It must give way to a new writer, which continues from the target's index.
+    pub(super) is_orphaned: bool,
+    pub(super) index: Index,
     /// The index as the target has it.
-    saved: Index,
+    pub(super) saved: Index,
     /// The last entry that the target has, or that a recorded gap covers.
-    archived: u64,
+    pub(super) archived: u64,
     /// The last entry whose time was looked at, and that time.
     timed: (u64, i64),
     /// The entries of the last run's pieces.
@@ -176,27 +176,6 @@ impl Writer {
         }
         presence.remember(&writer.index.timeline);
         Ok(writer)
-    }
-
-    pub(super) fn index(&self) -> &Index {
-        &self.index
-    }
-
-    pub(super) fn saved(&self) -> &Index {
-        &self.saved
-    }
-
-    pub(super) fn archived(&self) -> u64 {
-        self.archived
-    }
-
-    pub(super) fn term(&self) -> u64 {
-        self.term
-    }
-
-    /// Whether this writer must give way to a new one, which continues from the target's index.
-    pub(super) fn is_orphaned(&self) -> bool {
-        self.is_orphaned
     }
 
     /// Fails if the target has another index, with which readers may not find this run. A former
@@ -307,7 +286,7 @@ impl Writer {
 
     /// Removes the pieces of the last merged file. A failure must not hold up the log.
     pub(super) fn remove_pieces(&mut self) {
-        if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes() {
+        if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes {
             return;
         }
         let is_merged = |run: &&Run| !run.files.is_empty() && run.pieces_of(0).is_some();
@@ -341,7 +320,7 @@ impl Writer {
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);
-        self.index.breaks.sort_by_key(|known| known.last);
+        crate::sorting::by_key(&mut self.index.breaks, |known| known.last);
         self.save()
     }
 
@@ -389,7 +368,7 @@ impl Writer {
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&copy.name, retired);
                 self.index.bases.push(copy.clone());
-                self.index.bases.sort_by_key(Base::entry);
+                crate::sorting::by_key(&mut self.index.bases, Base::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {
@@ -419,7 +398,7 @@ impl Writer {
             return Ok(());
         }
         // Where others remove the files, each step would only cost a version of the index.
-        let most = if self.store.removes() { REMOVED_AT_ONCE } else { usize::MAX };
+        let most = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
         if expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most {
             self.cleared = expired;
         }
@@ -429,10 +408,10 @@ impl Writer {
 
 /// Describes the last takeover of this node's cluster, if there was one.
 fn takeover_of(node: &Handle, store: &Store) -> Result<Option<Takeover>, ArchiveError> {
-    let Some(Fork { history, last, unix_ms }) = node.fork() else { return Ok(None) };
+    let Some(Fork { history, last, unix_ms }) = node.desk().fork() else { return Ok(None) };
     let prefix = format!("{history}-");
     let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
-    Ok(Some(Takeover { unix_ms, replaces: node.replaced_histories(), parent, last }))
+    Ok(Some(Takeover { unix_ms, replaces: node.desk().replaced_histories(), parent, last }))
 }
 
 /// Whether the target returns something else than an index under its name.
@@ -469,11 +448,8 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
     }
     let archived = last.as_ref().map_or(index.expired, |file| file.last);
     let newest = index.bases.last().map_or(0, Base::entry).max(archived);
-    let own = node
-        .applied_entries(archived, 0)
-        .map_err(WriteError::Node)?
-        .into_iter()
-        .find(|own| own.id.index == archived);
+    let own = node.applied_entries(archived, 0).map_err(WriteError::Node)?;
+    let own = own.into_iter().find(|own| own.id.index == archived);
     let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.
     let lineage = node.lineage().1.stretches;

@@ -7,7 +7,7 @@ use super::roster::Roster;
 pub(crate) fn users(data: &[u8]) {
     if let Ok(roster) = Roster::read(data) {
         assert!(roster.find(b"*").is_none(), "everybody is nobody in particular");
-        assert_eq!(roster.len() == 0, roster.decoy().is_none(), "whom a stranger is taken for");
+        assert_eq!(roster.len() == 0, roster.decoy.is_none(), "whom a stranger is taken for");
     }
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(stored) = Stored::read(text)

@@ -10,10 +10,8 @@
 //! | `roster` | parses and validates the users file |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
-//! | `generation` | caches verified passwords |
-//! | `throttle` | delays responses to wrong passwords |
-//! | `turns` | limits concurrent password checks |
-//! | `users` | checks requests and reloads the file |
+//! | `turns` | limits concurrent password checks; delays responses to wrong passwords |
+//! | `users` | checks requests and reloads the file; caches verified passwords |
 //!
 //! Invariants:
 //! * No password, and nothing derived from one, appears in an error, a log line or `Debug`.
@@ -31,15 +29,14 @@
 mod credentials;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod generation;
 mod password;
 mod permission;
 mod roster;
-mod throttle;
 mod turns;
 mod users;
 
 pub use credentials::Credentials;
 pub use password::{HashError, Scheme, hash};
 pub use permission::{Needed, Permission};
+pub(crate) use users::CLOSED;
 pub use users::{State, Users, Verdict};

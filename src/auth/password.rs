@@ -54,10 +54,7 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
         Scheme::Argon2id => {
             let params = Params::DEFAULT;
             let mut output = [0; Params::DEFAULT_OUTPUT_LEN];
-            let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params.clone());
-            argon2
-                .hash_password_into(password.as_bytes(), &salt, &mut output)
-                .map_err(|_| NO_MEMORY)?;
+            argon2id(params.clone(), password.as_bytes(), &salt, &mut output)?;
             let whole = PasswordHash {
                 algorithm: ARGON2ID_IDENT,
                 version: Some(Version::V0x13.into()),
@@ -85,18 +82,6 @@ pub(super) enum Stored {
     Plain(Box<str>),
     Argon2id(Box<PasswordHash>),
     Bcrypt { cost: u32, salt: [u8; SALT_BYTES], hash: Box<[u8]> },
-}
-
-impl Stored {
-    /// What only a reader of the users file can know.
-    pub(super) fn proof(&self) -> String {
-        let stored = match self {
-            Self::Plain(text) => text.as_bytes().to_vec(),
-            Self::Argon2id(hash) => hash.to_string().into_bytes(),
-            Self::Bcrypt { salt, hash, .. } => [&salt[..], hash].concat(),
-        };
-        crate::hex::encode(&Sha256::new_with_prefix("voucher").chain_update(stored).finalize())
-    }
 }
 
 /// Why a stored password cannot be used. It never quotes the password.
@@ -144,6 +129,16 @@ impl Stored {
         Ok(Self::Plain(text.into()))
     }
 
+    /// What only a reader of the users file can know.
+    pub(super) fn proof(&self) -> String {
+        let stored = match self {
+            Self::Plain(text) => text.as_bytes().to_vec(),
+            Self::Argon2id(hash) => hash.to_string().into_bytes(),
+            Self::Bcrypt { salt, hash, .. } => [&salt[..], hash].concat(),
+        };
+        crate::hex::encode(&Sha256::new_with_prefix("voucher").chain_update(stored).finalize())
+    }
+
     /// Returns the hash algorithm, or `None` for plain text.
     pub(super) fn scheme(&self) -> Option<Scheme> {
         match self {
@@ -171,22 +166,22 @@ impl Stored {
                     return Ok(false);
                 };
                 let mut output = vec![0; hash.len()];
-                let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
-                argon2
-                    .hash_password_into(password, salt.as_ref(), &mut output)
-                    .map_err(|_| NO_MEMORY)?;
+                argon2id(params, password, salt.as_ref(), &mut output)?;
                 Ok(output.ct_eq(hash.as_bytes()).into())
             }
             Self::Bcrypt { cost, salt, hash } => {
-                let end = password.len().min(BCRYPT_BYTES_MAX + 1);
-                let mut ended = password[..end].to_vec();
-                ended.push(0);
-                ended.truncate(BCRYPT_BYTES_MAX + 1);
+                let ended =
+                    Vec::from_iter(password.iter().copied().chain([0]).take(BCRYPT_BYTES_MAX + 1));
                 let output = bcrypt::bcrypt(*cost, *salt, &ended);
                 Ok(output[..hash.len()].ct_eq(hash).into())
             }
         }
     }
+}
+
+fn argon2id(params: Params, password: &[u8], salt: &[u8], out: &mut [u8]) -> Result<(), HashError> {
+    let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+    argon2.hash_password_into(password, salt, out).map_err(|_| NO_MEMORY)
 }
 
 fn argon2id_hash(text: &str) -> Result<Stored, BadPassword> {

@@ -4,13 +4,13 @@
 //! and a password for `*`. It rejects anything that could yield unintended rights or users. Entries
 //! inherit no fields from each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
@@ -40,7 +40,7 @@ pub(super) struct Roster {
     /// Permissions granted without a password.
     pub(super) everybody: Permissions,
     /// The password checked for unknown users, so that rejecting them takes equally long.
-    decoy: Option<Stored>,
+    pub(super) decoy: Option<Stored>,
     /// Warnings about content that is valid but probably unintended.
     pub(super) notices: Vec<String>,
 }
@@ -129,54 +129,46 @@ impl Roster {
         }
         let entries: Vec<&RawValue> = serde_json::from_str(text)?;
         let mut roster = Self::default();
-        let mut has_everybody = false;
-        for (place, entry) in entries.iter().enumerate() {
-            let place = place + 1;
+        let mut names = BTreeSet::new();
+        for (place, entry) in (1..).zip(entries) {
             let entry = Entry::read(entry).map_err(|why| BadRoster::Entry { place, why })?;
             let name = entry.name.clone();
             let called = |why| BadRoster::User { place, name: name.clone(), why };
-            let is_double = if name == EVERYBODY {
-                std::mem::replace(&mut has_everybody, true)
-            } else {
-                roster.users.contains_key(&name)
-            };
-            if is_double {
+            if !names.insert(name.clone()) {
                 return Err(called(BadEntry::SameUser));
             }
             roster.add(entry).map_err(called)?;
         }
         roster.decoy = roster.commonest();
-        if !has_everybody && roster.users.is_empty() {
+        if names.is_empty() {
             roster.notices.push("it names no user: nobody may do anything".to_owned());
         }
         Ok(roster)
     }
 
     fn add(&mut self, entry: Entry) -> Result<(), BadEntry> {
-        let permissions = entry.permissions;
-        for hash in entry.tokens {
-            if self.tokens.insert(hash, entry.name.clone()).is_some() || entry.name == EVERYBODY {
+        let Entry { name, password, tokens, permissions } = entry;
+        for hash in tokens {
+            if self.tokens.insert(hash, name.clone()).is_some() || name == EVERYBODY {
                 return Err(BadEntry::SharedToken);
             }
         }
-        if entry.name == EVERYBODY {
+        if name == EVERYBODY {
             self.everybody = permissions;
             return Ok(());
         }
-        let text = entry.password.ok_or(BadEntry::Missing("password"))?;
+        let text = password.ok_or(BadEntry::Missing("password"))?;
         let password = Stored::read(&text)?;
-        if entry.name.contains(':') {
-            let name = &entry.name;
+        if name.contains(':') {
             self.notices.push(format!("user {name:?} can never log in: its name contains a colon"));
         }
-        if entry.name.trim() != entry.name || entry.name.contains(char::is_control) {
-            let name = &entry.name;
+        if name.trim() != name || name.contains(char::is_control) {
             self.notices.push(format!(
                 "user {name:?} has blanks around its name or control characters in it, and logs in only \
                  with them"
             ));
         }
-        self.users.insert(entry.name, User { password, permissions });
+        self.users.insert(name, User { password, permissions });
         Ok(())
     }
 
@@ -201,10 +193,6 @@ impl Roster {
     /// Looks up the user of a bearer token. The time that this takes tells only about its hash.
     pub(super) fn owner_of(&self, token: &[u8]) -> Option<(&str, &User)> {
         self.find(self.tokens.get(Sha256::digest(token).as_slice())?.as_bytes())
-    }
-
-    pub(super) fn decoy(&self) -> Option<&Stored> {
-        self.decoy.as_ref()
     }
 
     /// The number of users, excluding `*`.
@@ -236,7 +224,7 @@ impl Entry {
         if !raw.get().starts_with('{') {
             return Err(BadEntry::NoObject);
         }
-        let Fields(fields) = serde_json::from_str(raw.get()).map_err(|_| BadEntry::NotJson)?;
+        let fields = raw.deserialize_map(Fields).map_err(|_| BadEntry::NotJson)?;
         let (mut name, mut password, mut permissions, mut tokens) = (None, None, None, None);
         for (field, value) in fields {
             let is_first = match field.to_ascii_lowercase().as_str() {
@@ -266,21 +254,14 @@ impl Entry {
 }
 
 fn text(value: Value, field: &'static str) -> Result<String, BadEntry> {
-    match value {
-        Value::String(text) => Ok(text),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-            Err(BadEntry::NoText(field))
-        }
-    }
+    if let Value::String(text) = value { Ok(text) } else { Err(BadEntry::NoText(field)) }
 }
 
 fn names(value: Value) -> Result<Vec<String>, BadEntry> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Array(values) => values.into_iter().map(|value| text(value, "permission")).collect(),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-            Err(BadEntry::NoPermissions)
-        }
+        _ => Err(BadEntry::NoPermissions),
     }
 }
 
@@ -291,28 +272,18 @@ fn hashes(value: Value) -> Result<Vec<[u8; 32]>, BadEntry> {
     hashes.ok_or(BadEntry::NoTokens)
 }
 
-/// An object's fields in order, including duplicates.
-struct Fields(Vec<(String, Value)>);
+/// Reads an object's fields in order, including duplicates.
+struct Fields;
 
-impl<'de> Deserialize<'de> for Fields {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct All;
-        impl<'de> Visitor<'de> for All {
-            type Value = Fields;
+impl<'de> Visitor<'de> for Fields {
+    type Value = Vec<(String, Value)>;
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
-                let mut fields = Vec::new();
-                while let Some(field) = map.next_entry()? {
-                    fields.push(field);
-                }
-                Ok(Fields(fields))
-            }
-        }
-        deserializer.deserialize_map(All)
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
     }
 }
 

@@ -4,6 +4,7 @@
 //! request, and guesses from the same address cannot lock its user out. A reload evicts changed
 //! passwords. An invalid file leaves the previous users in force and is reported in [`State`].
 
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,20 +16,26 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq as _;
 
 use super::credentials::Credentials;
-use super::generation::{Generation, Guess};
-use super::password::{Key, Stored};
+use super::password::{Key, Keyed, Stored};
 use super::permission::Needed;
-use super::roster::{Roster, read_file};
-use super::throttle::Throttle;
-use super::turns::{Turn, Turns};
+use super::roster::{Roster, User, read_file};
+use super::turns::{Throttle, Turn, Turns};
 use crate::memory::{self, Short};
 use crate::os;
 
 /// Shown to clients that waited too long for a password check.
 const BUSY: &str = "too many passwords are being checked: try again later";
 
+/// Explains [`Verdict::Closed`] to a client.
+pub(crate) const CLOSED: &str =
+    "too many wrong passwords have come from this address: try again later";
+
 /// The read permission bits for group and others.
 const READABLE_BY_OTHERS: u32 = 0o044;
+
+/// How long a verified password stays cached after its last use. Eight days lets a weekly job in
+/// even while its address is throttled.
+const REMEMBERED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
 /// The result of an authorization check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +73,9 @@ pub struct Users {
     throttle: Mutex<Throttle>,
     turns: Turns,
 }
+
+/// Whether a password is right, or what to tell a client whose password cannot be checked now.
+type Compared = Result<bool, &'static str>;
 
 /// State for detecting changes to the file.
 struct Seen {
@@ -119,16 +129,14 @@ impl Users {
 
     /// The user that the credentials name. This does not verify them.
     pub(crate) fn name_of(&self, caller: &Credentials) -> Option<String> {
-        let generation = Arc::clone(&os::lock(&self.now));
+        let roster = &Arc::clone(&os::lock(&self.now)).roster;
         let by_name = |caller: &Credentials| match caller {
-            Credentials::Basic { name, .. } => generation.roster.find(name),
+            Credentials::Basic { name, .. } => roster.find(name),
             Credentials::None | Credentials::Malformed => None,
         };
         let found = match caller.token() {
-            _ if let Some((name, _)) = caller.voucher() => generation.roster.find(name),
-            Some(token) => {
-                generation.roster.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
-            }
+            _ if let Some((name, _)) = caller.voucher() => roster.find(name),
+            Some(it) => roster.owner_of(it).or_else(|| by_name(&Credentials::in_token(it))),
             None => by_name(caller),
         };
         found.map(|(name, _)| name.to_owned())
@@ -204,13 +212,8 @@ impl Users {
     }
 
     /// Verifies a password. An unknown user takes as long as a wrong password.
-    fn is_right(
-        &self,
-        generation: &Generation,
-        guess: &Guess<'_>,
-        turn: &Turn<'_>,
-    ) -> Result<bool, &'static str> {
-        let Some(decoy) = generation.roster.decoy() else { return Ok(false) };
+    fn is_right(&self, generation: &Generation, guess: &Guess<'_>, turn: &Turn<'_>) -> Compared {
+        let Some(decoy) = &generation.roster.decoy else { return Ok(false) };
         let stored = guess.user.map_or(decoy, |(_, user)| &user.password);
         let is_same = self.compare(stored, guess.password, turn)?;
         if is_same && guess.user.is_some() {
@@ -223,12 +226,7 @@ impl Users {
         Ok(false)
     }
 
-    fn compare(
-        &self,
-        stored: &Stored,
-        password: &[u8],
-        turn: &Turn<'_>,
-    ) -> Result<bool, &'static str> {
+    fn compare(&self, stored: &Stored, password: &[u8], turn: &Turn<'_>) -> Compared {
         let _place = stored.scheme().map(|_| turn.hash().ok_or(BUSY)).transpose()?;
         let _memory = memory::reserve(stored.memory_bytes()).map_err(Short::sentence)?;
         let compared = stored.is(password, &self.key);
@@ -238,13 +236,12 @@ impl Users {
     /// Rejects malformed credentials after the throttle delay. As for a wrong password,
     /// disconnecting does not end the delay, because that would bypass it.
     fn refuse(&self, address: IpAddr) -> Verdict {
-        let delay = {
-            let (mut throttle, now) = (os::lock(&self.throttle), Instant::now());
-            if let Some(rest) = throttle.closed_for(address, now) {
-                return Verdict::Closed(rest);
-            }
-            throttle.fail(address, now)
-        };
+        let (mut throttle, now) = (os::lock(&self.throttle), Instant::now());
+        if let Some(rest) = throttle.closed_for(address, now) {
+            return Verdict::Closed(rest);
+        }
+        let delay = throttle.fail(address, now);
+        drop(throttle);
         sleep(delay);
         Verdict::Refused
     }
@@ -253,37 +250,28 @@ impl Users {
     pub fn plain_password(&self, name: &str) -> Result<String, String> {
         let generation = Arc::clone(&os::lock(&self.now));
         let path = self.path.display();
-        match generation.roster.find(name.as_bytes()) {
+        match generation.roster.find(name.as_bytes()).map(|(_, user)| &user.password) {
             None if name == "*" => Err("user * is everybody, and has no password".to_owned()),
             None => Err(format!("{path} has no user {name:?}")),
-            Some((_, user)) => match &user.password {
-                Stored::Plain(text) => Ok(text.as_ref().to_owned()),
-                Stored::Argon2id(_) | Stored::Bcrypt { .. } => Err(format!(
-                    "{path} has only a hash of the password of {name:?}: store that user's plain \
-                     password in this node's file"
-                )),
-            },
+            Some(Stored::Plain(text)) => Ok(text.as_ref().to_owned()),
+            Some(Stored::Argon2id(_) | Stored::Bcrypt { .. }) => Err(format!(
+                "{path} has only a hash of the password of {name:?}: store that user's plain \
+                 password in this node's file"
+            )),
         }
     }
 
     /// Reloads the file if it has changed and has been stable since the previous call.
     pub(crate) fn reload_if_changed(&self) {
         let found = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
-        let is_due = {
-            let mut seen = os::lock(&self.seen);
-            let is_changed = seen.is_regular && found != seen.read;
-            let is_still = seen.changed == Some(found);
-            seen.changed = is_changed.then_some(found);
-            is_changed && is_still
-        };
-        if is_due {
+        let mut seen = os::lock(&self.seen);
+        let is_changed = seen.is_regular && found != seen.read;
+        let is_still = seen.changed == Some(found);
+        seen.changed = is_changed.then_some(found);
+        drop(seen);
+        if is_changed && is_still {
             self.read_again();
         }
-    }
-
-    #[doc(hidden)]
-    pub fn look(&self) {
-        self.reload_if_changed();
     }
 
     /// Reloads the file even if it appears unchanged.
@@ -348,6 +336,58 @@ fn announce(path: &Path, roster: &Roster, metadata: &Metadata) {
             "{path} holds passwords and can be read by others than its owner: chmod 600 it, or hash \
              them by `quorlite hash-password`"
         );
+    }
+}
+
+/// A login attempt.
+struct Guess<'g> {
+    /// The user, if there is one of that name.
+    user: Option<(&'g str, &'g User)>,
+    password: &'g [u8],
+    digest: Keyed,
+}
+
+/// One loaded version of the users file.
+struct Generation {
+    roster: Roster,
+    /// Each user's verified password digest and the time of its last use.
+    remembered: Mutex<BTreeMap<String, (Keyed, Instant)>>,
+    loaded: Duration,
+}
+
+impl Generation {
+    fn new(roster: Roster) -> Self {
+        Self { roster, remembered: Mutex::default(), loaded: os::wall_clock() }
+    }
+
+    /// Builds the next generation, keeping the cache entries of unchanged passwords.
+    fn followed_by(&self, roster: Roster) -> Self {
+        let mut remembered = os::lock(&self.remembered).clone();
+        remembered.retain(|name, _| {
+            let password = |roster: &Roster| Some(roster.find(name.as_bytes())?.1.password.clone());
+            password(&roster) == password(&self.roster)
+        });
+        Self { remembered: Mutex::new(remembered), ..Self::new(roster) }
+    }
+
+    /// Whether the password is in the cache. A hit renews the entry.
+    fn remembers(&self, guess: &Guess<'_>, now: Instant) -> bool {
+        let Some((name, _)) = guess.user else { return false };
+        let mut remembered = os::lock(&self.remembered);
+        let Some((right, used)) = remembered.get_mut(name) else { return false };
+        let age = now.saturating_duration_since(*used);
+        let is_known = age < REMEMBERED_FOR && right.is(&guess.digest);
+        if is_known {
+            *used = now;
+        }
+        is_known
+    }
+
+    fn remember(&self, guess: &Guess<'_>) {
+        if let Some((name, _)) = guess.user {
+            let right = (guess.digest, Instant::now());
+            os::lock(&self.remembered).insert(name.to_owned(), right);
+        }
     }
 }
 

@@ -7,16 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::config::Plan;
 use super::watch::{Doubt, Lookup, Watch};
 use crate::archive::{SharedStatus, Status};
-use crate::duration;
-use crate::os;
+use crate::db::lineage::Lineage;
 use crate::past::Location;
 use crate::past::catalogue::{Catalogue, Entry, moment};
+use crate::{duration, os};
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -39,24 +38,26 @@ const NO_IDENTITY: &str = "the proof after each copy, and the past in the consol
 const LISTED_MAX: usize = 200;
 
 /// Clones are cheap and share their state.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct TargetBoard {
-    state: Arc<Mutex<State>>,
+    pub(super) plan: Arc<Plan>,
+    pub(super) destination: Arc<str>,
     pub(super) archive: SharedStatus,
-    location: Arc<Location>,
+    pub(super) watch: Arc<Watch>,
+    state: Arc<Mutex<Facts>>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    label: String,
-    destination: String,
-    interval: String,
-    /// The beginning of each recipient's key.
-    encrypted_to: Vec<String>,
-    has_identity: bool,
-    is_append_only: bool,
-    verifies: bool,
-    heartbeat_error: Option<String>,
+/// Hides the plan, which may hold secrets.
+impl std::fmt::Debug for TargetBoard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.destination)
+    }
+}
+
+/// What the backup thread has found.
+#[derive(Default)]
+pub(super) struct Facts {
+    pub(super) heartbeat_error: Option<String>,
     /// Number of copies that are not encrypted.
     clear: usize,
     newest: Option<Entry>,
@@ -68,12 +69,12 @@ struct State {
     catalogue: Option<Catalogue>,
     sequence: u64,
     kept: usize,
-    /// The newest copy comes first.
-    listed: Vec<Listed>,
+    /// The newest copy comes first. They have no row counts and no lineage, to save memory.
+    listed: Vec<Entry>,
     /// The names and times of the copies that their last lookup found missing or changed.
     missed: BTreeSet<(String, i64)>,
     /// The names that this cluster's takeovers have replaced.
-    replaced: Vec<String>,
+    pub(super) replaced: Vec<String>,
     /// Number of this cluster's copies from before a takeover.
     earlier: usize,
     /// Number of other clusters' copies at the same target.
@@ -84,21 +85,20 @@ struct State {
     verified_age: Age,
     failures: u32,
     last_error: Option<String>,
-    /// Milliseconds since 1970.
-    next_due: Option<i64>,
+    /// Milliseconds since 1970; `None` while this node takes no backups.
+    pub(super) next_due: Option<i64>,
     /// Milliseconds since 1970.
     running_since: Option<i64>,
-    shrunk: Option<String>,
+    pub(super) shrunk: Option<String>,
     /// The result of the last lookup of the newest copy.
-    doubt: Option<Doubt>,
-    watch: Arc<Watch>,
+    pub(super) doubt: Option<Doubt>,
 }
 
-impl State {
-    fn warning(&self) -> Option<String> {
+impl Facts {
+    fn warning(&self, encrypts: bool) -> Option<String> {
         let others = (self.others > self.left).then(|| OTHERS.to_owned());
         let left = (self.left > 0).then(|| LEFT.to_owned());
-        let clear = (self.clear > 0 && !self.encrypted_to.is_empty()).then(|| {
+        let clear = (self.clear > 0 && encrypts).then(|| {
             format!(
                 "{} older copies and their log are not encrypted: remove them, or wait until keep \
                  has done so",
@@ -107,37 +107,6 @@ impl State {
         });
         let all = [self.shrunk.clone(), others, left, clear, self.heartbeat_error.clone()];
         all.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
-    }
-}
-
-/// A copy in the overview.
-#[derive(Clone, Debug, Serialize)]
-struct Listed {
-    #[serde(skip)]
-    key: (String, i64),
-    name: String,
-    taken_at: String,
-    index: u64,
-    stored_bytes: u64,
-    verified: bool,
-    encrypted: bool,
-    broken: bool,
-    before_takeover: bool,
-}
-
-impl Listed {
-    fn of(copy: &Entry, replaced: &[String]) -> Self {
-        Self {
-            key: key(copy),
-            name: copy.name.clone(),
-            taken_at: moment(copy.taken_at),
-            index: copy.index,
-            stored_bytes: copy.stored_bytes,
-            verified: copy.is_verified,
-            encrypted: !copy.encrypted_to.is_empty(),
-            broken: copy.is_broken,
-            before_takeover: copy.is_before(replaced),
-        }
     }
 }
 
@@ -173,7 +142,7 @@ impl Age {
             Self::Unknown => None,
             Self::Since(then, age) => Some(age + os::since(then)),
             Self::At(taken_at) => {
-                let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+                let now = os::unix_milliseconds();
                 u64::try_from(now.saturating_sub(taken_at)).ok().map(Duration::from_millis)
             }
         }
@@ -197,25 +166,16 @@ pub struct Gauges {
 
 impl TargetBoard {
     pub(super) fn new(destination: String, plan: &Plan) -> Self {
-        let state = State {
-            label: plan.label.clone(),
-            destination,
-            interval: plan.rhythm(),
-            encrypted_to: plan.keys.short_names(),
-            has_identity: !plan.keys.identities.is_empty(),
-            is_append_only: plan.is_append_only,
-            verifies: plan.verify,
-            ..State::default()
-        };
-        let (archive, location) = (SharedStatus::new(plan.log.clone()), Arc::new(plan.location()));
-        Self { state: Arc::new(Mutex::new(state)), archive, location }
+        let (archive, plan) = (SharedStatus::new(plan.log.clone()), Arc::new(plan.clone()));
+        let destination = destination.into();
+        Self { plan, destination, archive, watch: Arc::default(), state: Arc::default() }
     }
 
     pub(super) fn label(&self) -> String {
-        self.with(|state| state.label.clone())
+        self.plan.label.clone()
     }
 
-    fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn with<T>(&self, access: impl FnOnce(&mut Facts) -> T) -> T {
         access(&mut os::lock(&self.state))
     }
 
@@ -232,31 +192,18 @@ impl TargetBoard {
 
     /// Like [`Self::alarm`], and also says that the newest copy has not passed its check.
     pub(super) fn flaw(&self) -> Option<String> {
-        let is_unsound =
-            self.with(|it| it.verifies && it.newest.as_ref().is_some_and(|it| !it.is_verified));
+        let is_unsound = self.plan.verify && self.newest().is_some_and(|it| !it.is_verified);
         self.alarm().or_else(|| is_unsound.then(|| UNSOUND.to_owned()))
     }
 
     /// The target for a reader, with its catalogue if only the nodes have that.
     pub(super) fn location(&self) -> (Location, Option<Catalogue>) {
-        (Location::clone(&self.location), self.with(|state| state.catalogue.clone()))
+        (self.plan.location(), self.with(|state| state.catalogue.clone()))
     }
 
     /// Begins to bring [`Self::alarm`] up to date with the target.
     pub(super) fn check_newest(&self) -> Option<Lookup> {
-        if self.is_running() { None } else { self.watch().ask() }
-    }
-
-    pub(super) fn heartbeat_failed(&self, why: Option<String>) {
-        self.with(|state| state.heartbeat_error = why);
-    }
-
-    pub(super) fn watch(&self) -> Arc<Watch> {
-        self.with(|state| Arc::clone(&state.watch))
-    }
-
-    pub(super) fn doubt(&self, doubt: Option<Doubt>) {
-        self.with(|state| state.doubt = doubt);
+        if self.with(|state| state.running_since.is_some()) { None } else { self.watch.ask() }
     }
 
     /// The name of the newest copy, if the target no longer has it.
@@ -269,10 +216,6 @@ impl TargetBoard {
         self.with(|state| state.newest.clone())
     }
 
-    fn is_running(&self) -> bool {
-        self.with(|state| state.running_since.is_some())
-    }
-
     pub(super) fn looked_up(&self, copy: &Entry, is_stored: bool) {
         self.with(|state| {
             if is_stored { state.missed.remove(&key(copy)) } else { state.missed.insert(key(copy)) }
@@ -281,11 +224,6 @@ impl TargetBoard {
 
     pub(super) fn has_missed(&self, copy: &Entry) -> bool {
         self.with(|state| state.missed.contains(&key(copy)))
-    }
-
-    /// Sets the names that tell this cluster's earlier copies from those of another cluster.
-    pub(super) fn follows(&self, replaced: Vec<String>) {
-        self.with(|state| state.replaced = replaced);
     }
 
     /// Updates the status from a freshly read catalogue.
@@ -308,7 +246,7 @@ impl TargetBoard {
             log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
         });
         self.with(|state| {
-            state.catalogue = (self.location.address.kind == "exec").then(|| catalogue.clone());
+            state.catalogue = (self.plan.address.kind == "exec").then(|| catalogue.clone());
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
             let replaced = &state.replaced;
@@ -319,7 +257,13 @@ impl TargetBoard {
                 |copy: &Entry| catalogue.newest().is_some_and(|it| it.cluster() == copy.cluster());
             state.left = others.iter().filter(|copy| copy.is_left && is_own(copy)).count();
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
-            state.listed = listed.map(|copy| Listed::of(copy, replaced)).collect();
+            let brief = |it: Entry| Entry {
+                tables: [].into(),
+                lineage: Lineage::default(),
+                log: None,
+                ..it
+            };
+            state.listed = listed.cloned().map(brief).collect();
             state.missed.retain(|missed| catalogue.taken().any(|copy| key(copy) == *missed));
             let all = catalogue.taken().chain(&catalogue.others);
             state.clear = all.filter(|copy| copy.encrypted_to.is_empty()).count();
@@ -364,19 +308,10 @@ impl TargetBoard {
         });
     }
 
-    pub(super) fn shrunk(&self, warning: Option<String>) {
-        self.with(|state| state.shrunk = warning);
-    }
-
     /// Sets the start time of the running backup, if any.
     pub(super) fn running(&self, since: Option<i64>) {
         self.with(|state| state.running_since = since);
         self.archive(|log| log.is_copying = since.is_some());
-    }
-
-    /// Sets the time of the next backup; `None` while this node takes no backups.
-    pub(super) fn due(&self, at: Option<i64>) {
-        self.with(|state| state.next_due = at);
     }
 
     /// Time since the database last matched the newest verified copy.
@@ -386,11 +321,10 @@ impl TargetBoard {
 
     /// The current values for `/metrics`.
     pub(super) fn gauges(&self) -> Gauges {
-        let verified_age = self.verified_age();
         self.with(|state| Gauges {
             last_upload_bytes: state.last_upload_bytes,
             age: state.newest_age.now(),
-            verified_age,
+            verified_age: state.verified_age.now(),
             failures: state.failures,
             kept: state.kept,
         })
@@ -399,16 +333,26 @@ impl TargetBoard {
     /// The status with the list of copies.
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
-        let (mut copies, missed) = self.with(|state| (state.listed.clone(), state.missed.clone()));
-        for copy in &mut copies {
-            copy.broken |= missed.contains(&copy.key) || self.archive(|log| log.blames(&copy.name));
-            copy.verified &= !copy.broken;
-        }
-        all["copies"] = json!(copies);
+        let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
+        let describe = |copy: &Entry| {
+            let is_blamed = self.archive(|log| log.blames(&copy.name));
+            let is_broken = copy.is_broken || self.has_missed(copy) || is_blamed;
+            json!({
+                "name": copy.name,
+                "taken_at": moment(copy.taken_at),
+                "index": copy.index,
+                "stored_bytes": copy.stored_bytes,
+                "verified": copy.is_verified && !is_broken,
+                "encrypted": !copy.encrypted_to.is_empty(),
+                "broken": is_broken,
+                "before_takeover": copy.is_before(&replaced),
+            })
+        };
+        all["copies"] = copies.iter().map(describe).collect();
         self.with(|state| {
             // In the status, an alarm of the archive hides it.
             all["doubt"] = json!(state.doubt.as_ref().map(Doubt::to_string));
-            all["verifies"] = json!(state.verifies);
+            all["verifies"] = json!(self.plan.verify);
             all["before_takeover"] = json!(state.earlier);
         });
         all
@@ -416,51 +360,48 @@ impl TargetBoard {
 
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
     pub(super) fn status(&self) -> Value {
-        let verified_age = self.verified_age();
         let (log, alarm) = (self.archive(|log| Some(log.to_json())), self.alarm());
         let is_blind = self.archive(|log| log.lacks_identity());
+        let (plan, recipients) = (&self.plan, self.plan.keys.short_names());
         self.with(|state| {
             let newest = state.newest.as_ref();
-            let time = newest.map_or(NEVER.to_owned(), |newest| moment(newest.taken_at));
-            let index = newest.map_or(0, |newest| newest.index);
-            let mut all = Map::new();
-            let mut put = |name: &str, value: Value| drop(all.insert(name.to_owned(), value));
-            put("upload_destination", json!(state.destination));
-            put("upload_interval", json!(state.interval));
-            put("last_upload_time", json!(time));
-            put("last_upload_duration", json!(duration::print(state.spent)));
-            put("last_index", json!(index.to_string()));
-            put("sequence", json!(state.sequence));
-            put("kept", json!(state.kept));
-            put("failures", json!(state.failures));
-            put("last_error", json!(state.last_error));
-            put("running_since", json!(state.running_since.map(moment)));
-            put("next_due", json!(state.next_due.map(moment)));
-            put("verified_age", json!(verified_age.map(duration::print)));
-            put("others", json!(state.others));
-            put("warning", json!(state.warning()));
-            put("label", json!(state.label));
-            put("alarm", json!(alarm));
-            put("append_only", json!(state.is_append_only));
-            if !state.encrypted_to.is_empty() {
-                let encrypt = json!({
-                    "recipients": state.encrypted_to,
-                    "has_identity": state.has_identity,
+            let mut all = json!({
+                "upload_destination": *self.destination,
+                "upload_interval": plan.rhythm(),
+                "last_upload_time": newest.map_or(NEVER.to_owned(), |it| moment(it.taken_at)),
+                "last_upload_duration": duration::print(state.spent),
+                "last_index": newest.map_or(0, |newest| newest.index).to_string(),
+                "sequence": state.sequence,
+                "kept": state.kept,
+                "failures": state.failures,
+                "last_error": state.last_error,
+                "running_since": state.running_since.map(moment),
+                "next_due": state.next_due.map(moment),
+                "verified_age": state.verified_age.now().map(duration::print),
+                "others": state.others,
+                "warning": state.warning(!recipients.is_empty()),
+                "label": plan.label,
+                "alarm": alarm,
+                "append_only": plan.is_append_only,
+            });
+            if !recipients.is_empty() {
+                all["encrypt"] = json!({
+                    "recipients": recipients,
+                    "has_identity": !plan.keys.identities.is_empty(),
                     "off_without_identity": is_blind.then_some(NO_IDENTITY),
                 });
-                put("encrypt", encrypt);
             }
             if let Some(newest) = newest {
-                put("last_name", json!(newest.name));
-                put("last_verified", json!(newest.is_verified));
-                put("last_bytes", json!(newest.bytes));
-                put("last_stored_bytes", json!(newest.stored_bytes));
-                put("last_sha256", json!(newest.sha256));
+                all["last_name"] = json!(newest.name);
+                all["last_verified"] = json!(newest.is_verified);
+                all["last_bytes"] = json!(newest.bytes);
+                all["last_stored_bytes"] = json!(newest.stored_bytes);
+                all["last_sha256"] = json!(newest.sha256);
             }
             if let Some(log) = log {
-                put("log", log);
+                all["log"] = log;
             }
-            Value::Object(all)
+            all
         })
     }
 }

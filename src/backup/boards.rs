@@ -9,26 +9,17 @@ use super::board::{Gauges, TargetBoard};
 use crate::past::{Archive, ArchiveError, inventory};
 use crate::stop::Stop;
 
-/// The status of automatic backups. Clones are cheap and share their state.
+/// The status of automatic backups, to at least one target. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Board(Arc<[TargetBoard]>);
+pub struct Board(pub(super) Arc<[TargetBoard]>);
 
 /// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
 pub(crate) type Labelled = (&'static str, &'static str, Vec<(String, u64)>);
 
 impl Board {
-    /// There is at least one target.
-    pub(super) fn new(targets: Vec<TargetBoard>) -> Self {
-        Self(targets.into())
-    }
-
-    pub(super) fn targets(&self) -> &[TargetBoard] {
-        &self.0
-    }
-
     /// The status of the target with this label alone.
     pub(crate) fn only(&self, label: &str) -> Option<Self> {
-        self.0.iter().find(|target| target.label() == label).map(|it| Self::new(vec![it.clone()]))
+        self.0.iter().find(|target| target.label() == label).map(|it| Self([it.clone()].into()))
     }
 
     pub(super) fn archives(&self) -> impl Iterator<Item = &TargetBoard> {
@@ -40,29 +31,25 @@ impl Board {
         self.archives().next().is_some()
     }
 
-    /// The archives, those first that this node can best read.
-    fn readable(&self) -> Vec<&TargetBoard> {
+    /// The timelines that this node writes, once they have a copy. Those that it can best read
+    /// come first.
+    pub(crate) fn timelines(&self) -> Vec<String> {
         let mut all: Vec<_> = self.archives().collect();
-        all.sort_by_cached_key(|it| {
+        crate::sorting::by_key(&mut all, |it| {
             it.archive(|log| (log.lacks_identity(), log.alarm().is_some()))
         });
-        all
-    }
-
-    /// The timelines that this node writes, once they have a copy.
-    pub(crate) fn timelines(&self) -> Vec<String> {
-        self.readable().iter().filter_map(|target| target.archive.timeline().ok()).collect()
+        all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 
     /// The name of the timeline that this node writes, once it has a copy. Of several, it is the
     /// one that the node can best read.
-    pub fn timeline(&self) -> Result<String, ArchiveError> {
+    pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
         first.map_or_else(|| self.archives().next().unwrap_or(&self.0[0]).archive.timeline(), Ok)
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
-    pub fn open_archive(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+    pub(crate) fn archive_of(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
         let has_it = |it: &&TargetBoard| it.archive.timeline().is_ok_and(|own| own == timeline);
         let target = self.archives().find(has_it).or_else(|| self.archives().next());
         target.unwrap_or(&self.0[0]).archive.open(timeline, stop)
@@ -70,15 +57,8 @@ impl Board {
 
     /// Says why an archive does not protect the newest writes, or a newest copy does not count.
     pub fn alarm(&self) -> Option<String> {
-        self.0.iter().find_map(|target| Some(self.about(target, &target.alarm()?)))
-    }
-
-    fn about(&self, target: &TargetBoard, text: &str) -> String {
-        if self.0.len() > 1 {
-            format!("target {}: {text}", target.label())
-        } else {
-            text.to_owned()
-        }
+        let (alarm, label) = self.0.iter().find_map(|it| Some((it.alarm()?, it.label())))?;
+        Some(if self.0.len() > 1 { format!("target {label}: {alarm}") } else { alarm })
     }
 
     /// Brings [`Self::alarm`] up to date with the targets that answer quickly.

@@ -15,16 +15,15 @@ use serde_json::Value;
 
 use super::heartbeat::Heartbeat;
 use super::keep::Keep;
-use super::schedule::Schedule;
 use super::target::{Context, Target};
-use crate::archive;
+use super::timetable::Schedule;
 use crate::encrypt::{Identities, Keys, Recipients};
 use crate::fields::expand::{self, Lookup};
-use crate::fields::{ConfigError, Fields};
-use crate::past::{self, Location, Store};
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::past::{self, Location};
 use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
-use crate::{duration, os, text};
+use crate::{archive, duration, os, text};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
@@ -72,7 +71,7 @@ pub(super) struct Plan {
     pub(super) heartbeat: Option<Heartbeat>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
-    address: Address,
+    pub(super) address: Address,
 }
 
 /// Why the file of a flag cannot be used.
@@ -97,7 +96,7 @@ impl Plan {
     pub(super) fn rhythm(&self) -> String {
         match &self.due {
             Due::Every(interval) => duration::print(*interval),
-            Due::At(schedule) => schedule.text().to_owned(),
+            Due::At(schedule) => schedule.text.clone(),
         }
     }
 }
@@ -118,11 +117,8 @@ pub(super) fn read_file<T>(
     path: &Path,
     parse: impl FnOnce(&str, Lookup<'_>) -> Result<T, ConfigError>,
 ) -> Result<T, FileError> {
-    let text = text::read(path).map_err(|error| FileError::Unreadable {
-        flag,
-        path: path.to_owned(),
-        error,
-    })?;
+    let unreadable = |error| FileError::Unreadable { flag, path: path.to_owned(), error };
+    let text = text::read(path).map_err(unreadable)?;
     parse(&text, &|name| std::env::var(name).ok())
         .map_err(|error| FileError::Invalid { flag, error })
 }
@@ -134,9 +130,7 @@ pub(super) fn each<T>(
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
     past::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
-        if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
-            return Err(ConfigError::rule("invalid version"));
-        }
+        forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
         parse(number, fields)
     })
 }
@@ -159,7 +153,7 @@ pub(super) fn parse(
         if plan.label.is_empty() {
             plan.label = format!("{number}");
         }
-        if !labels.insert(plan.label.clone()) || !places.insert(target.key().to_owned()) {
+        if !labels.insert(plan.label.clone()) || !places.insert(target.key.clone()) {
             return Err(ConfigError::Rule(format!(
                 "target {number} has the label or the location of an earlier one: give it its own"
             )));
@@ -177,8 +171,8 @@ pub(super) fn parse(
 
 fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), ConfigError> {
     let kind = fields.word("type")?;
-    let has_log = fields.clone().take("log").is_some();
-    let sub = fields.clone().take("sub").unwrap_or_default();
+    let has_log = fields.peek("log").is_some();
+    let sub = fields.peek("sub").unwrap_or_default();
     let disks = [Some(context.folder.as_path()), sub["dir"].as_str().map(Path::new)];
     let min_free = disks.into_iter().flatten().fold(MIN_FREE_DEFAULT, |it, at| os::margin(at, it));
     let mut plan = Plan {
@@ -197,11 +191,8 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
         label: label(&mut fields)?,
         address: Address::new(&kind, fields.object("sub", "in sub")?),
     };
-    if plan.address.sub.clone().take("encrypt").or(fields.take("identity_file")).is_some() {
-        return Err(ConfigError::rule(
-            "encrypt belongs beside sub, and identity_file into encrypt",
-        ));
-    }
+    let rule = "encrypt belongs beside sub, and identity_file into encrypt";
+    forbid(plan.address.sub.peek("encrypt").or(fields.take("identity_file")).is_some(), rule)?;
     let address = Address { is_append_only: plan.is_append_only, ..plan.address.clone() };
     let target = Target::new(&address, context)?;
     if plan.is_append_only {
@@ -209,16 +200,10 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
     }
     plan.log = log(&mut fields, &plan, address, context)?;
     fields.finish()?;
-    if plan.keep.is_some() && !plan.timestamp {
-        return Err(ConfigError::rule(
-            "keep needs \"timestamp\": true, or each copy replaces the one before",
-        ));
-    }
-    if plan.keep.is_some() && !plan.is_append_only && !target.place.can_remove() {
-        return Err(ConfigError::rule(
-            "keep needs a way to remove copies: give sub a \"remove\" command",
-        ));
-    }
+    let rule = "keep needs \"timestamp\": true, or each copy replaces the one before";
+    forbid(plan.keep.is_some() && !plan.timestamp, rule)?;
+    let rule = "keep needs a way to remove copies: give sub a \"remove\" command";
+    forbid(plan.keep.is_some() && !plan.is_append_only && !target.place.can_remove(), rule)?;
     Ok((plan, target))
 }
 
@@ -230,9 +215,8 @@ pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<Keep>, C
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
     let label = fields.text("label")?.unwrap_or_default();
-    let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    let wrong = || ConfigError::wrong("label", "in the file", "a word of letters, digits, - and _");
-    is_plain.then_some(label).ok_or_else(wrong)
+    let wrong = || ConfigError::wrong("label", "in the file", "text without control characters");
+    (!label.contains(char::is_control)).then_some(label).ok_or_else(wrong)
 }
 
 fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {
@@ -251,27 +235,22 @@ fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {
         .map_err(|_| ConfigError::wrong("recipients", "in encrypt", "a list of public keys"))?;
     let recipients = Recipients::read(&given).map_err(ConfigError::rule)?;
     let identities = Identities::read(identity_file.as_slice()).map_err(ConfigError::rule)?;
-    if !identities.is_empty() && !identities.belong_to(&recipients) {
-        return Err(ConfigError::rule(
-            "no key in identity_file belongs to one of the recipients, so it could not open the \
-             new files. Add the new secret key to it, or leave identity_file out",
-        ));
-    }
+    forbid(
+        !identities.is_empty() && !identities.belong_to(&recipients),
+        "no key in identity_file belongs to one of the recipients, so it could not open the \
+         new files. Add the new secret key to it, or leave identity_file out",
+    )?;
     Ok(Keys { recipients: Some(recipients), identities, is_turned_off: false })
 }
 
 fn check_append_only(plan: &Plan, address: &Address, context: &Context) -> Result<(), ConfigError> {
-    if !plan.timestamp {
-        return Err(ConfigError::rule(
-            "append_only needs \"timestamp\": true, or each copy replaces the one before",
-        ));
-    }
-    if !address.can_list() || address.open(Purpose::Archive, &context.stop).is_err() {
-        return Err(ConfigError::rule(
-            "append_only needs ways to read and list files: give sub a \"fetch\" command, and a \
-             \"list\" command that prints their names",
-        ));
-    }
+    let rule = "append_only needs \"timestamp\": true, or each copy replaces the one before";
+    forbid(!plan.timestamp, rule)?;
+    forbid(
+        !address.can_list() || address.open(Purpose::Archive, &context.stop).is_err(),
+        "append_only needs ways to read and list files: give sub a \"fetch\" command, and a \
+         \"list\" command that prints their names",
+    )?;
     Ok(())
 }
 
@@ -281,47 +260,30 @@ fn log(
     address: Address,
     context: &Context,
 ) -> Result<Option<archive::Settings>, ConfigError> {
-    match (fields.duration("log")?, fields.flag("prove")?) {
-        (None, None) => Ok(None),
-        (None, Some(_)) => {
-            Err(ConfigError::rule("prove needs a log to prove: add \"log\": \"10s\""))
-        }
-        (Some(every), _) if every < LOG_EVERY_MIN => Err(ConfigError::rule(
-            "log is too short: give a duration with its unit, such as \"10s\"",
-        )),
-        (Some(_), Some(true)) if plan.keys.lack_identity() => Err(ConfigError::rule(
-            "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite \
-             verify where the key is",
-        )),
-        (Some(every), proves) => {
-            check_for_log(plan)?;
-            Store::new(&address, Keys::default(), &context.stop)?;
-            Ok(Some(archive::Settings {
-                every,
-                proves: proves.unwrap_or(true),
-                expires: plan.keep.is_some() || plan.is_append_only,
-                min_free: plan.min_free,
-                address,
-                keys: plan.keys.clone(),
-                number: 0,
-            }))
-        }
-    }
-}
-
-/// Makes sure that the copies suit an archive.
-fn check_for_log(plan: &Plan) -> Result<(), ConfigError> {
-    if !plan.timestamp {
-        return Err(ConfigError::rule(
-            "log needs \"timestamp\": true, or each copy would erase the past",
-        ));
-    }
-    if plan.vacuum {
-        return Err(ConfigError::rule(
-            "log cannot be applied to vacuumed copies: leave out vacuum",
-        ));
-    }
-    Ok(())
+    let (every, proves) = (fields.duration("log")?, fields.flag("prove")?);
+    let Some(every) = every else {
+        forbid(proves.is_some(), "prove needs a log to prove: add \"log\": \"10s\"")?;
+        return Ok(None);
+    };
+    let is_short = every < LOG_EVERY_MIN;
+    forbid(is_short, "log is too short: give a duration with its unit, such as \"10s\"")?;
+    forbid(
+        proves == Some(true) && plan.keys.lack_identity(),
+        "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite verify \
+         where the key is",
+    )?;
+    forbid(!plan.timestamp, "log needs \"timestamp\": true, or each copy would erase the past")?;
+    forbid(plan.vacuum, "log cannot be applied to vacuumed copies: leave out vacuum")?;
+    address.open(Purpose::Archive, &context.stop)?;
+    Ok(Some(archive::Settings {
+        every,
+        proves: proves.unwrap_or(true),
+        expires: plan.keep.is_some() || plan.is_append_only,
+        min_free: plan.min_free,
+        address,
+        keys: plan.keys.clone(),
+        number: 0,
+    }))
 }
 
 fn due(fields: &mut Fields) -> Result<Due, ConfigError> {
@@ -335,22 +297,14 @@ fn due(fields: &mut Fields) -> Result<Due, ConfigError> {
 
 fn pack(fields: &mut Fields) -> Result<Pack, ConfigError> {
     let plain = fields.flag("no_compress")?;
-    let pack = fields.text("compress")?.map(|pack| pack.trim().to_ascii_lowercase());
-    let pack = match pack.as_deref() {
-        None if plain == Some(true) => return Ok(Pack::None),
-        None => return Ok(Pack::Gzip),
-        Some("gzip") => Pack::Gzip,
-        Some("zstd") => Pack::Zstd,
-        Some("none") => Pack::None,
-        Some(other) => {
-            return Err(ConfigError::Rule(format!(
-                "compress must be gzip, zstd or none, not \"{other}\""
-            )));
-        }
-    };
-    if plain.is_some_and(|plain| plain != (pack == Pack::None)) {
-        return Err(ConfigError::rule("no_compress and compress contradict each other"));
-    }
+    let usual = if plain == Some(true) { Pack::None } else { Pack::Gzip };
+    let Some(name) = fields.text("compress")? else { return Ok(usual) };
+    let name = name.trim().to_ascii_lowercase();
+    let pack = [Pack::Gzip, Pack::Zstd, Pack::None].into_iter().find(|pack| pack.name() == name);
+    let rule = format!("compress must be gzip, zstd or none, not \"{name}\"");
+    let pack = pack.ok_or(ConfigError::Rule(rule))?;
+    let rule = "no_compress and compress contradict each other";
+    forbid(plain.is_some_and(|plain| plain != (pack == Pack::None)), rule)?;
     Ok(pack)
 }
 

@@ -78,8 +78,8 @@ pub(crate) fn offer_targets(
         if from_log {
             let archive =
                 Choice::open(one, wish, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
-            let (end, _) = archive.locate(Moment::Latest)?;
-            return archive.rebuild(entry.min(end.entry), &folder, &mut drop);
+            let (end, _) = archive.locate_asking(Moment::Latest, |_, _| false)?;
+            return archive.build(entry.min(end.entry), &folder, &mut drop);
         }
         let file = folder.join("copy");
         Copies::of(one, wish, stop)?.fetch(&file)?;
@@ -137,7 +137,7 @@ fn heal(node: &Handle, config: &Path, place: (&Path, &Stop), mut wanted: Vec<u32
         }
         Ok(targets) => {
             let locations: Vec<Location> = targets.into_iter().map(|(it, _)| it).collect();
-            let mut offer = |page, bytes: &[u8]| node.offer_page(page, bytes, "a backup");
+            let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
             offer_targets((&locations, node.progress().1), place, &mut wanted, &mut offer)
         }
         Err(error) => vec![error],

@@ -71,11 +71,7 @@ impl Heartbeat {
     }
 
     fn call(&self) -> Result<(), Unheard> {
-        let mut request = self.agent.get(&self.url);
-        if let Some(login) = outbound::login(&self.url) {
-            request = request.header("Authorization", login);
-        }
-        let answer = request.call()?;
+        let answer = outbound::log_in(self.agent.get(&self.url), &self.url).call()?;
         if !answer.status().is_success() {
             return Err(Unheard::Status(answer.status().as_u16()));
         }

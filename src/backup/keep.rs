@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::civil::{Date, DateTime};
 use serde_json::Value;
 
-use super::schedule::civil;
+use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
 use crate::past::catalogue::{Catalogue, Entry};
 

@@ -4,7 +4,6 @@
 //! the other nodes. A changed command counts as a new target and starts a new catalogue. Of
 //! several commands, each has a file of its own.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,11 +36,7 @@ impl Keeper {
     }
 
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
-        match fs::read(&self.0) {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(durable::at(&self.0, &error)),
-        }
+        durable::read(&self.0)
     }
 
     /// Handles another node's request. Stores the catalogue in it unless the local one is newer,
@@ -78,7 +73,7 @@ pub(super) struct Replicated {
     own: Keeper,
     /// Identifies the command that stores the copies.
     place: String,
-    peers: Option<Arc<dyn Peers>>,
+    pub(super) peers: Option<Arc<dyn Peers>>,
     /// Whether there are other commands beside this one.
     pub(super) is_apart: bool,
 }
@@ -87,10 +82,6 @@ impl Replicated {
     pub(super) fn new(own: Keeper, name: &str, command: &Value) -> Self {
         let place = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
         Self { own, place, peers: None, is_apart: false }
-    }
-
-    pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
-        self.peers = Some(peers);
     }
 
     /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
@@ -144,12 +135,9 @@ impl Replicated {
 
     fn ask_each(&self, question: &Value) -> Vec<Value> {
         let Some(peers) = &self.peers else { return Vec::new() };
-        let others = peers.others();
         std::thread::scope(|scope| {
-            let asked: Vec<_> = others
-                .iter()
-                .map(|address| scope.spawn(move || peers.ask(address, question)))
-                .collect();
+            let ask = |address: String| scope.spawn(move || peers.ask(&address, question));
+            let asked: Vec<_> = peers.others().into_iter().map(ask).collect();
             asked.into_iter().filter_map(|asked| asked.join().ok()?.ok()).collect()
         })
     }

@@ -1,10 +1,17 @@
-//! Reads and updates the catalogue at a target, and recovers from interrupted uploads.
+//! Keeps the catalogue at a target true to the copies that are there.
+//!
+//! An upload may have been interrupted, and a listed copy may be gone or no longer serve.
 
 use super::error::BackupError;
-use super::run::{Runner, may_replace, now, stamp};
+use super::run::{Runner, may_replace, stamp};
 use super::target::Found;
+use crate::os;
 use crate::past::catalogue::{Catalogue, Entry, Unreadable};
 use crate::stats::{self, Stat};
+
+/// An append-only target gets a new copy of an unchanged database after 23 hours. A rule of the
+/// target that removes old files would otherwise remove the last one.
+const RENEW_MS: i64 = 23 * 3_600_000;
 
 impl Runner {
     /// Reads the current catalogue.
@@ -22,7 +29,7 @@ impl Runner {
             Err(Unreadable::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
-            Err(Unreadable::Damaged(why)) => self.replace_damaged(&why),
+            Err(Unreadable::Damaged(why)) => self.replace_damaged(why),
         }
     }
 
@@ -31,7 +38,7 @@ impl Runner {
     fn without_catalogue(&mut self) -> Result<Catalogue, BackupError> {
         let Some(known) = self.known.clone() else { return Ok(Catalogue::default()) };
         let is_there = match known.newest() {
-            _ if self.target.hides_catalogue() => true,
+            _ if self.target.hides_catalogue => true,
             Some(newest) => self.is_stored(newest)?,
             None => false,
         };
@@ -39,20 +46,16 @@ impl Runner {
     }
 
     /// Sets a damaged catalogue aside. The copies that it lists are never overwritten or removed.
-    fn replace_damaged(&mut self, why: &str) -> Result<Catalogue, BackupError> {
+    fn replace_damaged(&mut self, why: String) -> Result<Catalogue, BackupError> {
         let place = self.target.describe();
         let name = self.target.catalogue_name();
-        let kept_as = format!("{name}.damaged-{}", stamp(now()));
+        let kept_as = format!("{name}.damaged-{}", stamp(os::unix_milliseconds()));
         match self.target.place.set_aside(&name, &kept_as) {
             Ok(()) => log::warn!(
                 "the catalogue at {place} is damaged ({why}): it is kept as {kept_as}, and a new one begins"
             ),
             Err(error) if self.target.is_shared() => {
-                return Err(BackupError::DamagedCatalogue {
-                    target: place,
-                    why: why.to_owned(),
-                    error,
-                });
+                return Err(BackupError::DamagedCatalogue { target: place, why, error });
             }
             Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {why}"),
         }
@@ -96,12 +99,10 @@ impl Runner {
         let begun: Vec<Entry> =
             catalogue.entries.iter().filter(|entry| !entry.is_taken).cloned().collect();
         for entry in begun {
-            let mut cleared = self.target.place.discard(&entry.name);
+            let name = &entry.name;
+            let mut cleared = self.target.place.discard(name);
             if let Some(taken) = self.found_whole(&catalogue, &entry)? {
-                log::info!(
-                    "found a complete backup from before a crash at {place}: {}",
-                    entry.name
-                );
+                log::info!("found a complete backup from before a crash at {place}: {name}");
                 self.update(&mut catalogue, |now| now.finish(taken))?;
                 continue;
             }
@@ -111,7 +112,6 @@ impl Runner {
                 cleared = cleared.and(self.target.place.remove(&entry.name));
             }
             // A cleanup can fail for ever, and must not end all later backups.
-            let name = &entry.name;
             match cleared {
                 Ok(()) => {
                     log::info!("removed the leftovers of an unfinished backup at {place}: {name}");
@@ -123,7 +123,8 @@ impl Runner {
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
         self.known = Some(catalogue.clone());
-        self.board.follows(self.origin.replaced());
+        let replaced = self.origin.replaced();
+        self.board.with(|it| it.replaced = replaced);
         self.board.read(&catalogue);
         Ok(catalogue)
     }
@@ -154,5 +155,86 @@ impl Runner {
         if let Err(why) = noted {
             log::warn!("the newest backup has a wrong time in the catalogue: {why}");
         }
+    }
+
+    /// Fails if the target has a copy of a cluster that has taken over from this one.
+    pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
+        catalogue.successor_of(&self.origin.cluster_name()).map_or(Ok(()), |copy| {
+            Err(BackupError::Replaced { target: self.target.describe(), copy: copy.name.clone() })
+        })
+    }
+
+    /// Fails if this node would store in clear where copies were encrypted.
+    pub(super) fn check_keys(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
+        let newest = catalogue.newest().or(catalogue.others.last());
+        Ok(self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?)
+    }
+
+    /// Whether a copy suits the plan, is still stored, and is verified if the plan requires it.
+    pub(super) fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
+        let may_expire = self.plan.is_append_only
+            && os::unix_milliseconds().saturating_sub(copy.taken_at) > RENEW_MS;
+        let suits = copy.encrypted_to == self.plan.keys.short_names() && !may_expire;
+        // Another cluster has set it aside, and the configured name holds that cluster's data.
+        let is_aside = !self.plan.timestamp && copy.name != self.target.name();
+        // An older release drops the list when it saves the catalogue.
+        let has_rank = copy.replaces == self.origin.replaced();
+        let suits = suits && !is_aside && has_rank;
+        Ok(suits && (copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
+    }
+
+    /// Whether the newest copy was made for other recipients, or for none.
+    pub(super) fn has_new_keys(&self) -> bool {
+        self.board.newest().is_some_and(|copy| copy.encrypted_to != self.plan.keys.short_names())
+    }
+
+    /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
+    pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, BackupError> {
+        self.compare(copy).inspect(|is_stored| self.board.looked_up(copy, *is_stored))
+    }
+
+    /// Records which copies were found changed, so that the next leader knows it too. A missing
+    /// file is not recorded, because its disk may come back.
+    pub(super) fn record_broken(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
+        let mut broken = Vec::new();
+        for copy in catalogue.taken().filter(|copy| !copy.is_broken) {
+            if self.board.has_missed(copy)
+                && !self.is_stored(copy)?
+                && matches!(self.target.find(&copy.name)?, Found::Bytes(_))
+            {
+                broken.push(copy.clone());
+            }
+        }
+        if broken.is_empty() {
+            return Ok(());
+        }
+        self.update(catalogue, |now| {
+            for copy in &mut now.entries {
+                copy.is_broken |= broken.contains(copy);
+            }
+        })
+    }
+
+    fn compare(&mut self, copy: &Entry) -> Result<bool, BackupError> {
+        let is_there = match self.target.find(&copy.name)? {
+            Found::Unknown => return Ok(true),
+            Found::Absent => false,
+            Found::Bytes(bytes) => bytes == copy.stored_bytes,
+        };
+        if !is_there || copy.version.is_none() {
+            return Ok(is_there);
+        }
+        let Some(version) = self.target.version(&copy.name)? else { return Ok(true) };
+        if copy.version.as_ref() == Some(&version) || self.proven.get(&copy.name) == Some(&version)
+        {
+            return Ok(true);
+        }
+        // Some file systems shift modification times when the time zone changes.
+        let found = self.target.place.digest(&copy.name)?;
+        let is_it = found.is_some() && found == copy.stored_sha256;
+        if is_it {
+            self.proven.insert(copy.name.clone(), version);
+        }
+        Ok(is_it)
     }
 }

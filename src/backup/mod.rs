@@ -7,12 +7,10 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `timetable`, `schedule` | when the next backup is due |
-//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
+//! | `timetable` | when the next backup is due |
+//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
 //! | `order` | backups that a user asks for |
-//! | `current` | whether the newest copy still serves |
-//! | `stage` | copying, verifying and compressing |
-//! | `origin` | the database that is copied |
+//! | `stage` | copying, verifying and compressing; the database that is copied |
 //! | `keep` | which copies stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
@@ -21,12 +19,10 @@
 //! | `prune` | thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
-//! | `released` | the interfaces of earlier releases |
 
 mod board;
 mod boards;
 mod config;
-mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -36,15 +32,12 @@ mod keep;
 mod keeper;
 mod listing;
 mod order;
-mod origin;
 mod prune;
-mod released;
 mod restore;
 mod retention;
 mod run;
-mod schedule;
 mod stage;
-mod target;
+pub(crate) mod target;
 mod thread;
 mod timetable;
 mod watch;
@@ -64,8 +57,6 @@ pub use boards::Board;
 pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
-#[doc(hidden)]
-pub use released::{Source, Target, open_source, open_target};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -73,13 +64,18 @@ pub use thread::Thread;
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::past::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
+pub use crate::past::{Archive, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
+#[doc(hidden)]
+pub use crate::released::archive::ArchiveError;
+#[doc(hidden)]
+pub use crate::released::targets::{Source, Target, open_source, open_target};
 pub use crate::stop::Stop;
 
 use crate::archive::{self, Progress};
 use crate::node::Handle;
+use crate::places::{PART_BYTES, PlaceKind};
 use board::TargetBoard;
 use config::Plan;
 use run::Runner;
@@ -96,7 +92,7 @@ impl Configured {
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
         let targets = config::read(path, folder).map_err(|error| error.to_string())?;
         let boards = targets.iter().map(|(plan, target)| TargetBoard::new(target.describe(), plan));
-        Ok(Self { board: Board::new(boards.collect()), targets })
+        Ok(Self { board: Board(boards.collect()), targets })
     }
 
     /// The status that the backup threads will update.
@@ -110,7 +106,8 @@ impl Configured {
 
     /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        self.targets.iter().map(|(_, target)| target.place.part_bytes()).sum()
+        let buckets = self.targets.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Bucket);
+        buckets.count() as u64 * PART_BYTES
     }
 
     /// Makes the node keep its whole log until the archives know which part they need.
@@ -124,7 +121,7 @@ impl Configured {
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) = (Progress::new(self.archives()), Thread(Vec::new()));
-        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets()) {
+        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.0.iter()) {
             target.attach(Arc::clone(&peers));
             if let Err(why) = target.place.probe() {
                 log::warn!("automatic backups have nowhere to go yet: {why}");

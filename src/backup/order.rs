@@ -12,13 +12,21 @@ use super::run::Outcome;
 /// How often the waiting thread looks whether it should go on.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-const ENDED: &str = "the node leads no longer, so the backup may not be stored. Try again";
+pub(super) type Report = Result<Outcome, Unfulfilled>;
 
-const EMPTY: &str = "the database is empty, and the target cannot show whether it holds the last \
-    copy of a lost one. The first write will replace that: restore it first, or add \"timestamp\"";
-
-/// The result of a backup, or why it failed.
-pub(super) type Report = Result<Outcome, String>;
+/// Why a target does not protect all writes after an order.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Unfulfilled {
+    #[error("the node leads no longer, so the backup may not be stored. Try again")]
+    Ended,
+    #[error(
+        "the database is empty, and the target cannot show whether it holds the last copy of a \
+         lost one. The first write will replace that: restore it first, or add \"timestamp\""
+    )]
+    Empty,
+    #[error("{0}")]
+    Failed(String),
+}
 
 impl super::Board {
     /// Takes a backup at each target and sends the log, while `waits` says yes. Each target has
@@ -28,11 +36,11 @@ impl super::Board {
             // The archive must first learn of a load, which needs a copy.
             send_log(target, waits).ok();
             let (reply, report) = bounded(1);
-            target.watch().order.send(reply).ok();
+            target.watch.order.send(reply).ok();
             report
         };
-        let reports: Vec<_> = self.targets().iter().map(order).collect();
-        let targets = self.targets().iter().zip(reports).map(|(target, report)| {
+        let reports: Vec<_> = self.0.iter().map(order).collect();
+        let targets = self.0.iter().zip(reports).map(|(target, report)| {
             let copied = wait(&report, waits);
             let result = match copied {
                 Ok(Outcome::Taken) => "taken",
@@ -41,7 +49,8 @@ impl super::Board {
             };
             let copy = target.newest().filter(|_| result != "failed").map(|copy| copy.name);
             let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
-            let (label, place) = (target.label(), target.status()["upload_destination"].take());
+            let error = error.map(|why| why.to_string());
+            let (label, place) = (target.label(), &*target.destination);
             json!({ "label": label, "place": place, "result": result, "copy": copy, "error": error })
         });
         json!({ "targets": targets.collect::<Vec<_>>() })
@@ -53,25 +62,25 @@ fn wait(report: &Receiver<Report>, waits: &dyn Fn() -> bool) -> Report {
         match report.recv_timeout(POLL_EVERY) {
             Ok(report) => return report,
             Err(RecvTimeoutError::Timeout) if waits() => {}
-            Err(_) => return Err(ENDED.to_owned()),
+            Err(_) => return Err(Unfulfilled::Ended),
         }
     }
 }
 
 /// Sends the log, and fails unless the target now protects all writes.
-fn check(outcome: Outcome, target: &TargetBoard, waits: &dyn Fn() -> bool) -> Result<(), String> {
+fn check(outcome: Outcome, target: &TargetBoard, waits: &dyn Fn() -> bool) -> Report {
     if outcome == Outcome::Empty {
-        return Err(EMPTY.to_owned());
+        return Err(Unfulfilled::Empty);
     }
     send_log(target, waits)?;
-    target.flaw().map_or(Ok(()), Err)
+    target.flaw().map_or(Ok(outcome), |why| Err(Unfulfilled::Failed(why)))
 }
 
-fn send_log(target: &TargetBoard, waits: &dyn Fn() -> bool) -> Result<(), String> {
+fn send_log(target: &TargetBoard, waits: &dyn Fn() -> bool) -> Result<(), Unfulfilled> {
     target.archive(|log| log.is_awaited = true);
     while target.archive(|log| log.is_awaited) {
         if !waits() {
-            return Err(ENDED.to_owned());
+            return Err(Unfulfilled::Ended);
         }
         sleep(POLL_EVERY);
     }

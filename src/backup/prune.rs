@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use super::config;
 use super::keep::Keep;
-use super::run::now;
-use crate::archive;
 use crate::encrypt::Keys;
-use crate::fields::{ConfigError, Fields};
+use crate::fields::Fields;
 use crate::past::catalogue::{Catalogue, Entry};
 use crate::past::{ArchiveError, Location, Store};
 use crate::places::{self, Address, CATALOGUE, Place, PlaceError, Purpose, versions};
 use crate::stop::Stop;
+use crate::{archive, os};
 
 /// How to prune.
 #[derive(Clone, Copy)]
@@ -46,16 +45,14 @@ pub(crate) fn prune(
     let has_log = fields.take("log").is_some();
     let keep = config::keep(&mut fields, has_log).map_err(unusable)?;
     if how.delay.is_some() && location.address.kind == "exec" {
-        return Err(unusable(ConfigError::rule(
-            "commands do not tell the times that --delay needs",
-        )));
+        return Err(unusable("commands do not tell the times that --delay needs"));
     }
-    let milliseconds = |delay: Duration| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
-    let as_of = how.delay.map(|delay| now().saturating_sub(milliseconds(delay)));
+    let as_of =
+        how.delay.map(|delay| os::unix_milliseconds().saturating_sub(os::milliseconds(delay)));
     let (address, stop) = (Address { as_of, ..location.address.clone() }, Stop::default());
     let place = address.open(Purpose::Archive, &stop).map_err(unusable)?;
     if !place.can_remove() {
-        return Err(unusable(ConfigError::rule("give sub a \"remove\" command")));
+        return Err(unusable("give sub a \"remove\" command"));
     }
     let outdated = versions::outdated(&*place, as_of)?;
     let mut copies = match places::optional(place.read(&format!("{}{CATALOGUE}", place.name())))? {
@@ -65,8 +62,8 @@ pub(crate) fn prune(
         }
         None => return Err(refused(&*place, "it has no catalogue")),
     };
-    let store = Store::new(&address, Keys::default(), &stop).map_err(unusable)?;
-    let store = if how.is_dry_run { store.without_removing() } else { store };
+    let mut store = Store::new(&address, Keys::default(), &stop).map_err(unusable)?;
+    store.removes &= !how.is_dry_run;
     archive::prune(&store, &mut copies)?;
     outdated.iter().try_for_each(|name| store.remove(name))?;
     let other_files = store.removals();
@@ -121,7 +118,6 @@ fn refused(place: &dyn Place, why: &str) -> ArchiveError {
     ArchiveError::Damaged(format!("nothing is removed at {place}, because {why}. Check the node"))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn unusable(why: ConfigError) -> ArchiveError {
+fn unusable(why: impl std::fmt::Display) -> ArchiveError {
     ArchiveError::Usage(format!("cannot prune the target: {why}"))
 }

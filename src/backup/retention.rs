@@ -97,12 +97,7 @@ impl Runner {
         let mut all = catalogue.taken().chain(catalogue.taken_by_others());
         own.is_some_and(|own| own != name)
             && !all.any(|it| it.sequence > copy.sequence && timeline(it).as_ref() == Some(&name))
-            && past::may_outrun(
-                &self.board.location().0,
-                &name,
-                &self.origin.position(),
-                &self.stop,
-            )
+            && past::may_outrun(&self.plan.location(), &name, &self.origin.position(), &self.stop)
     }
 
     /// Adds the copies that `prune` or a rule of the target has removed to `removed`.

@@ -15,23 +15,21 @@
 //! or leader may have added a copy.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Instant;
 
 use super::board::TargetBoard;
 use super::config::{Pack, Plan};
 use super::error::BackupError;
-use super::origin::Origin;
-use super::schedule::civil;
-use super::stage::{self, Staged};
-use super::target::{Context, Found, Target};
+use super::stage::{self, Origin, Staged};
+use super::target::{Found, Target};
+use super::timetable::civil;
 use crate::archive::NotLeading;
 use crate::db::lineage::Lineage;
 use crate::node::Content;
 use crate::os;
 use crate::past::catalogue::{Catalogue, Entry, Log, moment};
-use crate::past::label;
-use crate::places::throttle::Metered;
+use crate::past::shelf;
+use crate::places::throttle::{self, Metered};
 use crate::places::{Copy, PlaceError, Seen};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -44,7 +42,6 @@ pub(super) struct Runner {
     pub(super) plan: Plan,
     pub(super) target: Target,
     pub(super) origin: Box<dyn Origin>,
-    pub(super) folder: PathBuf,
     pub(super) stop: Stop,
     pub(super) board: TargetBoard,
     /// The catalogue as last read or saved, for targets that cannot return it.
@@ -78,13 +75,12 @@ impl Runner {
         origin: Box<dyn Origin>,
         board: TargetBoard,
     ) -> Self {
-        let Context { folder, stop } = target.context.clone();
+        let stop = target.context.stop.clone();
         let (known, proven, sent_tag, staged) = (None, BTreeMap::new(), None, None);
         Self {
             plan,
             target,
             origin,
-            folder,
             stop,
             board,
             known,
@@ -124,12 +120,14 @@ impl Runner {
         stats::add(Stat::ProviderChecks, 1);
         let now = self.origin.content_tag();
         let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_copy());
-        if !is_needed && self.is_unchanged(catalogue, &now)? {
-            let is_extra = catalogue.newest().is_some_and(|newest| newest.is_extra);
-            if let Some(newest) = catalogue.newest().filter(|_| is_extra).cloned() {
+        let current = catalogue.newest().filter(|newest| !is_needed && newest.tag == now);
+        if let Some(newest) = current.cloned()
+            && self.is_good(&newest)?
+        {
+            if newest.is_extra {
                 self.update(catalogue, |catalogue| catalogue.confirm(&now, &newest.lineage))?;
             }
-            if is_extra || self.has_failed_removal || self.plan.is_append_only {
+            if newest.is_extra || self.has_failed_removal || self.plan.is_append_only {
                 self.clear_old(catalogue);
             }
             return Ok(self.skip(catalogue, &now));
@@ -139,9 +137,9 @@ impl Runner {
         // Remove expired copies first, so that they do not make the disk space check fail.
         self.clear_old(catalogue);
         let mut staged = self.staged(content, catalogue)?;
-        if !is_needed && self.is_known(&staged, catalogue)? {
-            self.sent_tag = Some(staged.tag.clone());
-            return Ok(self.skip(catalogue, &staged.tag));
+        if !is_needed && self.is_known(&staged.copy, catalogue)? {
+            self.sent_tag = Some(staged.copy.tag.clone());
+            return Ok(self.skip(catalogue, &staged.copy.tag));
         }
         let sent = self.send(&mut staged, catalogue);
         if sent.is_err() && staged.is_lasting() {
@@ -152,13 +150,9 @@ impl Runner {
         stats::add(Stat::UploadsOk, 1);
         stats::add(Stat::UploadBytes, entry.stored_bytes);
         let place = self.target.describe();
-        let spent = began.elapsed();
-        log::info!(
-            "completed auto upload of {} ({} bytes) to {place} in {}",
-            entry.name,
-            entry.stored_bytes,
-            crate::duration::print(spent)
-        );
+        let (Entry { name, stored_bytes, .. }, spent) = (&entry, began.elapsed());
+        let time = crate::duration::print(spent);
+        log::info!("completed auto upload of {name} ({stored_bytes} bytes) to {place} in {time}");
         if let Some(lost) = self.board.lost() {
             self.forget_lost(catalogue, &lost);
         }
@@ -191,27 +185,27 @@ impl Runner {
             return Ok(Some(false));
         }
         // Backups written by rqlite have no catalogue.
-        let name = self.target.name().to_owned();
-        Ok(match self.target.find(&name)? {
+        Ok(match self.target.find(self.target.name())? {
             Found::Bytes(_) => Some(true),
             Found::Absent => Some(false),
-            Found::Unknown => self.target.fetch(&name).map(|_| true),
+            Found::Unknown => self.target.fetch(self.target.name()).map(|_| true),
         })
     }
 
     /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
     /// wear.
     fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<Staged, BackupError> {
+        let folder = &self.target.context.folder;
         // If the disk has filled up since, free the space for the node.
-        let has_room = os::free_bytes(&self.folder).is_ok_and(|free| free >= self.plan.min_free);
-        let held = self.staged.take().filter(|staged| has_room && staged.tag == content.tag);
+        let has_room = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free);
+        let held = self.staged.take().filter(|staged| has_room && staged.copy.tag == content.tag);
         if let Some(staged) = held {
             return Ok(staged);
         }
         let is_exact = self.plan.pack == Pack::None && !self.plan.vacuum;
         let bytes = content.snapshot.bytes();
         self.check_room(catalogue, is_exact.then_some(bytes), bytes)?;
-        stage::stage(content, &self.plan, &self.folder, &self.stop)
+        stage::stage(content, &self.plan, folder, &self.stop)
             .inspect(|_| stats::add(Stat::ProviderCopies, 1))
             .inspect_err(|_| stats::add(Stat::ProviderCopiesFailed, 1))
     }
@@ -219,22 +213,16 @@ impl Runner {
     /// Whether the staged copy equals the newest stored one, as after an `UPDATE` of no rows. If
     /// so, updates the stored tag, so that a duplicate does not push an older copy out of
     /// retention.
-    fn is_known(
-        &mut self,
-        staged: &Staged,
-        catalogue: &mut Catalogue,
-    ) -> Result<bool, BackupError> {
+    fn is_known(&mut self, new: &Entry, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
         let same = catalogue.newest().filter(|newest| {
-            staged.sha256.is_some()
-                && newest.sha256 == staged.sha256
-                && newest.packed == self.plan.pack.name()
+            new.sha256.is_some() && newest.sha256 == new.sha256 && newest.packed == new.packed
         });
         let Some(same) = same.cloned() else { return Ok(false) };
         if !self.is_good(&same)? {
             return Ok(false);
         }
         check_leads(&*self.origin, self.term)?;
-        self.update(catalogue, |now| now.confirm(&staged.tag, &staged.lineage))?;
+        self.update(catalogue, |now| now.confirm(&new.tag, &new.lineage))?;
         Ok(true)
     }
 
@@ -245,7 +233,7 @@ impl Runner {
         catalogue: &mut Catalogue,
     ) -> Result<Entry, BackupError> {
         let (mut source, packed_bytes) = staged.source(self.plan.pack)?;
-        self.check_room(catalogue, packed_bytes, staged.bytes)?;
+        self.check_room(catalogue, packed_bytes, staged.copy.bytes)?;
         check_leads(&*self.origin, self.term)?;
         let seen = if self.plan.timestamp {
             Seen::Absent
@@ -256,7 +244,7 @@ impl Runner {
         let begun =
             Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.describe(staged, catalogue)? };
         if self.plan.pack == Pack::Gzip {
-            source = Box::new(label::attach(source, &begun)?);
+            source = Box::new(shelf::attach_label(source, &begun)?);
         }
         let mut source = stage::encrypt(source, &self.plan.keys)?;
         self.update(catalogue, |now| now.begin(begun.clone()))?;
@@ -272,13 +260,9 @@ impl Runner {
         let (origin, term) = (&*self.origin, self.term);
         let mut still_leads = || may_replace(origin, term);
         let sent = self.target.put(&copy, &seen, &mut metered, &mut still_leads);
-        let (stored_bytes, stored_sha256) = match sent.and_then(|()| Ok(metered.finish()?)) {
-            Ok(measure) => measure,
-            Err(why) => {
-                self.give_up(catalogue, &begun);
-                return Err(why.into());
-            }
-        };
+        let sent = sent.and_then(|()| Ok(metered.finish()?));
+        let (stored_bytes, stored_sha256) =
+            sent.inspect_err(|_| self.give_up(catalogue, &begun))?;
         let version = self.target.version(&begun.name).unwrap_or_else(|why| {
             log::debug!("the copy will be identified only by its length: {why}");
             None
@@ -299,27 +283,19 @@ impl Runner {
 
     /// Makes the entry of a copy whose upload begins.
     fn describe(&mut self, staged: &Staged, catalogue: &Catalogue) -> Result<Entry, BackupError> {
-        let name = self.name(catalogue, staged.taken_at)?;
+        let mut copy = staged.copy.clone();
+        copy.name = if self.plan.timestamp {
+            self.free_name(catalogue, copy.taken_at)?
+        } else {
+            self.target.name().to_owned()
+        };
         let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
-        let encrypted_to = self.plan.keys.short_names();
         Ok(Entry {
-            name,
             sequence: catalogue.sequence + 1,
-            taken_at: staged.taken_at,
-            index: staged.index,
-            term: staged.term,
-            tag: staged.tag.clone(),
-            bytes: staged.bytes,
-            sha256: staged.sha256.clone(),
-            is_verified: staged.is_verified,
-            tables: if encrypted_to.is_empty() { staged.tables.clone() } else { BTreeMap::new() },
-            encrypted_to,
-            packed: self.plan.pack.name().to_owned(),
             log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.board.archive(|log| log.is_unscheduled),
             replaces: self.origin.replaced(),
-            lineage: staged.lineage.clone(),
-            ..Entry::default()
+            ..copy
         })
     }
 
@@ -342,7 +318,8 @@ impl Runner {
             return Ok(seen);
         }
         let other = catalogue.others.iter().rfind(|entry| entry.name == name);
-        let kept_as = self.free_name(catalogue, other.map_or_else(now, |other| other.taken_at))?;
+        let taken_at = other.map_or_else(os::unix_milliseconds, |other| other.taken_at);
+        let kept_as = self.free_name(catalogue, taken_at)?;
         let place = self.target.describe();
         let Lineage { is_born, forebears, .. } = self.origin.position().lineage;
         let may_descend = !is_born || !forebears.is_empty() || !self.origin.replaced().is_empty();
@@ -368,17 +345,14 @@ impl Runner {
     /// command. A file without a label is read whole, so only for a leader's first upload.
     fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
         let Some(file) = self.target.fetch(name) else { return Ok(true) };
-        if let Some(found) = label::read(file) {
+        if let Some(found) = shelf::read_label(file) {
             return Ok(self.origin.position().continues(&found.position(), false));
         }
         let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
         if self.sent_tag.is_some() {
             return Ok(true);
         }
-        let mut file = self.target.place.get(name)?;
-        let mut metered = Metered::new(&mut file, None, self.stop.clone());
-        std::io::copy(&mut metered, &mut std::io::sink()).map_err(PlaceError::from)?;
-        Ok(metered.finish().map_err(PlaceError::from)?.1 == *digest)
+        Ok(throttle::digest(&mut self.target.place.get(name)?, &self.stop)? == *digest)
     }
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.
@@ -409,14 +383,6 @@ impl Runner {
         Ok(())
     }
 
-    fn name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
-        if self.plan.timestamp {
-            self.free_name(catalogue, taken_at)
-        } else {
-            Ok(self.target.name().to_owned())
-        }
-    }
-
     /// Returns an unused name with a timestamp prefix, even if the clock was set back.
     fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
         let plain = self.target.name().to_owned();
@@ -444,7 +410,7 @@ impl Runner {
         if let Some(warning) = &warning {
             log::warn!("{warning}");
         }
-        self.board.shrunk(warning);
+        self.board.with(|it| it.shrunk = warning);
     }
 }
 
@@ -458,22 +424,9 @@ pub(super) fn may_replace(origin: &dyn Origin, term: u64) -> Result<(), PlaceErr
     check_leads(origin, term).map_err(|why| PlaceError::Changed(why.to_string()))
 }
 
-pub(super) fn now() -> i64 {
-    i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
-}
-
 /// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.
 pub(super) fn stamp(unix_milliseconds: i64) -> String {
-    let at = civil(unix_milliseconds).unwrap_or_default();
-    format!(
-        "{:04}{:02}{:02}{:02}{:02}{:02}",
-        at.year(),
-        at.month(),
-        at.day(),
-        at.hour(),
-        at.minute(),
-        at.second()
-    )
+    civil(unix_milliseconds).unwrap_or_default().strftime("%Y%m%d%H%M%S").to_string()
 }
 
 #[cfg(test)]

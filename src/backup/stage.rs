@@ -8,9 +8,11 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
+use crate::archive::{self, NotLeading};
 use crate::db::lineage::Lineage;
 use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
@@ -18,8 +20,11 @@ use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
 use crate::encrypt::{CHUNK_BYTES, Keys};
-use crate::node::Content;
+use crate::node::{Content, Handle};
 use crate::os;
+use crate::past::Position;
+use crate::past::catalogue::Entry;
+use crate::places::Reader;
 use crate::places::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -28,27 +33,17 @@ use crate::storage::durable::{self, Temporary};
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
 
+/// A new leader applies the entries of its predecessor within this time.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// Targets copy in turn, or each would count on the same free space.
 static COPYING: Mutex<()> = Mutex::new(());
 
 /// A copy that is ready to be sent.
 pub(super) struct Staged {
     database: Database,
-    /// The content tag of the database.
-    pub(super) tag: String,
-    pub(super) lineage: Lineage,
-    /// Index of the last log entry in the copy.
-    pub(super) index: u64,
-    pub(super) term: u64,
-    /// Milliseconds since 1970.
-    pub(super) taken_at: i64,
-    /// Bytes of the database.
-    pub(super) bytes: u64,
-    /// SHA-256 of the database, where that is known.
-    pub(super) sha256: Option<String>,
-    pub(super) is_verified: bool,
-    /// Rows of each table, if it was verified.
-    pub(super) tables: BTreeMap<String, u64>,
+    /// Its entry in the catalogue, as far as that is known before the upload.
+    pub(super) copy: Entry,
     /// Where the log continues the copy, if the log is archived.
     pub(super) start: Option<Start>,
 }
@@ -62,7 +57,7 @@ enum Database {
 }
 
 /// A stream, and its length where that is known.
-type Source = (Box<dyn Read + Send>, Option<u64>);
+type Source = (Reader, Option<u64>);
 
 impl Staged {
     /// Whether it can be sent more than once.
@@ -75,20 +70,22 @@ impl Staged {
         match &mut self.database {
             Database::File(file) => {
                 file.rewind()?;
-                pack(file.try_clone()?, self.bytes, packed)
+                pack(file.try_clone()?, self.copy.bytes, packed)
             }
             Database::Pinned(pages) => {
                 let pages =
                     pages.take().ok_or_else(|| io::Error::other("the copy was sent before"))?;
-                pack(pages, self.bytes, packed)
+                pack(pages, self.copy.bytes, packed)
             }
         }
     }
 }
 
 /// Names a temporary file, and removes any that a crash left under this name.
-fn temporary(folder: &Path, name: &str) -> io::Result<Temporary> {
-    let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
+fn temporary(folder: &Path, name: &str, plan: &Plan) -> io::Result<Temporary> {
+    // A label may be no valid name of a file.
+    let target = crc32c::crc32c(plan.label.as_bytes());
+    let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
     durable::unlink(&path)?;
     Ok(Temporary::with_warning(path, "cannot remove a temporary backup file"))
 }
@@ -101,50 +98,47 @@ pub(super) fn stage(
     stop: &Stop,
 ) -> Result<Staged, BackupError> {
     let Content { snapshot, tag } = content;
-    let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
-    let taken_at = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
-    let staged = Staged {
-        database: Database::Pinned(None),
+    let mut copy = Entry {
         tag,
         lineage: snapshot.standing().lineage(),
-        index,
-        term,
-        taken_at,
-        bytes,
-        sha256: None,
-        is_verified: false,
-        tables: BTreeMap::new(),
-        start: start.transpose()?,
+        index: snapshot.at().index,
+        term: snapshot.at().term,
+        taken_at: os::unix_milliseconds(),
+        bytes: snapshot.bytes(),
+        packed: plan.pack.name().to_owned(),
+        encrypted_to: plan.keys.short_names(),
+        ..Entry::default()
     };
+    let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &stop.goes_on())).transpose()?;
     if !plan.verify && !plan.vacuum {
         let database = Database::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
-        return Ok(Staged { database, ..staged });
+        return Ok(Staged { database, copy, start });
     }
     let turn = os::lock(&COPYING);
     check_room(&snapshot, plan, folder)?;
-    let scratch = copy(snapshot, plan, folder, stop)?;
+    let scratch = write(snapshot, plan, folder, stop)?;
     drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
-    let (is_verified, tables) = (verified.is_some(), verified.unwrap_or_default());
+    copy.is_verified = verified.is_some();
+    copy.tables = verified.filter(|_| copy.encrypted_to.is_empty()).unwrap_or_default();
     let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
-    let (bytes, sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
-    Ok(Staged { database: Database::File(file), bytes, sha256, is_verified, tables, ..staged })
+    (copy.bytes, copy.sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
+    Ok(Staged { database: Database::File(file), copy, start })
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
-    let scratch = temporary(folder, &format!("auto-backup-{}", plan.label))?;
-    copy::copy(&snapshot, &scratch, goes_on(stop))?;
+fn write(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
+    let scratch = temporary(folder, "auto-backup", plan)?;
+    copy::copy(&snapshot, &scratch, stop.goes_on())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
     count(&scratch)?;
     if !plan.vacuum {
         return Ok(scratch);
     }
-    let vacuumed = temporary(folder, &format!("auto-vacuum-{}", plan.label))?;
-    copy::vacuum_into(&scratch, &vacuumed, goes_on(stop))?;
+    let vacuumed = temporary(folder, "auto-vacuum", plan)?;
+    copy::vacuum_into(&scratch, &vacuumed, stop.goes_on())?;
     count(&vacuumed)?;
     Ok(vacuumed)
 }
@@ -152,7 +146,7 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Resu
 /// Checks the copy and returns the row count of each table. Returns `None` if an index is broken.
 /// Such a copy is worth keeping, because it has all rows.
 fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, BackupError> {
-    let verdict = load::examine(path, goes_on(stop)).map_err(BackupError::Unsound)?;
+    let verdict = load::examine(path, stop.goes_on()).map_err(BackupError::Unsound)?;
     if let Some(how) = verdict.index_damage {
         log::error!("the automatic backup is kept, but not verified: {}", load::broken_live(&how));
         return Ok(None);
@@ -163,11 +157,6 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     let elements = inventory::elements(path).map_err(BackupError::Unsound)?;
     let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
     Ok(Some(rows.collect()))
-}
-
-fn goes_on(stop: &Stop) -> impl FnMut() -> bool + Send + 'static {
-    let stop = stop.clone();
-    move || !stop.is_set()
 }
 
 /// Adds the file's size to the counter of bytes written for backups.
@@ -191,22 +180,101 @@ fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> io::Resul
     Ok(match pack {
         Pack::None => (Box::new(source), Some(bytes)),
         Pack::Gzip => (Box::new(compress::compress(source)?), None),
-        Pack::Zstd => {
-            let packed = zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?;
-            (Box::new(packed), None)
-        }
+        Pack::Zstd => (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None),
     })
 }
 
 /// Encrypts on a thread of its own, beside the upload.
-pub(super) fn encrypt(
-    mut source: Box<dyn Read + Send>,
-    keys: &Keys,
-) -> io::Result<Box<dyn Read + Send>> {
+pub(super) fn encrypt(mut source: Reader, keys: &Keys) -> io::Result<Reader> {
     let Some(recipients) = keys.recipients.clone() else { return Ok(source) };
     Ok(Box::new(Pipe::start("encrypt", move |sink| {
         let mut writer = recipients.encrypt_into(sink)?;
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, &mut source), &mut writer)?;
         writer.finish().map(drop)
     })?))
+}
+
+/// The node operations that a backup needs.
+pub(super) trait Origin: Send {
+    /// Whether this node is the one to take backups now.
+    fn is_due(&self) -> bool;
+
+    /// Confirms leadership with a majority and returns the term.
+    fn confirm_lead(&self) -> Result<u64, NotLeading>;
+
+    /// The name of the cluster, with which each tag begins.
+    fn cluster_name(&self) -> String;
+
+    /// The names that the cluster had before its takeovers, and those of their losers.
+    fn replaced(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The tag that a copy taken now would have: equal tags mean equal content.
+    fn content_tag(&self) -> String;
+
+    /// Waits briefly until the database has what earlier leaders have committed.
+    fn catch_up(&self) {}
+
+    /// The lineage of the database.
+    fn lineage(&self) -> Lineage;
+
+    /// Identifies the data.
+    fn position(&self) -> Position {
+        Position::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
+    }
+
+    /// Whether the database has no tables or other schema objects.
+    fn is_empty(&self) -> Result<bool, BackupError>;
+
+    /// Whether the database is known to be damaged.
+    fn is_damaged(&self) -> bool;
+
+    /// Pins a snapshot of the database without blocking writes. After a load, the `archive` with
+    /// this number gets the database as the load left it.
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
+}
+
+impl Origin for Handle {
+    fn is_due(&self) -> bool {
+        archive::is_on_duty(self)
+    }
+
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        archive::confirm_lead(self)
+    }
+
+    fn cluster_name(&self) -> String {
+        Self::cluster_name(self)
+    }
+
+    fn replaced(&self) -> Vec<String> {
+        self.desk().replaced_histories()
+    }
+
+    fn content_tag(&self) -> String {
+        Self::content_tag(self)
+    }
+
+    fn catch_up(&self) {
+        // A damaged database applies nothing, and its copy is needed all the more.
+        self.wait_applied(APPLY_WAIT_MAX).ok();
+    }
+
+    fn lineage(&self) -> Lineage {
+        Self::lineage(self).1
+    }
+
+    fn is_empty(&self) -> Result<bool, BackupError> {
+        Self::is_empty(self).map_err(BackupError::Node)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.damage().is_some()
+    }
+
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
+        let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
+        loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
+    }
 }

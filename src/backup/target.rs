@@ -34,28 +34,27 @@ pub enum Found {
     Bytes(u64),
 }
 
-pub(super) struct Target {
-    pub(super) place: Box<dyn Place>,
+pub(crate) struct Target {
+    pub(crate) place: Box<dyn Place>,
     pub(super) context: Context,
     home: Home,
+    /// Whether there may be a catalogue that this node has no right to read.
+    pub(crate) hides_catalogue: bool,
     /// Equal for two configurations of one location.
-    key: String,
+    pub(super) key: String,
 }
 
 /// Where the catalogue is kept.
 enum Home {
     Folder,
-    /// The credentials may not allow reading it. Then it `is_hidden`.
-    Bucket {
-        memory: Memory,
-        is_hidden: bool,
-    },
+    /// The credentials may not allow reading it.
+    Bucket(Memory),
     /// A command's real destination is unknown, so the nodes keep the catalogue.
     Nodes(Replicated),
 }
 
 impl Target {
-    pub(super) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
+    pub(crate) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
         let place = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
@@ -65,19 +64,12 @@ impl Target {
             // Whoever prunes it must find the catalogue there.
             PlaceKind::Command if address.is_append_only => Home::Folder,
             PlaceKind::Folder => Home::Folder,
-            PlaceKind::Bucket => Home::Bucket {
-                memory: Memory::new(&context.folder, place.describe()),
-                is_hidden: false,
-            },
+            PlaceKind::Bucket => Home::Bucket(Memory::new(&context.folder, place.describe())),
             PlaceKind::Command => {
                 Home::Nodes(Replicated::new(Keeper::new(&context.folder), place.name(), &command))
             }
         };
-        Ok(Self { place, context: context.clone(), home, key })
-    }
-
-    pub(super) fn key(&self) -> &str {
-        &self.key
+        Ok(Self { place, context: context.clone(), home, hides_catalogue: false, key })
     }
 
     /// For one of several commands, so that the nodes keep a catalogue for each.
@@ -87,22 +79,22 @@ impl Target {
         }
     }
 
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         self.place.describe()
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.place.name()
     }
 
     /// Gives the target access to the other nodes. Called once, before any I/O.
-    pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
+    pub(crate) fn attach(&mut self, peers: Arc<dyn Peers>) {
         if let Home::Nodes(catalogue) = &mut self.home {
-            catalogue.attach(peers);
+            catalogue.peers = Some(peers);
         }
     }
 
-    pub(super) fn find(&self, name: &str) -> Result<Found, PlaceError> {
+    pub(crate) fn find(&self, name: &str) -> Result<Found, PlaceError> {
         match self.place.stat(name) {
             Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
             Err(PlaceError::Denied(_)) => Ok(Found::Unknown),
@@ -117,7 +109,7 @@ impl Target {
     }
 
     /// Identifies the stored version of a copy; `None` if the place does not tell.
-    pub(super) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+    pub(crate) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
         match self.place.version(name) {
             Err(PlaceError::Denied(_)) => Ok(None),
             version => version,
@@ -125,7 +117,7 @@ impl Target {
     }
 
     /// Stores a copy, unless its name no longer holds what was `seen`.
-    pub(super) fn put(
+    pub(crate) fn put(
         &self,
         copy: &Copy,
         seen: &Seen,
@@ -141,24 +133,24 @@ impl Target {
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    pub(super) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
+    pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
         let name = self.catalogue_name();
-        let (memory, is_hidden) = match &mut self.home {
+        let memory = match &mut self.home {
             Home::Folder => return places::optional(self.place.read(&name)),
             Home::Nodes(catalogue) => return Ok(catalogue.newest()?),
-            Home::Bucket { memory, is_hidden } => (memory, is_hidden),
+            Home::Bucket(memory) => memory,
         };
         match self.place.read(&name) {
             Ok(bytes) => {
                 memory.note(Fact::ReadableCatalogue, "yes");
-                *is_hidden = false;
+                self.hides_catalogue = false;
                 Ok(Some(bytes))
             }
             Err(PlaceError::Missing(_)) => Ok(None),
             // Without list permission, a missing object is also reported as denied. But if it was
             // readable before, starting a new one would lose the list of copies.
             Err(PlaceError::Denied(why)) if memory.get(Fact::ReadableCatalogue).is_none() => {
-                if !std::mem::replace(is_hidden, true) {
+                if !std::mem::replace(&mut self.hides_catalogue, true) {
                     log::warn!("{why}: older copies are not known, and none is removed");
                 }
                 Ok(None)
@@ -169,22 +161,17 @@ impl Target {
 
     /// Whether this node would take a refusal of the catalogue for keys that may only write.
     pub(super) fn has_never_read(&self) -> bool {
-        let Home::Bucket { memory, .. } = &self.home else { return false };
+        let Home::Bucket(memory) = &self.home else { return false };
         memory.get(Fact::ReadableCatalogue).is_none()
     }
 
-    /// Whether there may be a catalogue that this node has no right to read.
-    pub(super) fn hides_catalogue(&self) -> bool {
-        matches!(self.home, Home::Bucket { is_hidden: true, .. })
-    }
-
     /// Whether other clusters may keep their copies in the same catalogue.
-    pub(super) fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         !matches!(self.home, Home::Nodes(_))
     }
 
     /// Replaces the catalogue atomically.
-    pub(super) fn save_catalogue(
+    pub(crate) fn save_catalogue(
         &self,
         mut bytes: &[u8],
         may_replace: MayReplace<'_>,

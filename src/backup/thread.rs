@@ -1,13 +1,14 @@
 //! The `backup` thread of a target: watches the clocks and leadership, and takes a backup when one is due.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{never, select};
 
 use super::board::TargetBoard;
 use super::config::Due;
-use super::order::Report;
+use super::order::{Report, Unfulfilled};
 use super::run::{Outcome, Runner};
 use super::timetable::{Now, Timetable};
 use crate::archive::Archiving;
@@ -54,7 +55,7 @@ impl Thread {
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
-        archives.sort_by_cached_key(|archive| archive.has_alarm());
+        crate::sorting::by_key(&mut archives, |archive| archive.has_alarm());
         let mut was_hurried = false;
         for archive in archives {
             archive.drain(&mut || {
@@ -75,7 +76,7 @@ impl Running {
     pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Self> {
         let stop = runner.stop.clone();
         let board = runner.board.clone();
-        let report = move |failure| board.heartbeat_failed(failure);
+        let report = move |failure| board.with(|it| it.heartbeat_error = failure);
         let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
         let work = move |sleeper: &Sleeper| Timed { heartbeat, ..Timed::new(runner) }.run(sleeper);
         Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
@@ -125,7 +126,7 @@ impl Timed {
     }
 
     fn run(&mut self, sleeper: &Sleeper) {
-        let watch = self.board.watch();
+        let watch = Arc::clone(&self.board.watch);
         loop {
             let pause = self.tick();
             // An order waits like the timetable, until the leader is ready for it.
@@ -180,8 +181,7 @@ impl Timed {
         }
         let now = self.now();
         let wait = self.table.wait(now);
-        let milliseconds = i64::try_from(wait.as_millis()).unwrap_or(i64::MAX);
-        self.board.due(Some(now.wall.saturating_add(milliseconds)));
+        self.board.with(|it| it.next_due = Some(now.wall.saturating_add(os::milliseconds(wait))));
         wait.min(POLL_EVERY)
     }
 
@@ -208,9 +208,9 @@ impl Timed {
         self.runner.sent_tag = None;
         self.runner.staged = None;
         self.taken = None;
-        self.board.doubt(None);
+        self.board.with(|it| it.doubt = None);
         if !self.is_leading {
-            self.board.due(None);
+            self.board.with(|it| it.next_due = None);
             return;
         }
         match self.runner.load() {
@@ -246,8 +246,8 @@ impl Timed {
             return;
         }
         if let Some(taken) = self.taken {
-            let age = i64::try_from(now.steady.saturating_sub(taken).as_millis());
-            self.runner.restamp(now.wall.saturating_sub(age.unwrap_or(i64::MAX)));
+            let age = os::milliseconds(now.steady.saturating_sub(taken));
+            self.runner.restamp(now.wall.saturating_sub(age));
         } else if let Some(catalogue) = self.runner.known.clone() {
             self.resume(&catalogue);
         }
@@ -293,7 +293,7 @@ impl Timed {
             }
             // Retry soon, because the first tables may be created at any moment.
             Ok(Outcome::Empty) => {
-                self.board.doubt(None);
+                self.board.with(|it| it.doubt = None);
                 self.table.failed(self.now());
             }
             Err(_) if self.runner.stop.is_set() => {}
@@ -305,14 +305,14 @@ impl Timed {
                 self.board.failed(why);
             }
         }
-        outcome.map_err(|why| why.to_string())
+        outcome.map_err(|why| Unfulfilled::Failed(why.to_string()))
     }
 }
 
 /// The time at which this node first started with the runner's target, which may be `now`.
 fn since(runner: &Runner, now: i64) -> i64 {
     let place = format!("schedule of {}", runner.target.describe());
-    let mut memory = Memory::new(&runner.folder, place);
+    let mut memory = Memory::new(&runner.target.context.folder, place);
     let known = memory.get(Fact::Since).and_then(|since| since.parse().ok());
     // A time in the future is from a wrong clock.
     let since = known.unwrap_or(now).min(now);
@@ -321,11 +321,10 @@ fn since(runner: &Runner, now: i64) -> i64 {
 }
 
 fn now(began: Instant) -> Now {
-    let wall = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    Now { steady: os::since(began), wall }
+    Now { steady: os::since(began), wall: os::unix_milliseconds() }
 }
 
 /// The wall-clock time at which the monotonic time was zero.
 fn zero(now: Now) -> i64 {
-    now.wall.saturating_sub(i64::try_from(now.steady.as_millis()).unwrap_or(i64::MAX))
+    now.wall.saturating_sub(os::milliseconds(now.steady))
 }

@@ -58,17 +58,17 @@ impl Watch {
         }
         *asked_at = Some(os::now());
         let (running, done) = bounded(0);
-        self.ask.try_send(running).ok().map(|()| Lookup(done))
+        self.ask.try_send(running).ok().map(|()| done)
     }
 }
 
-/// A lookup that was asked for.
-pub(super) struct Lookup(Receiver<()>);
+/// A lookup that was asked for. The channel closes when it is done.
+pub(super) type Lookup = Receiver<()>;
 
 /// Waits briefly for these lookups.
 pub(super) fn wait(lookups: Vec<Lookup>) {
     let deadline = Instant::now() + WAIT_MAX;
-    for Lookup(done) in lookups {
+    for done in lookups {
         done.recv_deadline(deadline).ok();
     }
 }
@@ -77,13 +77,8 @@ impl Runner {
     /// Looks for the newest copy at the target, and puts the result on the board.
     pub(super) fn check_newest(&mut self) {
         let Some(newest) = self.board.newest() else { return };
-        let doubt = match self
-            .target
-            .place
-            .check()
-            .map_err(Into::into)
-            .and_then(|()| self.is_stored(&newest))
-        {
+        let checked = self.target.place.check().map_err(Into::into);
+        let doubt = match checked.and_then(|()| self.is_stored(&newest)) {
             Ok(true) => None,
             Ok(false) => Some(Doubt::Lost(newest.name)),
             Err(why) => Some(Doubt::Unseen(why.to_string())),
@@ -95,6 +90,6 @@ impl Runner {
             // All files may be gone, or the target may only look empty.
             self.board.archive(|log| log.is_doubted = true);
         }
-        self.board.doubt(doubt);
+        self.board.with(|it| it.doubt = doubt);
     }
 }

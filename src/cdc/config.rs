@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::endpoint::Endpoint;
 use crate::db::capture::Wanted;
-use crate::fields::{ConfigError, Fields, expand};
+use crate::fields::{ConfigError, Fields, expand, forbid};
 use crate::node::Capture;
 use crate::{os, places, text, tls};
 
@@ -92,11 +92,8 @@ impl Retries {
     fn parse(fields: &mut Fields) -> Result<Self, ConfigError> {
         let policy = fields.take("transmit_retry_policy").unwrap_or(json!("linear"));
         let doubles = policy == 1 || policy == "exponential";
-        if !doubles && policy != "linear" {
-            return Err(ConfigError::rule(
-                "transmit_retry_policy must be \"linear\" or \"exponential\"",
-            ));
-        }
+        let rule = "transmit_retry_policy must be \"linear\" or \"exponential\"";
+        forbid(!doubles && policy != "linear", rule)?;
         Ok(Self {
             count_max: fields.count("transmit_max_retries")?,
             doubles,
@@ -114,11 +111,8 @@ impl Retries {
 }
 
 fn filter(text: &str) -> Result<Regex, ConfigError> {
-    if Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|variable| variable.is_match(text)) {
-        return Err(ConfigError::rule(format!(
-            "table_filter {text:?} names a variable that is not set"
-        )));
-    }
+    let has_variable = Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|it| it.is_match(text));
+    forbid(has_variable, &format!("table_filter {text:?} names a variable that is not set"))?;
     Regex::new(text)
         .map_err(|why| ConfigError::rule(format!("table_filter is no regular expression: {why}")))
 }
@@ -133,7 +127,7 @@ fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, Co
 
 fn endpoint(fields: &mut Fields) -> Result<Endpoint, ConfigError> {
     let timeout = seconds(fields, "transmit_timeout", 5)?;
-    let trust = trust(Fields::new("in tls", fields.take("tls").unwrap_or(json!({})))?)?;
+    let trust = trust(fields.section("tls", "in tls")?)?;
     let command = places::command::parse("command", fields.take("command"))
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
     match (fields.needed_text("endpoint")?.as_str(), command) {
@@ -148,15 +142,12 @@ fn endpoint(fields: &mut Fields) -> Result<Endpoint, ConfigError> {
 
 fn trust(mut fields: Fields) -> Result<tls::Trust, ConfigError> {
     let trusts_any = fields.flag("insecure_skip_verify")?.unwrap_or(false);
-    let mut text = |name| fields.text(name).map(|text| text.filter(|text| !text.is_empty()));
-    let identity = match (text("cert_file")?, text("key_file")?) {
-        (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
-        (None, None) => None,
-        _ => return Err(ConfigError::rule("cert_file and key_file in tls go together")),
-    };
-    let authorities = text("ca_cert_file")?.map(PathBuf::from);
-    let trust = tls::Trust { trusts_any, authorities, identity, server_name: text("server_name")? };
-    fields.finish().map(|()| trust)
+    let mut file = |name| fields.filled(name).map(|path| path.map(PathBuf::from));
+    let (certificate, key) = (file("cert_file")?, file("key_file")?);
+    forbid(certificate.is_some() != key.is_some(), "cert_file and key_file in tls go together")?;
+    let (identity, authorities) = (certificate.zip(key), file("ca_cert_file")?);
+    let server_name = fields.filled("server_name")?;
+    fields.finish().map(|()| tls::Trust { trusts_any, authorities, identity, server_name })
 }
 
 #[cfg(test)]

@@ -59,12 +59,17 @@ struct Shared {
     node: Handle,
     outbox: Arc<Outbox>,
     stop: Stop,
+    health: Mutex<Health>,
+}
+
+#[derive(Clone, Default)]
+struct Health {
     /// The reason why delivery is stalled.
-    trouble: Mutex<Option<String>>,
+    trouble: Option<String>,
     /// Why the last batch was given up, until another one arrives.
-    dropping: Mutex<Option<String>>,
+    dropping: Option<String>,
     /// When the attempt in flight began.
-    sending_since: Mutex<Option<Instant>>,
+    sending_since: Option<Instant>,
 }
 
 struct Delivery {
@@ -89,16 +94,8 @@ impl Thread {
             config.service_id.as_ref().map(|id| format!(r#""service_id":{},"#, json!(id)));
         let id = json!(node.cluster().id);
         let head = format!(r#"{{{}"node_id":{id},"#, service.unwrap_or_default());
-        let (stop, trouble) = (Stop::default(), Mutex::default());
-        let shared = Arc::new(Shared {
-            config,
-            node,
-            outbox,
-            stop,
-            trouble,
-            dropping: Mutex::default(),
-            sending_since: Mutex::default(),
-        });
+        let (stop, health) = (Stop::default(), Mutex::default());
+        let shared = Arc::new(Shared { config, node, outbox, stop, health });
         let delivery = Delivery {
             shared: Arc::clone(&shared),
             ask,
@@ -116,9 +113,9 @@ impl Thread {
         let shared = Arc::clone(&self.shared);
         move || {
             let backlog = shared.outbox.backlog();
-            let blocked = lock(&shared.sending_since)
-                .filter(|since| os::since(*since) > BLOCKED_AFTER)
-                .map(|_| "the endpoint is slow or does not read".to_owned());
+            let Health { trouble, dropping, sending_since } = lock(&shared.health).clone();
+            let is_blocked = sending_since.is_some_and(|since| os::since(since) > BLOCKED_AFTER);
+            let blocked = is_blocked.then_some("the endpoint is slow or does not read");
             json!({
                 "endpoint": shared.config.endpoint.describe(),
                 "service_id": shared.config.service_id,
@@ -126,8 +123,8 @@ impl Thread {
                 "high_watermark": backlog.delivered.index,
                 "queue_bytes": backlog.bytes,
                 "queue_bytes_max": shared.config.capture.wanted.bytes_max,
-                "error": lock(&shared.trouble).clone().or(blocked),
-                "dropping": *lock(&shared.dropping),
+                "error": trouble.as_deref().or(blocked),
+                "dropping": dropping,
             })
         }
     }
@@ -168,7 +165,7 @@ impl Delivery {
     }
 
     fn follow(&mut self, is_empty: bool) {
-        (self.failures, *lock(&self.shared.trouble)) = (0, None);
+        (self.failures, lock(&self.shared.health).trouble) = (0, None);
         if is_empty {
             return self.shared.outbox.wait(IDLE_MAX);
         }
@@ -209,7 +206,7 @@ impl Delivery {
         }
         self.shared.outbox.confirm(batch.through);
         (self.failures, self.gathering_since) = (0, None);
-        *lock(&self.shared.trouble) = None;
+        lock(&self.shared.health).trouble = None;
         Ok(())
     }
 
@@ -225,10 +222,8 @@ impl Delivery {
             Verdict::Await(id) => Err(NoBatch::Awaited { index: gap.last.index, id }),
             Verdict::Missing(Gap { last, is_loss, .. }) => {
                 let notice = is_loss.then(|| notice_at(last.index, &loss(after, last)));
-                Ok((
-                    Batch { groups: Vec::from_iter(notice), through: last, is_full: true },
-                    is_loss,
-                ))
+                let groups = Vec::from_iter(notice);
+                Ok((Batch { groups, through: last, is_full: true }, is_loss))
             }
         }
     }
@@ -238,18 +233,18 @@ impl Delivery {
         let Shared { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
         // Indexes may repeat after a takeover, so the endpoint must be able to tell.
-        let history = self.shared.node.history_since_takeover();
+        let history = self.shared.node.desk().history_since_takeover();
         let history = history.map(|name| format!(r#""history":{},"#, json!(name)));
         let (head, history, groups) =
             (&self.head, history.unwrap_or_default(), batch.groups.join(","));
         let line = format!("{head}{history}\"payload\":[{notice}{groups}]}}\n");
         let count = batch.groups.len() as u64;
         stats::add(Stat::CdcRetries, u64::from(self.failures > 0));
-        *lock(&self.shared.sending_since) = Some(os::now());
+        lock(&self.shared.health).sending_since = Some(os::now());
         let sent = config.endpoint.send(line.as_bytes(), stop);
-        *lock(&self.shared.sending_since) = None;
+        lock(&self.shared.health).sending_since = None;
         let Err(why) = sent else {
-            (self.notice, *lock(&self.shared.dropping)) = (None, None);
+            (self.notice, lock(&self.shared.health).dropping) = (None, None);
             stats::add(Stat::CdcSent, count);
             stats::add(Stat::CdcBytes, line.len() as u64);
             if self.failures > 0 {
@@ -271,7 +266,7 @@ impl Delivery {
         let text = format!("change events up to entry {index} are dropped (transmit_max_retries)");
         log::error!("{text}: {why}");
         self.notice = Some(notice_at(index, &text));
-        *lock(&self.shared.dropping) = Some(why);
+        lock(&self.shared.health).dropping = Some(why);
         stats::add(Stat::CdcDropped, count);
         true
     }
@@ -280,17 +275,15 @@ impl Delivery {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
-        voters.sort_by_key(|member| member.id != self.source);
+        crate::sorting::by_key(&mut voters, |member| member.id != self.source);
         voters
     }
 
     fn stall(&self, why: String, pause: Duration) {
-        let mut trouble = lock(&self.shared.trouble);
-        if trouble.is_none() {
+        if lock(&self.shared.health).trouble.is_none() {
             log::warn!("change events wait for another attempt: {why}");
         }
-        *trouble = Some(why);
-        drop(trouble);
+        lock(&self.shared.health).trouble = Some(why);
         self.pause(pause, true);
     }
 
@@ -314,6 +307,5 @@ fn loss(after: Position, last: Position) -> String {
 }
 
 fn notice_at(index: u64, why: &str) -> String {
-    let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    events::notice((index, now), why)
+    events::notice((index, os::unix_milliseconds()), why)
 }

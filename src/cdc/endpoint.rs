@@ -41,11 +41,8 @@ impl Endpoint {
         trust: &tls::Trust,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
-        let url = outbound::web_url(url).ok_or_else(|| {
-            ConfigError::rule(
-                "the endpoint must be \"stdout\", \"exec\", or a URL with http:// or https://",
-            )
-        })?;
+        let rule = "the endpoint must be \"stdout\", \"exec\", or a URL with http:// or https://";
+        let url = outbound::web_url(url).ok_or_else(|| ConfigError::rule(rule))?;
         let proxy = proxy::find(&url).map_err(ConfigError::rule)?;
         let config = outbound::config().proxy(proxy).timeout_global(Some(timeout)).build();
         Ok(Self::Http { agent: outbound::agent(config, trust).map_err(ConfigError::rule)?, url })
@@ -75,10 +72,8 @@ impl Endpoint {
     pub(super) fn send(&self, mut line: &[u8], stop: &Stop) -> Result<(), Unconfirmed> {
         match self {
             Self::Http { agent, url } => {
-                let mut request = agent.post(url).content_type("application/json");
-                if let Some(login) = outbound::login(url) {
-                    request = request.header("Authorization", login);
-                }
+                let request =
+                    outbound::log_in(agent.post(url).content_type("application/json"), url);
                 let (head, body) = request.send(line)?.into_parts();
                 io::copy(&mut body.into_reader().take(RESPONSE_BYTES_MAX), &mut io::sink()).ok();
                 head.status.is_success().then_some(()).ok_or(Unconfirmed::Status(head.status))

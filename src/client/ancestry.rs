@@ -27,7 +27,7 @@ pub(super) fn of(file: &Path) -> Lineage {
     let mut text = [0; TEXT_BYTES_MAX];
     let length = getxattr(file, ATTRIBUTE, &mut text).unwrap_or(0);
     let mut origin = Lineage::parse(&String::from_utf8_lossy(&text[..length]));
-    let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(0);
+    let now = os::unix_milliseconds();
     let cluster = Sidecar::read(file).and_then(|it| Some(cluster_in(it.etag()?)?.to_owned()));
     origin.forebears.extend(cluster.map(|cluster| Forebear::File(cluster, now)));
     origin

@@ -6,10 +6,9 @@
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 use super::failure::STATUSES;
-use super::hashing::HashPassword;
 use super::history::History;
-use super::keygen::Keygen;
-use super::{backup, bench, connection, diff, lock, mirror, node, offsite, restore, revert, sql};
+use super::secrets::{HashPassword, Keygen};
+use super::{backup, backups, bench, connection, diff, lock, mirror, node, restore, revert, sql};
 use crate::manual;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
@@ -52,7 +51,7 @@ pub(super) enum Command {
     Schema(sql::Schema),
     /// Print the names of all tables
     Tables(sql::Tables),
-    /// Insert the rows of a CSV or JSON Lines file into a table
+    /// Insert the rows of a CSV or JSON file into a table
     Import(sql::Import),
     /// List the statements that changed the database
     History(History),
@@ -99,11 +98,11 @@ pub(super) enum Command {
     /// Hash a password for the server's file of users
     HashPassword(HashPassword),
     /// List the scheduled backups at their targets; "backups now" takes them at once
-    Backups(super::backups::Backups),
+    Backups(backups::Backups),
     /// Prove that the scheduled backups at their targets can be restored
-    Verify(offsite::Verify),
+    Verify(backups::Verify),
     /// Remove old scheduled backups from append-only targets
-    Prune(offsite::Prune),
+    Prune(backups::Prune),
     /// Make a key for encrypted backups
     Keygen(Keygen),
     /// Measure a server's speed

@@ -3,25 +3,25 @@
 //! Damage shows only when it is reached. So the whole file is decrypted before any of it is used.
 
 use std::fs::File;
-use std::io::{self, Read, Write as _};
+use std::io::{Read, Write as _};
 use std::path::Path;
 
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::local::unwritable;
-use super::private;
 use super::session::Session;
 use super::sidecar::Sidecar;
+use super::{inspect, private};
 use crate::encrypt::{self, KeyError, OpenError};
+use crate::streams;
 
 /// The size of age's chunks.
 const COPY_BYTES: usize = 64 << 10;
 
 /// Whether `path` is a regular file that can be read and is encrypted.
 pub(super) fn is_encrypted(path: &Path) -> bool {
-    let mut start = Vec::new();
-    let read = |file: File| file.take(encrypt::START_BYTES as u64).read_to_end(&mut start);
-    path.is_file() && File::open(path).and_then(read).is_ok() && encrypt::is_encrypted(&start)
+    let start = || inspect::start_of(path, encrypt::START_BYTES as u64);
+    path.is_file() && start().is_ok_and(|start| encrypt::is_encrypted(&start))
 }
 
 /// Checks an encrypted file against its sidecar, and decrypts it. Returns `None` for other files.
@@ -58,23 +58,19 @@ pub(super) fn copy(
     let (mut file, copy) = private::make_file(bytes.unwrap_or(0))?;
     let progress = session.terminal.progress("decrypting", bytes);
     let mut buffer = vec![0; COPY_BYTES];
-    loop {
-        let count = match clear.read(&mut buffer) {
-            Ok(0) => return Ok(copy),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) if OpenError::is_damage(&error) => {
-                return Err(unopened(name, &OpenError::Damaged));
-            }
-            Err(error) => return Err(unopened(name, &OpenError::Unreadable(error))),
-        };
+    let unread = |error| {
+        let is_damage = OpenError::is_damage(&error);
+        unopened(name, &if is_damage { OpenError::Damaged } else { OpenError::Unreadable(error) })
+    };
+    while let count @ 1.. = streams::read(&mut clear, &mut buffer).map_err(unread)? {
         file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
         progress.add(count as u64);
     }
+    Ok(copy)
 }
 
 /// The failure for an encrypted file that does not open.
-pub(super) fn unopened(name: &str, error: &OpenError) -> Failure {
+fn unopened(name: &str, error: &OpenError) -> Failure {
     let (status, way) = match error {
         OpenError::NoIdentity | OpenError::WrongIdentity => (Status::Usage, ""),
         OpenError::Foreign => (Status::BadFile, ""),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::local::Local;
 use super::past::Origin;
 use super::screen;
@@ -70,7 +70,7 @@ impl From<DiffError> for Failure {
     fn from(error: DiffError) -> Failure {
         match error {
             DiffError::NoTable(_) => Failure::refused(error.to_string()),
-            DiffError::Unreadable(why) => Failure::new(Status::BadFile, why),
+            DiffError::Unreadable(why) => Failure::bad_file(why),
             DiffError::Output(error) => error.into(),
         }
     }
@@ -88,7 +88,7 @@ pub(super) fn failure(error: DiffError, place: &str) -> Failure {
 pub(super) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
     for difference in &comparison.differences {
         let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
-        writeln!(out, "{kind} {}: {}", visible(name), word(difference.change()))?;
+        writeln!(out, "{kind} {}: {}", visible(name), difference.change().word())?;
         if let (Change::Redefined, Some(old), Some(new)) = (difference.change(), old_sql, new_sql) {
             write_definitions(old, new, out)?;
         }
@@ -155,7 +155,7 @@ pub(super) fn json(comparison: &Comparison) -> Value {
         json!({
             "type": difference.kind,
             "name": difference.name,
-            "change": word(difference.change()),
+            "change": difference.change().word(),
             "sql": { "old": difference.old_sql, "new": difference.new_sql },
             "rows": difference.rows.as_ref().map(rows),
             "autoincrement": number(difference.counter),
@@ -171,13 +171,4 @@ pub(super) fn json(comparison: &Comparison) -> Value {
 
 fn tallies(counts: &Counts) -> [(&'static str, &Tally); 3] {
     [("added", &counts.added), ("removed", &counts.removed), ("changed", &counts.changed)]
-}
-
-fn word(change: Change) -> &'static str {
-    match change {
-        Change::Added => "added",
-        Change::Removed => "removed",
-        Change::Redefined => "redefined",
-        Change::Changed => "changed",
-    }
 }

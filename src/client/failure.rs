@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// The exit status of the program.
@@ -69,9 +70,34 @@ impl Failure {
         Failure::refused("the answer is not what a server of this API gives; is the port right?")
     }
 
+    /// There is no leader, or the node cannot do it now.
+    pub(super) fn not_ready(text: impl Into<String>) -> Failure {
+        Failure::new(Status::NotReady, text)
+    }
+
     /// The command line is invalid.
     pub(super) fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Status::Usage, text)
+    }
+
+    pub(super) fn unreachable(text: impl Into<String>) -> Failure {
+        Failure::new(Status::Unreachable, text)
+    }
+
+    pub(super) fn bad_file(text: impl Into<String>) -> Failure {
+        Failure::new(Status::BadFile, text)
+    }
+
+    pub(super) fn local_file(text: impl Into<String>) -> Failure {
+        Failure::new(Status::LocalFile, text)
+    }
+
+    pub(super) fn unreadable(name: impl fmt::Display, error: &io::Error) -> Failure {
+        Failure::local(format!("cannot read {name}"), error)
+    }
+
+    pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+        Failure::local(format!("cannot write {}", path.display()), error)
     }
 
     /// A local I/O error. `what` names the file and the operation.

@@ -63,8 +63,7 @@ impl History {
     fn ask_node(&self, session: &mut Session) -> Result<(), Failure> {
         let (mut printed, mut next) = (0, 0);
         loop {
-            let answer = session.client.get(&format!("db/history?index={next}"))?.successful()?;
-            let page: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();
+            let page = session.client.fetch(&format!("db/history?index={next}"))?;
             let changes = page["changes"].as_array().ok_or_else(Failure::not_of_this_api)?;
             for entry in changes.chunk_by(|one, other| one["entry"] == other["entry"]) {
                 if !self.take_entry(entry, &mut printed, session)? {
@@ -100,7 +99,7 @@ impl History {
         session: &mut Session,
     ) -> Result<(), Failure> {
         let (mut is_whole, mut goes_on, mut entry) = (true, Ok(true), Vec::<Value>::new());
-        archive.history_from(last, &mut |change| {
+        archive.statements_from(last, &mut |change| {
             let number = change.as_ref().ok().map(|change| &change["entry"]);
             if entry.first().is_some_and(|first| Some(&first["entry"]) != number) {
                 goes_on = self.take_entry(&std::mem::take(&mut entry), &mut printed, session);

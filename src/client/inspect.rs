@@ -5,19 +5,21 @@
 //! grow with its size.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::private;
-use super::terminal::{Progress, Terminal};
+use super::terminal::Terminal;
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, LoadError, Verdict};
+use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
+use crate::streams;
 
 /// Bytes that a check leaves free on the disk of its scratch files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
@@ -62,7 +64,7 @@ pub(super) fn check_leaving(
     terminal: Terminal,
 ) -> Result<Found, Failure> {
     let room = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
-    check_in(&path.display().to_string(), path, room, Depth::Whole, terminal)
+    Checks { name: &path.display().to_string(), path, room, depth: Depth::Whole, terminal }.run()
 }
 
 /// Verifies a whole file, using the folder `scratch` for temporary files. Messages call it `name`.
@@ -77,31 +79,13 @@ pub(super) fn examine(
     terminal: Terminal,
 ) -> Result<Found, Failure> {
     let room = Room { folder: scratch.to_owned(), reserve: FREE_BYTES_MIN };
-    check_in(name, path, room, Depth::Whole, terminal)
+    Checks { name, path, room, depth: Depth::Whole, terminal }.run()
 }
 
 /// Like `examine`, but checks only the header and the length of a database.
 pub(super) fn skim(name: &str, path: &Path, terminal: Terminal) -> Result<Found, Failure> {
     let room = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
-    check_in(name, path, room, Depth::Header, terminal)
-}
-
-fn check_in(
-    name: &str,
-    path: &Path,
-    room: Room,
-    depth: Depth,
-    terminal: Terminal,
-) -> Result<Found, Failure> {
-    let unreadable = |error: &io::Error| Failure::local(format!("cannot read {name}"), error);
-    let file = File::open(path).map_err(|error| unreadable(&error))?;
-    let metadata = file.metadata().map_err(|error| unreadable(&error))?;
-    if !metadata.is_file() {
-        let text = format!("cannot read {name}: it is no file");
-        return Err(Failure::new(Status::LocalFile, text));
-    }
-    let checks = Checks { name, path, room, depth, terminal, bytes: metadata.len() };
-    checks.run(file).map_err(|error| explain(name, error))
+    Checks { name, path, room, depth: Depth::Header, terminal }.run()
 }
 
 /// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
@@ -146,40 +130,26 @@ pub(super) fn refusal(name: &str, error: LoadError) -> Failure {
 }
 
 /// Why a file is rejected.
+#[derive(Debug, thiserror::Error)]
 enum Bad {
-    File(LoadError),
+    #[error(transparent)]
+    File(#[from] LoadError),
+    #[error("{0}")]
     Text(String),
-    Local(Failure),
-}
-
-impl From<LoadError> for Bad {
-    fn from(error: LoadError) -> Bad {
-        Bad::File(error)
-    }
-}
-
-impl From<Failure> for Bad {
-    fn from(failure: Failure) -> Bad {
-        Bad::Local(failure)
-    }
+    #[error(transparent)]
+    Local(#[from] Failure),
 }
 
 fn explain(name: &str, bad: Bad) -> Failure {
-    let status = match &bad {
-        Bad::Local(_) | Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => {
-            Status::LocalFile
+    let (status, way) = match bad {
+        Bad::Local(failure) => return failure,
+        Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => (Status::LocalFile, ""),
+        Bad::Text(ref text) if needs_extension(text) => {
+            (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
-        Bad::File(_) | Bad::Text(_) => Status::BadFile,
+        Bad::File(_) | Bad::Text(_) => (Status::BadFile, ""),
     };
-    match bad {
-        Bad::Local(failure) => failure,
-        Bad::File(error) => Failure::new(status, format!("{name}: {error}")),
-        Bad::Text(text) if needs_extension(&text) => Failure::new(
-            status,
-            format!("{name}: {text}; name its extension in QUORLITE_EXTENSIONS"),
-        ),
-        Bad::Text(text) => Failure::new(status, format!("{name}: {text}")),
-    }
+    Failure::new(status, format!("{name}: {bad}{way}"))
 }
 
 pub(super) fn needs_extension(error: &str) -> bool {
@@ -203,103 +173,74 @@ struct Checks<'a> {
     room: Room,
     depth: Depth,
     terminal: Terminal,
-    bytes: u64,
 }
 
 impl Checks<'_> {
-    fn run(&self, file: File) -> Result<Found, Bad> {
-        let progress = self.terminal.progress("checking", Some(self.bytes));
-        let mut upload = Upload::new(Counted { file, progress }, self.room.clone())?;
-        let is_packed = upload.is_packed();
-        match upload.kind() {
-            Kind::Empty => Err(Bad::Text("the file is empty".to_owned())),
-            Kind::Database if is_packed => self.packed_database(&mut upload),
-            Kind::Database => self.database(),
-            Kind::Script => self.script(upload),
+    fn run(&self) -> Result<Found, Failure> {
+        let name = self.name;
+        let file = File::open(self.path).map_err(|error| Failure::unreadable(name, &error))?;
+        let metadata = file.metadata().map_err(|error| Failure::unreadable(name, &error))?;
+        if !metadata.is_file() {
+            return Err(Failure::local_file(format!("cannot read {name}: it is no file")));
         }
+        self.check(file, metadata.len()).map_err(|error| explain(name, error))
     }
 
-    fn database(&self) -> Result<Found, Bad> {
-        self.check_length()?;
-        self.check_companions()?;
-        let index_damage = self.check_contents(self.path)?;
-        let form = inventory::form(self.path)?;
-        let found = self.found(Kind::Database, false, form, self.path.to_owned(), Vec::new());
-        Ok(Found { index_damage, ..found })
+    fn check(&self, mut file: File, bytes: u64) -> Result<Found, Bad> {
+        let progress = self.terminal.progress("checking", Some(bytes));
+        let counted =
+            streams::from_fn(move |to| file.read(to).inspect(|count| progress.add(*count as u64)));
+        let mut upload = Upload::new(counted, self.room.clone())?;
+        let (kind, is_packed, is_wal) = (upload.kind(), upload.is_packed(), upload.is_wal());
+        let scratch = match kind {
+            Kind::Empty => return Err(Bad::Text("the file is empty".to_owned())),
+            Kind::Database if is_packed => vec![self.unpack(&mut upload)?],
+            Kind::Database => self.check_whole(bytes).map(|()| Vec::new())?,
+            Kind::Script => self.script(upload)?,
+        };
+        let contents = scratch.first().map_or(self.path, Unfinished::path).to_owned();
+        let is_database = kind == Kind::Database;
+        let index_damage = if is_database { self.check_contents(&contents)? } else { None };
+        let mut form = inventory::form(&contents)?;
+        // Unpacking has set the header to WAL mode.
+        if is_database && is_packed {
+            form.is_wal = is_wal;
+        }
+        let name = self.name.to_owned();
+        Ok(Found { kind, is_packed, bytes, form, name, contents, scratch, index_damage })
     }
 
-    fn packed_database(&self, upload: &mut Upload<'_>) -> Result<Found, Bad> {
-        let is_wal = upload.is_wal();
-        let (mut file, unfinished) = make_scratch(&self.room.folder)?;
-        self.unpack(upload, &mut file)?;
-        drop(file);
-        let path = unfinished.path().to_owned();
-        let index_damage = self.check_contents(&path)?;
-        let form = Form { is_wal, ..inventory::form(&path)? };
-        Ok(Found { index_damage, ..self.found(Kind::Database, true, form, path, vec![unfinished]) })
-    }
-
-    fn script(&self, upload: Upload<'_>) -> Result<Found, Bad> {
-        let is_packed = upload.is_packed();
-        let (file, unfinished) = make_scratch(&self.room.folder)?;
-        drop(file);
+    /// Runs SQL text. The first of the returned files is the database that it has made.
+    fn script(&self, mut upload: Upload<'_>) -> Result<Vec<Unfinished>, Bad> {
+        let (_, unfinished) = make_scratch(&self.room.folder)?;
         let path = unfinished.path().to_owned();
         let mut scratch = vec![unfinished];
         scratch.extend(rehearse::files(&path).iter().skip(1).map(|path| Unfinished::new(path)));
-        let mut source = Aside { upload, error: None };
-        let rehearsed = rehearse::rehearse(&mut source, &path);
-        if let Some(error) = source.error.take() {
-            return Err(error.into());
+        // The upload's read error is more specific than the SQL runner's.
+        let mut unread = None;
+        let read =
+            |to: &mut [u8]| upload.read(to).map_err(|it| streams::set_aside(it, &mut unread));
+        let rehearsed = rehearse::rehearse(&mut streams::from_fn(read), &path);
+        if let Some(error) = unread {
+            return Err(LoadError::from(error).into());
         }
         rehearsed.map_err(|error| match error {
             RehearsalError::Failed(message) => Bad::Text(message),
             RehearsalError::Fault(fault) => {
                 let text = format!("cannot run {} in {}: {fault}", self.name, path.display());
-                Bad::Local(Failure::new(Status::LocalFile, text))
+                Bad::Local(Failure::local_file(text))
             }
         })?;
-        self.check_room()?;
-        let form = inventory::form(&path)?;
-        Ok(self.found(Kind::Script, is_packed, form, path, scratch))
-    }
-
-    /// Rechecks disk space after running SQL, which may write much after the last read.
-    fn check_room(&self) -> Result<(), LoadError> {
+        // SQL may write much after the last read.
         let free = os::free_bytes(&self.room.folder).map_err(LoadError::Read)?;
         let needed = self.room.reserve;
-        if free < needed { Err(LoadError::NoSpace { free, needed }) } else { Ok(()) }
+        if free < needed { Err(LoadError::NoSpace { free, needed }.into()) } else { Ok(scratch) }
     }
 
-    fn found(
-        &self,
-        kind: Kind,
-        is_packed: bool,
-        form: Form,
-        contents: PathBuf,
-        scratch: Vec<Unfinished>,
-    ) -> Found {
-        Found {
-            kind,
-            is_packed,
-            bytes: self.bytes,
-            form,
-            name: self.name.to_owned(),
-            contents,
-            scratch,
-            index_damage: None,
-        }
-    }
-
-    fn check_length(&self) -> Result<(), Bad> {
-        let mut head = Vec::new();
-        let read =
-            File::open(self.path).and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut head));
-        read.map_err(LoadError::Read)?;
-        judge_length(&head, self.bytes).map_or(Ok(()), |error| Err(error.into()))
-    }
-
-    /// Rejects a database whose WAL or journal still holds pages.
-    fn check_companions(&self) -> Result<(), Bad> {
+    /// Rejects a database that is cut short, or whose WAL or journal still holds pages.
+    fn check_whole(&self, bytes: u64) -> Result<(), Bad> {
+        let head = start_of(self.path, HEADER_BYTES).map_err(LoadError::Read)?;
+        judge_length(&head, bytes).map_or(Ok(()), Err)?;
         let [wal, journal] = companions(self.path);
         let wal = match wal {
             Some(wal) if inventory::form(self.path)?.is_wal => Some(wal),
@@ -327,72 +268,40 @@ impl Checks<'_> {
         Ok(index_damage)
     }
 
-    fn unpack(&self, upload: &mut Upload<'_>, file: &mut File) -> Result<(), Bad> {
+    fn unpack(&self, upload: &mut Upload<'_>) -> Result<Unfinished, Bad> {
+        let (mut file, unpacked) = make_scratch(&self.room.folder)?;
         let mut buffer = vec![0; COPY_BYTES];
-        loop {
-            let count = match upload.read(&mut buffer) {
-                Ok(0) => return Ok(()),
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(LoadError::from(error).into()),
-            };
+        while let count @ 1.. = streams::read(upload, &mut buffer).map_err(LoadError::from)? {
             file.write_all(&buffer[..count]).map_err(|error| {
                 let what = format!("cannot unpack {} in {}", self.name, self.room.folder.display());
                 Failure::local(what, &error)
             })?;
         }
+        Ok(unpacked)
     }
 }
 
 /// Returns the paths of the database's WAL and journal, each only if it holds pages.
 pub(super) fn companions(database: &Path) -> [Option<PathBuf>; 2] {
-    let beside = |ending: &str| {
-        let mut name = database.as_os_str().to_owned();
-        name.push(ending);
-        PathBuf::from(name)
-    };
-    let (wal, journal) = (beside("-wal"), beside("-journal"));
+    let (wal, journal) = (beside(database, "-wal"), beside(database, "-journal"));
     let is_wal_used = fs::metadata(&wal).is_ok_and(|found| found.len() > WAL_HEADER_BYTES);
-    let is_journal_used = begins_with(&journal, &JOURNAL_MAGIC);
+    let is_journal_used =
+        start_of(&journal, JOURNAL_MAGIC.len() as u64).is_ok_and(|it| it == JOURNAL_MAGIC);
     [is_wal_used.then_some(wal), is_journal_used.then_some(journal)]
 }
 
-fn begins_with(path: &Path, start: &[u8]) -> bool {
-    let mut found = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(start.len() as u64).read_to_end(&mut found));
-    read.is_ok() && found == start
+/// Reads the first bytes of a file.
+pub(super) fn start_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    streams::start(File::open(path)?, bytes_max)
 }
 
-/// A file reader that updates a progress bar.
-struct Counted {
-    file: File,
-    progress: Progress,
-}
+/// Metadata that changes if a file is replaced or modified: its inode, length and time.
+#[derive(PartialEq, Eq)]
+pub(super) struct Mark((u64, u64), u64, (i64, i64));
 
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read(buffer)?;
-        self.progress.add(count as u64);
-        Ok(count)
-    }
-}
-
-/// Saves an upload's read error, which is more specific than the SQL runner's.
-struct Aside<'a> {
-    upload: Upload<'a>,
-    error: Option<LoadError>,
-}
-
-impl Read for Aside<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.upload.read(buffer).map_err(|error| {
-            let kind = error.kind();
-            if kind != io::ErrorKind::Interrupted {
-                self.error = Some(error.into());
-            }
-            kind.into()
-        })
+impl Mark {
+    pub(super) fn of(found: &fs::Metadata) -> Mark {
+        Mark((found.dev(), found.ino()), found.len(), (found.mtime(), found.mtime_nsec()))
     }
 }
 

@@ -7,6 +7,7 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::failure::Status;
-use crate::os;
+use crate::os::{self, family};
 
 /// Files to remove when the program is interrupted.
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -30,6 +31,12 @@ static IN_DOUBT: AtomicUsize = AtomicUsize::new(0);
 
 /// Whether a command handles the signals itself.
 static IS_LEFT_ALONE: AtomicBool = AtomicBool::new(false);
+
+/// Whether a user's command runs, which must not outlive this program.
+static HAS_COMMAND: AtomicBool = AtomicBool::new(false);
+
+/// Time for that command between SIGTERM and SIGKILL.
+const COMMAND_GRACE: Duration = Duration::from_secs(5);
 
 /// Describes the progress of a command that writes in batches.
 static WRITTEN: Mutex<Option<String>> = Mutex::new(None);
@@ -78,8 +85,24 @@ pub(super) fn unwatch() {
     std::mem::forget(os::lock(&UNFINISHED));
 }
 
+/// Runs a command with this input. A signal ends it and all its processes.
+pub(super) fn run_command(command: &mut Command, input: &[u8]) -> io::Result<ExitStatus> {
+    let unsignalled = os::lock(&UNFINISHED);
+    let mut child = command.stdin(Stdio::piped()).spawn()?;
+    HAS_COMMAND.store(true, Ordering::Relaxed);
+    drop(unsignalled);
+    // The command need not read it.
+    child.stdin.take().map(|mut pipe| pipe.write_all(input).ok());
+    child.wait().inspect(|_| HAS_COMMAND.store(false, Ordering::Relaxed))
+}
+
 fn end() {
     let unfinished = os::lock(&UNFINISHED);
+    if HAS_COMMAND.load(Ordering::Relaxed) {
+        // Only now, so that what earlier commands have left in the background goes on.
+        family::adopt_orphans().ok();
+        family::end_descendants(family::uptime() + COMMAND_GRACE);
+    }
     // A folder is registered before its files.
     for path in unfinished.iter().rev() {
         remove(path);

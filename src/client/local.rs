@@ -2,22 +2,27 @@
 //!
 //! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
 //! where a database came from.
+//!
+//! Makes a database with broken indexes usable: they are built anew in a temporary copy.
 
-use std::io::{self, Read as _, Write as _};
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::connection::{Body, Call, Effect, Patience};
+use super::connection::{Call, Patience};
 use super::decrypt;
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
-use super::past::{Origin, State};
-use super::reindex::{self, Broken};
+use super::past::{Origin, PastState};
 use super::session::Session;
 use super::sidecar::Sidecar;
+use super::terminal::{Terminal, warn};
+use crate::db::load;
 use crate::past::Moment;
+use crate::streams;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";
@@ -57,7 +62,7 @@ impl Local {
     }
 
     /// Builds a state of an archive, or finds it in the cache.
-    pub(super) fn past(state: &State) -> Result<Local, Failure> {
+    pub(super) fn past(state: &PastState) -> Result<Local, Failure> {
         let (path, scratch) = state.cached()?;
         Ok(Local { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
     }
@@ -70,7 +75,7 @@ impl Local {
     ) -> Result<Local, Failure> {
         Local::file(path, session, |name, clear| {
             Sidecar::proven(clear, session.terminal)?;
-            reindex::check(name, clear, broken, session.terminal)
+            check_reindexed(name, clear, broken, session.terminal)
         })
     }
 
@@ -94,29 +99,16 @@ impl Local {
 
     /// Copies the leader's database into a temporary file.
     pub(super) fn live(session: &mut Session) -> Result<Local, Failure> {
-        let call = Call {
-            method: "GET",
-            target: "db/backup",
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Moving(ANSWER_MAX),
-        };
+        let call = Call::get("db/backup").waiting(Patience::Moving(ANSWER_MAX));
         let mut answer = session.client.send(call)?.successful()?;
         let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
         let progress = session.terminal.progress("copying", answer.length());
         let (mut reader, mut buffer) = (answer.reader(), vec![0; COPY_BYTES]);
-        loop {
-            let count = match reader.read(&mut buffer) {
-                Ok(0) => break,
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => {
-                    let text =
-                        format!("the copy of the database was cut short: {error}; try again");
-                    return Err(Failure::new(Status::Unreachable, text));
-                }
-            };
+        let cut = |error| {
+            let text = format!("the copy of the database was cut short: {error}; try again");
+            Failure::unreachable(text)
+        };
+        while let count @ 1.. = streams::read(&mut reader, &mut buffer).map_err(cut)? {
             file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
             progress.add(count as u64);
         }
@@ -143,6 +135,40 @@ fn refuse_stream(path: &Path) -> Result<(), Failure> {
 /// The failure for a temporary file that cannot be written.
 pub(super) fn unwritable(file: &Unfinished, error: &io::Error) -> Failure {
     let path = file.path().display();
-    let text = format!("cannot write {path}: {error}; set TMPDIR to a folder with room");
-    Failure::new(Status::LocalFile, text)
+    Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
+}
+
+/// What becomes of a database whose indexes disagree with its tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Broken {
+    Refuse,
+    Reindex,
+}
+
+/// Verifies a file. If [`Found::index_damage`] is set, [`Found::contents`] is the mended copy.
+pub(super) fn check_reindexed(
+    name: &str,
+    path: &Path,
+    broken: Broken,
+    terminal: Terminal,
+) -> Result<Found, Failure> {
+    let folder = inspect::scratch_folder();
+    let mut found = inspect::examine(name, path, &folder, terminal)?;
+    let Some(how) = found.index_damage.as_ref().filter(|_| broken == Broken::Reindex) else {
+        return found.loadable();
+    };
+    let waiting = terminal.waiting("building the indexes");
+    // An unpacked file is a temporary copy already.
+    if found.scratch.is_empty() {
+        let (mut file, copy) = inspect::make_scratch(&folder)?;
+        let unreadable = |error| Failure::unreadable(name, &error);
+        let mut original = File::open(path).map_err(unreadable)?;
+        io::copy(&mut original, &mut file).map_err(|error| unwritable(&copy, &error))?;
+        found.contents = copy.path().to_owned();
+        found.scratch.push(copy);
+    }
+    load::reindex(&found.contents, || true).map_err(|error| inspect::refusal(name, error))?;
+    drop(waiting);
+    warn(format_args!("{name}: an index is broken ({how}); a copy with new indexes is used"));
+    Ok(found)
 }

@@ -21,7 +21,7 @@
 //! | `screen`     | standard output, escaped for terminals                          |
 //! | `inspect`    | identifies and verifies local files                             |
 //! | `ancestry`   | tells a cluster what a restored file descends from              |
-//! | `backups`    | lists and takes the scheduled backups                           |
+//! | `backups`    | lists and takes the scheduled backups; verify, prune |
 //! | `decrypt`    | decrypts a backup into a temporary file                         |
 //! | `private`    | the folder for such clear copies                                |
 //! | `terminal`   | colours, progress, messages                                     |
@@ -37,12 +37,9 @@
 //! | `parts`      | cuts a long response into parts as it arrives                   |
 //! | `past`       | the database of a moment of an archive                          |
 //! | `witness`    | what the live cluster knows about an archive                    |
-//! | `reindex`    | builds broken indexes anew in a temporary copy                  |
-//! | `local`      | a backup or the live database as a plain SQLite file            |
+//! | `local`      | a backup or the live database as a plain SQLite file; builds broken indexes anew in a temporary copy |
 //! | `node`       | status, nodes, ready, leader, remove, promote, stepdown, snapshot, scrub |
-//! | `hashing`    | hash-password                                                   |
-//! | `offsite`    | verify, prune                                                   |
-//! | `keygen`     | keygen                                                          |
+//! | `secrets`     | keygen; hash-password |
 //! | `bench`      | benchmarks                                                      |
 //! | `sidecar`    | the metadata file beside a backup                               |
 //! | `shell`      | the interactive shell                                           |
@@ -56,27 +53,24 @@ mod connection;
 mod decrypt;
 mod diff;
 mod failure;
-mod hashing;
 mod history;
 mod inspect;
 mod interrupt;
-mod keygen;
 mod local;
 mod lock;
 mod manual;
 mod mirror;
 mod node;
-mod offsite;
 mod output;
 mod parts;
 mod past;
 mod private;
-mod reindex;
 mod restore;
 mod results;
 mod revert;
 mod screen;
-mod session;
+mod secrets;
+pub(super) mod session;
 mod shell;
 mod sidecar;
 mod sql;
@@ -86,6 +80,7 @@ mod terminal;
 mod values;
 mod witness;
 
+use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -116,46 +111,35 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let arguments = match Arguments::try_parse_from(&given) {
         Ok(arguments) => arguments,
-        Err(error) if !error.use_stderr() => {
-            let printed = match manual::topic(&given, &error).and_then(pages::find) {
-                Some(page) => io::stdout().write_all(page.text.as_bytes()),
-                None => error.print(),
-            };
-            return match printed.and_then(|()| io::stdout().flush()) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(error) => end(&error.into()),
-            };
-        }
-        Err(error) => {
-            let topic = manual::topic(&given, &error);
-            if let Some(page) = topic.and_then(pages::find) {
-                return match io::stdout().write_all(page.text.as_bytes()) {
-                    Ok(()) => ExitCode::SUCCESS,
-                    Err(error) => end(&error.into()),
-                };
-            }
-            let text = connection::without_users(error).to_string();
-            let mut text = text.strip_prefix("error: ").unwrap_or(&text).trim_end().to_owned();
-            if topic.is_some() {
-                text.push_str(&format!("\n\nPages of the manual:\n{}", pages::topics().trim_end()));
-            }
-            return end(&Failure::usage(&text));
-        }
+        Err(error) => return status(explain(&given, error)),
     };
     let performed = perform(arguments);
     private::leave();
     interrupt::unwatch();
-    match performed {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => end(&failure),
-    }
+    status(performed)
 }
 
-/// Prints a failure and returns its exit status.
-fn end(failure: &Failure) -> ExitCode {
+/// Prints the help or the page that was asked for, or fails for a wrong command line.
+fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
+    let topic = manual::topic(given, &error);
+    match topic.and_then(pages::find) {
+        Some(page) => io::stdout().write_all(page.text.as_bytes())?,
+        None if !error.use_stderr() => error.print()?,
+        None => {
+            let text = connection::without_users(error).to_string();
+            let text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
+            let pages = topic.map(|_| format!("\n\nPages of the manual:\n{}", pages::topics()));
+            return Err(Failure::usage(text.to_owned() + pages.unwrap_or_default().trim_end()));
+        }
+    }
+    Ok(io::stdout().flush()?)
+}
+
+/// Prints any failure, and returns the exit status.
+fn status(outcome: Result<(), Failure>) -> ExitCode {
+    let Err(failure) = outcome else { return ExitCode::SUCCESS };
     if !failure.text.is_empty() {
-        // An error on stderr cannot be reported.
-        writeln!(io::stderr(), "quorlite: {}", screen::message(failure)).ok();
+        terminal::complain(&failure);
     }
     failure.status.into()
 }
@@ -175,7 +159,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     extensions::load_for_client()
         .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
     let client = Client::new(Settings::from(&arguments.connection, terminal)?)?;
-    let session = &mut Session::new(client, terminal, output);
+    let session = &mut Session { client, terminal, output, identities: OnceCell::new() };
     match arguments.command {
         None => shell::run_default(arguments.batch, session),
         Some(command) => dispatch(command, session),
@@ -191,40 +175,7 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         Command::HashPassword(asked) => Ok(Some(asked.text()?)),
         Command::Keygen(asked) => Ok(Some(asked.text(terminal)?)),
         Command::Mirror(asked) => asked.text(),
-        Command::Query(_)
-        | Command::Lock(_)
-        | Command::Watch(_)
-        | Command::Execute(_)
-        | Command::Script(_)
-        | Command::Schema(_)
-        | Command::Tables(_)
-        | Command::Import(_)
-        | Command::History(_)
-        | Command::Backup(_)
-        | Command::Dump(_)
-        | Command::Restore(_)
-        | Command::Boot(_)
-        | Command::Undo(_)
-        | Command::Revert(_)
-        | Command::Diff(_)
-        | Command::Backups(_)
-        | Command::Verify(_)
-        | Command::Prune(_)
-        | Command::Status(_)
-        | Command::Nodes(_)
-        | Command::Ready(_)
-        | Command::Leader(_)
-        | Command::Remove(_)
-        | Command::Promote(_)
-        | Command::Demote(_)
-        | Command::Stepdown(_)
-        | Command::Snapshot(_)
-        | Command::Scrub(_)
-        | Command::Repair(_)
-        | Command::Takeover(_)
-        | Command::Rejoin(_)
-        | Command::Bench(_)
-        | Command::Shell => Ok(None),
+        _ => Ok(None),
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::failure::{Failure, Status};
 use super::history::name_shared;
 use super::interrupt::Unfinished;
-use super::reindex::Broken;
+use super::local::Broken;
 use super::session::Session;
 use super::terminal::{Terminal, show_logged_warnings, warn};
 use super::{inspect, private, witness};
@@ -58,7 +58,7 @@ pub(super) struct Past {
 }
 
 /// A moment that was found in an archive.
-pub(super) struct State {
+pub(super) struct PastState {
     archive: Archive,
     pub(super) point: Point,
     terminal: Terminal,
@@ -124,7 +124,11 @@ impl Origin {
     }
 
     /// Finds a moment, and says which entry it is.
-    pub(super) fn locate(&self, moment: Moment, session: &mut Session) -> Result<State, Failure> {
+    pub(super) fn locate(
+        &self,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<PastState, Failure> {
         let (mut state, is_end) = self.find(moment, session)?;
         let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
         // Behind the shared entries, an ancestor has other statements than the live cluster.
@@ -147,13 +151,13 @@ impl Origin {
         &self,
         moment: Moment,
         session: &mut Session,
-    ) -> Result<(State, bool), Failure> {
+    ) -> Result<(PastState, bool), Failure> {
         let (archive, terminal) = (self.open(moment, session)?, session.terminal);
         let _waiting = terminal.waiting("searching the archive");
         let was_idle = |entry, time| witness::was_idle(&archive, entry, time, &mut session.client);
         let (point, is_end) = archive.locate_asking(moment, was_idle)?;
         let is_named = self.timeline.is_some();
-        Ok((State { archive, point, terminal, is_named, unarchived: None }, is_end))
+        Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))
     }
 }
 
@@ -194,7 +198,7 @@ pub(super) fn targets(
 /// The statements of one entry, as far as the archive has them.
 fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError> {
     let mut changes = Vec::new();
-    let read = archive.history_from(Some(entry), &mut |change| {
+    let read = archive.statements_from(Some(entry), &mut |change| {
         let own = change.ok().filter(|change| change["entry"] == entry);
         own.map(|change| changes.push(change)).is_some()
     });
@@ -229,7 +233,7 @@ impl Past {
     }
 
     /// What a database descends from that is restored from `state`.
-    pub(super) fn origin(&self, state: &State, session: &Session) -> Result<Lineage, Failure> {
+    pub(super) fn origin(&self, state: &PastState, session: &Session) -> Result<Lineage, Failure> {
         let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
         show_logged_warnings();
         Ok(past::origin(&locations, timeline, state.is_named, &Stop::default()))
@@ -239,18 +243,15 @@ impl Past {
     pub(super) fn pointing(&self, failure: Failure) -> Failure {
         let is_refusal =
             [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
-        match file_of(self.origin.from.as_deref()).filter(|_| is_refusal) {
-            Some(file) => {
-                // A log of cron shows one line for one failure.
-                let gap = if failure.text.contains('\n') { "\n" } else { ". " };
-                Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
-            }
-            None => failure,
-        }
+        let file = file_of(self.origin.from.as_deref());
+        let Some(file) = file.filter(|_| is_refusal) else { return failure };
+        // A log of cron shows one line for one failure.
+        let gap = if failure.text.contains('\n') { "\n" } else { ". " };
+        Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
     }
 
     /// Finds the moment; `None` if the options ask for none.
-    pub(super) fn locate(&self, session: &mut Session) -> Result<Option<State>, Failure> {
+    pub(super) fn locate(&self, session: &mut Session) -> Result<Option<PastState>, Failure> {
         match self.at.or(self.before.map(Moment::Before)) {
             Some(moment) => self.origin.locate(moment, session).map(Some),
             None if self.origin.is_given() => Err(Failure::usage(
@@ -261,7 +262,7 @@ impl Past {
     }
 }
 
-impl State {
+impl PastState {
     /// Refuses a state that is not from the timeline of the live cluster, unless that cluster is
     /// new or the user has named the timeline.
     pub(super) fn require_cluster(&self, session: &mut Session) -> Result<(), Failure> {
@@ -368,7 +369,7 @@ fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
     let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
     if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
         let text = format!("{} exists already: give a new name", found.display());
-        return Err(Failure::new(Status::LocalFile, text));
+        return Err(Failure::local_file(text));
     }
     let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
     let file = std::path::absolute(file).map_err(failed)?;
@@ -396,7 +397,7 @@ fn cache() -> Option<PathBuf> {
 fn make_room(folder: &Path) -> io::Result<()> {
     let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
     let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
-    files.sort_by_cached_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+    crate::sorting::by_key(&mut files, |file| fs::metadata(file).and_then(|it| it.modified()).ok());
     files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
 }
 
@@ -409,10 +410,10 @@ impl From<FetchError> for Failure {
 impl From<ArchiveError> for Failure {
     fn from(error: ArchiveError) -> Self {
         match error {
-            ArchiveError::Usage(text) => Self::usage(text),
-            ArchiveError::Target(text) => Self::new(Status::Unreachable, text),
-            ArchiveError::Damaged(text) => Self::new(Status::BadFile, text),
-            ArchiveError::Local(text) => Self::new(Status::LocalFile, text),
+            ArchiveError::Usage(text) | ArchiveError::Locked(text) => Self::usage(text),
+            ArchiveError::Target(text) => Self::unreachable(text),
+            ArchiveError::Damaged(text) => Self::bad_file(text),
+            ArchiveError::Local(text) => Self::local_file(text),
         }
     }
 }

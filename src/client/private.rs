@@ -16,7 +16,7 @@ use indicatif::DecimalBytes;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::inspect;
 use super::interrupt::Unfinished;
 use crate::os;
@@ -43,16 +43,17 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
         sweep(&entry.path(), FlockOperation::NonBlockingLockExclusive);
     }
     let made = make(&parent).map_err(|error| {
-        let text = format!(
+        Failure::local_file(format!(
             "cannot make a private folder in {}: {error}; set TMPDIR to another folder",
             parent.display()
-        );
-        Failure::new(Status::LocalFile, text)
+        ))
     })?;
     let path = made.0.path().to_owned();
     let sweeper = std::env::current_exe().and_then(|program| {
         let mut command = Command::new(program);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // The file may be the server's too, and then the name chooses.
+        command.arg0("quorlite");
         // In a group of its own, it outlives a signal to the client's group.
         command.arg(SWEEP).arg(&path).process_group(0).spawn()
     });
@@ -82,11 +83,10 @@ pub(super) fn make_file(bytes: u64) -> Result<(File, Unfinished), Failure> {
     let free = os::free_bytes(&folder).map_err(|error| Failure::local(&shown, &error))?;
     if free < bytes {
         let (free, bytes) = (DecimalBytes(free), DecimalBytes(bytes));
-        let text = format!(
+        return Err(Failure::local_file(format!(
             "{shown} has no room for a temporary clear copy: {free} free, {bytes} needed; set \
              TMPDIR to a folder with room"
-        );
-        return Err(Failure::new(Status::LocalFile, text));
+        )));
     }
     inspect::make_scratch(&folder)
 }

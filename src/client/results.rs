@@ -85,7 +85,7 @@ impl Received {
             if error.is_eof() && self.place.is_later() {
                 self.place.explain(connection::cut_short(self.effect, &"it ends within a result"))
             } else {
-                self.odd(ODD)
+                self.odd(&Failure::not_of_this_api().text)
             }
         })?;
         said.map(|results| results.at(self.place)).map_err(|failure| {
@@ -122,8 +122,6 @@ impl Received {
         })
     }
 }
-
-const ODD: &str = "the answer is not what a server of this API gives; is the port right?";
 
 /// The parsed response to one request, or one part of it.
 #[derive(Debug, Default)]
@@ -196,9 +194,7 @@ impl<'a> Results<'a> {
         let results = listed.iter().map(Outcome::read).collect::<Result<_, _>>()?;
         Ok(Ok(Results { results, sequence_number, place: Place::default() }))
     }
-}
 
-impl<'a> Results<'a> {
     /// Marks the results that a cut has divided.
     fn at(mut self, place: Place) -> Self {
         match self.results.first_mut().filter(|_| place.is_continued) {
@@ -215,6 +211,14 @@ impl<'a> Results<'a> {
     /// The results, each with its statement, counted from 0.
     pub(super) fn numbered(&self) -> impl Iterator<Item = (usize, &Outcome<'a>)> {
         (self.place.first..).zip(&self.results)
+    }
+
+    /// The results that have rows.
+    pub(super) fn rows(&self) -> impl Iterator<Item = &Rows<'a>> {
+        self.results.iter().filter_map(|it| match it {
+            Outcome::Rows(rows) => Some(rows),
+            Outcome::Done(_) | Outcome::Failed(_) => None,
+        })
     }
 
     /// The first statement that failed, counted from 0, and why.
@@ -262,15 +266,6 @@ impl<'a> Values<'a> {
     /// The rows in order.
     pub(super) fn iter(&self) -> ChunksExact<'_, &'a RawValue> {
         self.cells.chunks_exact(self.width.max(1))
-    }
-}
-
-impl<'v, 'a> IntoIterator for &'v Values<'a> {
-    type Item = &'v [&'a RawValue];
-    type IntoIter = ChunksExact<'v, &'a RawValue>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
     }
 }
 

@@ -15,16 +15,15 @@ use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::local::Local;
 use super::past::Origin;
-use super::restore::{Vouching, question, source::Source, upload};
+use super::restore::{Source, Vouching, upload};
 use super::results::Received;
-use super::session::Session;
+use super::session::{self, Session};
 use super::{diff, inspect};
 use crate::db::diff::DiffError;
 use crate::db::mend::{Choices, MendError};
 use crate::db::rehearse;
 use crate::os;
-use crate::past::requests::Page;
-use crate::past::revert::{self, Refusal};
+use crate::past::revert::{self, Page, Refusal};
 use crate::past::{Archive, ArchiveError, Moment};
 
 /// How long the archive may take to get an entry. It is six times the usual interval of `log`.
@@ -95,7 +94,7 @@ impl Revert {
 
     fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Why> {
         let (entry, terminal) = (self.entry, session.terminal);
-        let asks = !self.dry_run && !self.yes && question::has_listener()?;
+        let asks = !self.dry_run && !self.yes && session::has_listener()?;
         let Self { request, keep_columns, skip_rows, .. } = *self;
         let choices = Choices { keep_columns, skip_rows, ..self.vouching.choices() };
         let revert = revert::Revert { entry, request, choices };
@@ -125,31 +124,27 @@ impl Revert {
         let Site { session, scratch: _scratch, .. } = site;
         let node = session.client.node().to_owned();
         if asks {
-            question::ask(&format!("This reverts entry {entry} on {node}, as shown above."))?;
+            session::confirm(&format!("This reverts entry {entry} on {node}, as shown above."))?;
         }
         // The rehearsal and the question may have taken long.
         await_archive(&revert, &mut archive, checked, session)?;
         revert.confirm(&mut planned, &archive, |last| history_page(last, session))?;
-        let sent = upload::send(&mut session.client, "db/load", &Source::of(&script)?, terminal)
-            .map_err(|it| {
-                let own = format!("quorlite revert {entry} --dry-run");
-                Failure::new(it.status, it.text.replace("quorlite restore --dry-run", &own))
-            })?;
+        let sent = upload::send(session, "db/load", &Source::of(&script)?).map_err(|it| {
+            let own = format!("quorlite revert {entry} --dry-run");
+            Failure::new(it.status, it.text.replace("quorlite restore --dry-run", &own))
+        })?;
         let received = Received::of_success(sent.answer, Effect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
             return Err(Refusal::Mend(MendError::since_preview(why)).into());
         }
         report["reverted"] = json!(true);
-        revert.review(&mut planned, &mut archive, |last| history_page(last, session)).map_err(
-            |why| match why {
-                Why::Failed(failure) => Failure::new(
-                    Status::Unknown,
-                    format!("entry {entry} is reverted, but that cannot be checked: {failure}"),
-                )
-                .into(),
-                why => why,
-            },
-        )?;
+        let reviewed =
+            revert.review(&mut planned, &mut archive, |last| history_page(last, session));
+        if let Err(Why::Failed(failure)) = reviewed {
+            let text = format!("entry {entry} is reverted, but that cannot be checked: {failure}");
+            return Err(Failure::new(Status::Unknown, text).into());
+        }
+        reviewed?;
         let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
         terminal.remark(format_args!("reverted {part}entry {entry} on {node}"));
         Ok(())
@@ -161,55 +156,42 @@ impl Revert {
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
         }
-        let text = match why {
-            Why::Failed(failure) => return failure,
-            Why::Refused(Refusal::Mend(MendError::File(error))) => return unusable(error),
-            Why::Refused(why @ (Refusal::NoEntry { .. } | Refusal::NoRequest(_))) => {
-                return Failure::usage(why.to_string());
+        let entry = self.entry;
+        match why {
+            Why::Failed(failure) => failure,
+            Why::Refused(Refusal::Mend(MendError::File(error))) => unusable(error),
+            Why::Refused(Refusal::NoEntry { .. } | Refusal::NoRequest(_)) => {
+                Failure::usage(why.to_string())
             }
-            Why::Refused(why @ Refusal::Behind { .. }) => {
+            Why::Refused(Refusal::Behind { .. }) => {
                 let way = "See quorlite status auto_backups.log on the leader, and try again";
-                return Failure::new(
-                    Status::NotReady,
-                    format!("{why}; nothing was changed. {way}"),
-                );
+                Failure::not_ready(format!("{why}; nothing was changed. {way}"))
             }
-            Why::Refused(why @ Refusal::Overtaken(_)) => {
-                return Failure::new(Status::Unknown, why.to_string());
+            Why::Refused(Refusal::Overtaken(_)) => Failure::new(Status::Unknown, why.to_string()),
+            Why::Refused(_) | Why::Shared(_) => {
+                Failure::refused(format!("nothing was changed; cannot revert entry {entry}: {why}"))
             }
-            Why::Refused(why) => why.to_string(),
-            Why::Shared(lines) => format!(
-                "several requests share it:\n{lines}--request NUMBER takes back one of them, and \
-                 --whole-entry all"
-            ),
-        };
-        Failure::refused(format!("nothing was changed; cannot revert entry {}: {text}", self.entry))
+        }
     }
 }
 
 /// Why a revert has ended early.
+#[derive(Debug, thiserror::Error)]
 enum Why {
-    Failed(Failure),
-    Refused(Refusal),
-    /// These requests share the entry.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(
+        "several requests share it:\n{0}--request NUMBER takes back one of them, and \
+         --whole-entry all"
+    )]
     Shared(String),
-}
-
-impl From<Failure> for Why {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
 }
 
 impl From<ArchiveError> for Why {
     fn from(error: ArchiveError) -> Self {
         Self::Failed(error.into())
-    }
-}
-
-impl From<Refusal> for Why {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
     }
 }
 
@@ -260,7 +242,7 @@ pub(super) fn unusable(error: DiffError) -> Failure {
     let folder = inspect::scratch_folder();
     let text =
         format!("cannot write in {}: {why}; set TMPDIR to a folder with room", folder.display());
-    Failure::new(Status::LocalFile, text)
+    Failure::local_file(text)
 }
 
 /// Like [`revert::Revert::reach`], but waits for an archive that is behind.
@@ -282,8 +264,7 @@ fn await_archive(
 
 fn history_page(last: u64, session: &mut Session) -> Result<Page, Why> {
     let index = if last == u64::MAX { 0 } else { last };
-    let answer = session.client.get(&format!("db/history?leader&index={index}"))?.successful()?;
-    let mut page: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();
+    let mut page = session.client.fetch(&format!("db/history?leader&index={index}"))?;
     let changes = page.get_mut("changes").and_then(Value::as_array_mut).map(std::mem::take);
     let changes = changes.ok_or_else(Failure::not_of_this_api)?;
     Ok((changes, page["next"].as_u64().unwrap_or(0), page["more"] == true))

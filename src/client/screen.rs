@@ -37,21 +37,13 @@ impl<W: Write> Screen<W> {
     }
 
     fn show(&mut self, text: &str) -> io::Result<()> {
-        let is_order =
-            |letter: char| is_order(letter) || ('\u{fdd0}'..='\u{fdd2}').contains(&letter);
-        let mut rest = text;
-        while let Some(at) = rest.find(is_order) {
-            let letter = rest[at..].chars().next().expect("it was found");
-            self.sink.write_all(&rest.as_bytes()[..at])?;
-            match letter {
-                '\u{fdd0}' => self.sink.write_all(b"\x1b[0m")?,
-                '\u{fdd1}' => self.sink.write_all(b"\x1b[31m")?,
-                '\u{fdd2}' => self.sink.write_all(b"\x1b[36m")?,
-                _ => write!(self.sink, "{}", letter.escape_default())?,
+        let mut text = escaped(text.into(), is_order);
+        for (mark, sequence) in [(PLAIN, "\x1b[0m"), (RED, "\x1b[31m"), (CYAN, "\x1b[36m")] {
+            if text.contains(mark) {
+                text = text.replace(mark, sequence).into();
             }
-            rest = &rest[at + letter.len_utf8()..];
         }
-        self.sink.write_all(rest.as_bytes())
+        self.sink.write_all(text.as_bytes())
     }
 }
 
@@ -101,6 +93,19 @@ pub(super) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, s
         }
     }
     escaped.into()
+}
+
+/// Reads backslash escapes. A letter that `meanings` lacks stands for itself.
+pub(super) fn unescaped<'t>(text: &'t str, meanings: &[(char, char)]) -> Cow<'t, str> {
+    if !text.contains('\\') {
+        return text.into();
+    }
+    let meant = |letter| meanings.iter().find(|it| it.0 == letter).map_or(letter, |it| it.1);
+    let (mut plain, mut letters) = (String::with_capacity(text.len()), text.chars());
+    while let Some(letter) = letters.next() {
+        plain.push(if letter == '\\' { letters.next().map_or(letter, meant) } else { letter });
+    }
+    plain.into()
 }
 
 /// Whether this is a control character other than newline and tab.

@@ -1,11 +1,11 @@
-//! The context that every command of the client receives.
+//! The context that every command of the client receives, and its questions to the user.
 
 use std::cell::OnceCell;
-use std::io::StdoutLock;
+use std::io::{self, BufRead as _, IsTerminal as _, StdoutLock, Write as _};
 
 use super::connection::Client;
-use super::failure::Failure;
-use super::screen::Screen;
+use super::failure::{Failure, Status};
+use super::screen::{self, Screen};
 use super::terminal::Terminal;
 use crate::encrypt::Identities;
 
@@ -15,18 +15,10 @@ pub(super) struct Session {
     pub(super) terminal: Terminal,
     /// Standard output; data only.
     pub(super) output: Screen<StdoutLock<'static>>,
-    identities: OnceCell<Identities>,
+    pub(super) identities: OnceCell<Identities>,
 }
 
 impl Session {
-    pub(super) fn new(
-        client: Client,
-        terminal: Terminal,
-        output: Screen<StdoutLock<'static>>,
-    ) -> Session {
-        Session { client, terminal, output, identities: OnceCell::new() }
-    }
-
     /// The secret keys. They are read when first needed, and only once, as a file may be a pipe.
     pub(super) fn identities(&self) -> Result<&Identities, Failure> {
         if let Some(identities) = self.identities.get() {
@@ -34,5 +26,28 @@ impl Session {
         }
         let identities = Identities::read(&self.client.settings().identity_files)?;
         Ok(self.identities.get_or_init(|| identities))
+    }
+}
+
+/// Whether a person types the input. Fails if that person could not see the question.
+pub(in crate::client) fn has_listener() -> Result<bool, Failure> {
+    if io::stdin().is_terminal() && !io::stderr().is_terminal() {
+        let text = "nobody can be asked whether to go on, as standard error is no terminal; --yes \
+                    goes on without asking";
+        return Err(Failure::usage(text));
+    }
+    Ok(io::stdin().is_terminal())
+}
+
+/// Says what will happen, and fails unless the answer is yes.
+pub(in crate::client) fn confirm(what: &str) -> Result<(), Failure> {
+    // An error on stderr cannot be reported.
+    write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();
+    let mut answer = String::new();
+    let read = io::stdin().lock().read_line(&mut answer);
+    read.map_err(|error| Failure::local("cannot read the terminal", &error))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new(Status::Interrupted, "nothing was changed")),
     }
 }

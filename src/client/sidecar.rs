@@ -4,7 +4,7 @@
 //! not a sidecar belongs to the user and is never touched.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -13,9 +13,11 @@ use rustix::fs::OFlags;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::failure::{Failure, Status};
-use super::terminal::{Progress, Terminal};
+use super::failure::Failure;
+use super::terminal::Terminal;
+use crate::db::mirror::beside;
 use crate::hex;
+use crate::streams;
 
 /// The read limit. Real sidecars have a few hundred bytes.
 const BYTES_MAX: u64 = 64 << 10;
@@ -29,9 +31,7 @@ pub(super) struct Sidecar(Value);
 
 /// Where the sidecar of this backup is.
 pub(super) fn path_of(backup: &Path) -> PathBuf {
-    let mut path = backup.as_os_str().to_owned();
-    path.push(".json");
-    PathBuf::from(path)
+    beside(backup, ".json")
 }
 
 /// Whether the sidecar path may be overwritten: it is free, or holds a valid or damaged sidecar.
@@ -56,12 +56,7 @@ fn read(path: &Path) -> Option<Vec<u8>> {
     // Opening a FIFO would otherwise block.
     let no_wait = i32::try_from(OFlags::NONBLOCK.bits()).ok()?;
     let file = File::options().read(true).custom_flags(no_wait).open(path).ok()?;
-    let mut text = Vec::new();
-    if file.metadata().ok()?.is_file() {
-        file.take(BYTES_MAX).read_to_end(&mut text).ok()?;
-        return Some(text);
-    }
-    None
+    file.metadata().ok()?.is_file().then(|| streams::start(file, BYTES_MAX).ok())?
 }
 
 /// Formats a time as RFC 3339, in whole seconds.
@@ -87,25 +82,23 @@ impl Sidecar {
     /// Returns the sidecar, if any, after checking the backup's size and hash against it.
     ///
     /// # Errors
-    /// [`Status::BadFile`] if the backup has changed, which a structural check might miss.
-    /// [`Status::LocalFile`] if it is unreadable.
+    /// `Status::BadFile` if the backup has changed, which a structural check might miss.
+    /// `Status::LocalFile` if it is unreadable.
     pub(super) fn proven(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
         let Some(sidecar) = Sidecar::read(backup) else { return Ok(None) };
         let found = backup.metadata().and_then(|found| {
             Ok(sidecar.fits(found.len()) && sidecar.describes(backup, terminal)?)
         });
-        let unreadable =
-            |error| Failure::local(format!("cannot read {}", backup.display()), &error);
+        let unreadable = |error| Failure::unreadable(backup.display(), &error);
         if found.map_err(unreadable)? {
             return Ok(Some(sidecar));
         }
         let (shown, beside) = (backup.display(), path_of(backup));
-        let text = format!(
+        Err(Failure::bad_file(format!(
             "{shown} is not the file that {0} describes: it has changed since it was taken \
              (remove {0} if that was on purpose)",
             beside.display()
-        );
-        Err(Failure::new(Status::BadFile, text))
+        )))
     }
 
     fn parse(text: &[u8]) -> Option<Sidecar> {
@@ -177,30 +170,20 @@ impl Sidecar {
     /// Hashes the whole backup and compares it with the recorded hash.
     pub(super) fn describes(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
         let progress = terminal.progress("reading", self.0["bytes"].as_u64());
-        let digest = digest(backup, &progress)?;
-        Ok(self.0["sha256"] == json!(hex::encode(&digest)))
-    }
-}
-
-fn digest(path: &Path, progress: &Progress) -> io::Result<[u8; 32]> {
-    let mut file = File::open(path)?;
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; 256 << 10];
-    loop {
-        let count = match file.read(&mut buffer) {
-            Ok(0) => return Ok(hash.finalize().into()),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
-        };
-        hash.update(&buffer[..count]);
-        progress.add(count as u64);
+        let (mut file, mut hash) = (File::open(backup)?, Sha256::new());
+        let mut buffer = vec![0; 256 << 10];
+        while let count @ 1.. = streams::read(&mut file, &mut buffer)? {
+            hash.update(&buffer[..count]);
+            progress.add(count as u64);
+        }
+        Ok(self.0["sha256"] == json!(hex::encode(&hash.finalize())))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::failure::Status;
 
     const QUIET: Terminal = Terminal { is_quiet: true };
 

@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The text of a file or of standard input.
 pub(super) struct SqlText<R> {
     source: Utf8<R>,
-    state: State,
+    state: Context,
     chunk: Vec<u8>,
     /// The read position in `chunk`.
     at: usize,
@@ -28,7 +28,7 @@ pub(super) struct SqlText<R> {
 
 /// The lexer state until the line ending is detected, and then that line ending.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum Context {
     Plain,
     /// After a minus, which may begin a comment.
     Minus,
@@ -48,7 +48,7 @@ enum State {
 impl<R: Read> SqlText<R> {
     pub(super) fn new(source: R) -> SqlText<R> {
         let source = Utf8::new(source);
-        SqlText { source, state: State::Plain, chunk: Vec::new(), at: 0, start: Vec::new() }
+        SqlText { source, state: Context::Plain, chunk: Vec::new(), at: 0, start: Vec::new() }
     }
 
     /// Reads the next chunk, which is empty at the end of input.
@@ -59,8 +59,8 @@ impl<R: Read> SqlText<R> {
             let length = self.source.read(&mut self.chunk)?;
             self.chunk.truncate(length);
             if length == 0 {
-                if self.state == State::Return {
-                    (self.chunk, self.state) = (vec![b'\r'], State::EndInNewline);
+                if self.state == Context::Return {
+                    (self.chunk, self.state) = (vec![b'\r'], Context::EndInNewline);
                 }
                 return Ok(());
             }
@@ -75,7 +75,7 @@ impl<R: Read> SqlText<R> {
                     "there is a NUL in the text, where SQLite would stop reading: take it out";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
-            if self.state != State::EndInNewline {
+            if self.state != Context::EndInNewline {
                 self.detect_line_ends();
             }
             if !self.chunk.is_empty() {
@@ -91,13 +91,13 @@ impl<R: Read> SqlText<R> {
             let before = self.state;
             self.state = before.after(byte);
             match (before, self.state) {
-                (State::Return, State::EndInNewline) => looked.push(b'\r'),
-                (State::Return, _) => looked.push(b'\n'),
+                (Context::Return, Context::EndInNewline) => looked.push(b'\r'),
+                (Context::Return, _) => looked.push(b'\n'),
                 _ => {}
             }
             match self.state {
-                State::Return => {}
-                State::EndInReturn if byte == b'\r' => looked.push(b'\n'),
+                Context::Return => {}
+                Context::EndInReturn if byte == b'\r' => looked.push(b'\n'),
                 _ => looked.push(byte),
             }
         }
@@ -105,24 +105,24 @@ impl<R: Read> SqlText<R> {
     }
 }
 
-impl State {
-    fn after(self, byte: u8) -> State {
+impl Context {
+    fn after(self, byte: u8) -> Context {
         match (self, byte) {
-            (State::EndInNewline | State::EndInReturn, _) => self,
-            (State::Return, b'\n') => State::EndInNewline,
-            (State::Return, _) => State::EndInReturn,
-            (State::Quoted(quote), _) if byte == quote => State::Plain,
-            (State::Quoted(_), _) => self,
-            (_, b'\n') => State::EndInNewline,
-            (_, b'\r') => State::Return,
-            (State::Comment, _) | (State::Minus, b'-') => State::Comment,
-            (State::Star, b'/') => State::Plain,
-            (State::Block | State::Star, b'*') => State::Star,
-            (State::Block | State::Star, _) | (State::Slash, b'*') => State::Block,
-            (_, b'-') => State::Minus,
-            (_, b'/') => State::Slash,
-            (_, b'\'' | b'"' | b'`') => State::Quoted(byte),
-            (State::Plain | State::Minus | State::Slash, _) => State::Plain,
+            (Context::EndInNewline | Context::EndInReturn, _) => self,
+            (Context::Return, b'\n') => Context::EndInNewline,
+            (Context::Return, _) => Context::EndInReturn,
+            (Context::Quoted(quote), _) if byte == quote => Context::Plain,
+            (Context::Quoted(_), _) => self,
+            (_, b'\n') => Context::EndInNewline,
+            (_, b'\r') => Context::Return,
+            (Context::Comment, _) | (Context::Minus, b'-') => Context::Comment,
+            (Context::Star, b'/') => Context::Plain,
+            (Context::Block | Context::Star, b'*') => Context::Star,
+            (Context::Block | Context::Star, _) | (Context::Slash, b'*') => Context::Block,
+            (_, b'-') => Context::Minus,
+            (_, b'/') => Context::Slash,
+            (_, b'\'' | b'"' | b'`') => Context::Quoted(byte),
+            (Context::Plain | Context::Minus | Context::Slash, _) => Context::Plain,
         }
     }
 }

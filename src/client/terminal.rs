@@ -32,6 +32,11 @@ pub(super) fn warn(what: impl fmt::Display) {
     writeln!(io::stderr(), "{}", screen::message(what)).ok();
 }
 
+/// Prints an error with the name of the program, even with `--quiet`.
+pub(super) fn complain(what: impl fmt::Display) {
+    warn(format_args!("quorlite: {what}"));
+}
+
 impl Terminal {
     /// Whether standard output may be coloured (<https://no-color.org>).
     pub(super) fn has_colours(self) -> bool {

@@ -32,3 +32,8 @@ pub(super) fn read_duration(text: &str) -> Result<Duration, BadValue> {
 pub(super) fn read_size(text: &str) -> Result<u64, BadValue> {
     size::parse(text).ok_or(BadValue::Not("a number of bytes such as 4096, 500M or 2G"))
 }
+
+/// Returns the word for a value on the command line.
+pub(super) fn name_of(value: &impl clap::ValueEnum) -> String {
+    value.to_possible_value().expect("no value is skipped").get_name().to_owned()
+}

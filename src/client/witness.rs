@@ -2,19 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::connection::{Client, Effect};
+use super::connection::{Answer, Client, Effect};
 use super::failure::Failure;
 use crate::command::history::is_between;
 use crate::past::{Archive, Choice};
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
 pub(super) fn page(entry: u64, client: &mut Client) -> Result<Value, Failure> {
-    get(&format!("db/archive?index={entry}"), client)
-}
-
-fn get(target: &str, client: &mut Client) -> Result<Value, Failure> {
-    let bytes = client.get(target)?.successful()?.bytes()?;
-    serde_json::from_slice(&bytes).map_err(|_| Failure::not_of_this_api())
+    client.fetch(&format!("db/archive?index={entry}"))
 }
 
 /// Whether a page comes from the cluster that writes this timeline.
@@ -55,8 +50,7 @@ pub(super) fn is_new(client: &mut Client) -> bool {
     let is_unwritten = |page: Value| page["changes"] == json!([]) && page["next"] == 0;
     let schema =
         client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, Effect::None);
-    let schema = schema.and_then(|answer| answer.successful()?.bytes()).unwrap_or_default();
-    let schema: Value = serde_json::from_slice(&schema).unwrap_or_default();
+    let schema = schema.and_then(Answer::json).unwrap_or_default();
     schema["results"][0]["values"] == json!([[0]])
-        && get("db/history", client).is_ok_and(is_unwritten)
+        && client.fetch("db/history").is_ok_and(is_unwritten)
 }

@@ -8,6 +8,21 @@
 //! ```json
 //! ["INSERT ...", ["INSERT ... VALUES(?, ?)", 1, "x"], ["INSERT ... VALUES(?, :a)", 1, {"a": null}]]
 //! ```
+//!
+//! Parses a statement's parameters from JSON.
+//!
+//! Each element is parsed straight into a value. Recursion must stay bounded, so that deep nesting
+//! cannot exhaust the stack.
+//!
+//! | JSON                                    | SQL                                         |
+//! |-----------------------------------------|---------------------------------------------|
+//! | null, true, false                       | NULL, 1, 0                                  |
+//! | number that is a 64-bit integer         | that integer (`-0` is a double)             |
+//! | other number                            | the nearest double                          |
+//! | string like `x'C0FFEE'` after trimming  | blob                                        |
+//! | other string                            | text                                        |
+//! | array of integers 0 to 255              | blob                                        |
+//! | object, as an element of a statement    | named values                                |
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,8 +30,13 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
 
-use super::parameter::{OBJECT, Parameter, ParameterSeed, Refusal, refuse};
-use super::{Parameters, Statement};
+use super::{Parameters, Statement, Value};
+use crate::hex;
+
+/// Go's type name for a JSON object, which clients expect in error texts.
+const OBJECT: &str = "map[string]interface {}";
+/// Go's type name for a JSON array.
+const ARRAY: &str = "[]interface {}";
 
 /// Why a body was rejected. `Display` gives the texts that rqlite's clients expect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,10 +100,10 @@ fn parse(body: &[u8], reading: Reading) -> Result<(Vec<Statement>, usize), BadBo
     }
     let mut refusal = Refusal::Body;
     let mut reader = serde_json::Deserializer::from_slice(body);
-    let request = RequestSeed { refusal: &mut refusal, reading }.deserialize(&mut reader);
+    let request = reader.deserialize_any(RequestSeed { refusal: &mut refusal, reading });
     match request {
-        Ok(Request { elements: 0, .. }) => Err(BadBody::NoStatements),
-        Ok(request) => Ok((request.statements, reader.into_iter::<IgnoredAny>().byte_offset())),
+        Ok((_, 0)) => Err(BadBody::NoStatements),
+        Ok((statements, _)) => Ok((statements, reader.into_iter::<IgnoredAny>().byte_offset())),
         Err(error) => Err(judge(body, &refusal, &error)),
     }
 }
@@ -104,21 +124,17 @@ fn judge(body: &[u8], refusal: &Refusal, error: &serde_json::Error) -> BadBody {
         }
         (Category::Syntax | Category::Eof | Category::Io, _) => return BadBody::InvalidJson,
     };
-    let is_json = serde_json::Deserializer::from_slice(body)
-        .into_iter::<IgnoredAny>()
-        .next()
-        .is_some_and(|value| value.is_ok());
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter();
+    let is_json = matches!(values.next(), Some(Ok(IgnoredAny)));
     if is_json { verdict } else { BadBody::InvalidJson }
 }
 
 /// The number that ends at or spans this position. Lines and columns count from 1.
 fn number_at(body: &[u8], line: usize, column: usize) -> String {
     let is_number = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-    let mut line_starts = std::iter::once(0)
-        .chain(body.iter().enumerate().filter(|b| *b.1 == b'\n').map(|b| b.0 + 1));
-    let Some(line_start) = line_starts.nth(line.saturating_sub(1)) else {
-        return String::new();
-    };
+    let mut line_starts =
+        std::iter::once(0).chain(memchr::memchr_iter(b'\n', body).map(|at| at + 1));
+    let Some(line_start) = line_starts.nth(line.saturating_sub(1)) else { return String::new() };
     let place = (line_start + column).min(body.len());
     let (before, after) = body.split_at(place);
     let start = place - before.iter().rev().take_while(|byte| is_number(byte)).count();
@@ -126,22 +142,23 @@ fn number_at(body: &[u8], line: usize, column: usize) -> String {
     String::from_utf8_lossy(&body[start..end]).into_owned()
 }
 
-struct Request {
-    statements: Vec<Statement>,
-    elements: usize,
+/// Gives the next value to a visitor, whatever its type.
+struct Any<V>(V);
+
+impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
+    type Value = V::Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<V::Value, D::Error> {
+        input.deserialize_any(self.0)
+    }
 }
+
+/// The statements that are not empty, and the number of all.
+type Request = (Vec<Statement>, usize);
 
 struct RequestSeed<'s> {
     refusal: &'s mut Refusal,
     reading: Reading,
-}
-
-impl<'de> DeserializeSeed<'de> for RequestSeed<'_> {
-    type Value = Request;
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Request, D::Error> {
-        input.deserialize_any(self)
-    }
 }
 
 impl<'de> Visitor<'de> for RequestSeed<'_> {
@@ -158,33 +175,25 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Request, A::Error> {
         *self.refusal = Refusal::Request;
         let Reading { statements_max, ends_with_names } = self.reading;
-        let mut request = Request { statements: Vec::new(), elements: 0 };
+        let (mut statements, mut elements) = (Vec::new(), 0);
         while let Some(statement) = array
-            .next_element_seed(StatementSeed { refusal: &mut *self.refusal, ends_with_names })?
+            .next_element_seed(Any(StatementSeed { refusal: self.refusal, ends_with_names }))?
         {
-            request.elements += 1;
-            if request.elements > statements_max {
+            elements += 1;
+            if elements > statements_max {
                 return refuse(self.refusal, Refusal::TooMany(statements_max));
             }
             if !statement.sql.is_empty() {
-                request.statements.push(statement);
+                statements.push(statement);
             }
         }
-        Ok(request)
+        Ok((statements, elements))
     }
 }
 
 struct StatementSeed<'s> {
     refusal: &'s mut Refusal,
     ends_with_names: bool,
-}
-
-impl<'de> DeserializeSeed<'de> for StatementSeed<'_> {
-    type Value = Statement;
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Statement, D::Error> {
-        input.deserialize_any(self)
-    }
 }
 
 impl<'de> Visitor<'de> for StatementSeed<'_> {
@@ -206,7 +215,7 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
         let (mut values, mut names, mut objects) = (Vec::new(), BTreeMap::new(), 0);
         loop {
             let seed = ParameterSeed { refusal: &mut *slot, allows_names: true };
-            match array.next_element_seed(seed)? {
+            match array.next_element_seed(Any(seed))? {
                 None => break,
                 Some(Parameter::Value(value)) => values.push(value),
                 Some(Parameter::Names(more)) => {
@@ -232,6 +241,146 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, _: A) -> Result<Statement, A::Error> {
         refuse(self.refusal, Refusal::Type(OBJECT))
     }
+}
+
+/// The error to report if the value at the current position is rejected.
+pub(super) enum Refusal {
+    /// The body is not an array.
+    Body,
+    /// An element is not a statement.
+    Request,
+    /// There are more statements than this.
+    TooMany(usize),
+    /// A parameter of a type that is not supported.
+    Type(&'static str),
+    /// A number in a blob array is not a byte. The error quotes it as written.
+    Byte,
+}
+
+/// Aborts parsing and records the reason.
+pub(super) fn refuse<T, E: Error>(slot: &mut Refusal, refusal: Refusal) -> Result<T, E> {
+    *slot = refusal;
+    Err(E::custom("refused"))
+}
+
+pub(super) enum Parameter {
+    Value(Value),
+    Names(Vec<(String, Value)>),
+}
+
+/// Reads a parameter, or a whole object of named ones.
+pub(super) struct ParameterSeed<'s> {
+    pub(super) refusal: &'s mut Refusal,
+    pub(super) allows_names: bool,
+}
+
+impl<'de> Visitor<'de> for ParameterSeed<'_> {
+    type Value = Parameter;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a parameter")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Parameter, E> {
+        Ok(Parameter::Value(Value::Null))
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Parameter, E> {
+        Ok(Parameter::Value(Value::Integer(i64::from(value))))
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Parameter, E> {
+        Ok(Parameter::Value(Value::Integer(value)))
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Parameter, E> {
+        let nearest = value as f64;
+        Ok(Parameter::Value(i64::try_from(value).map_or(Value::Real(nearest), Value::Integer)))
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Parameter, E> {
+        Ok(Parameter::Value(Value::Real(value)))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Parameter, E> {
+        let value = hex_literal(text).map_or_else(|| Value::Text(text.to_owned()), Value::Blob);
+        Ok(Parameter::Value(value))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Parameter, A::Error> {
+        let mut bytes = Vec::new();
+        while let Some(byte) = array.next_element_seed(Any(ByteSeed { refusal: self.refusal }))? {
+            bytes.push(byte);
+        }
+        Ok(Parameter::Value(Value::Blob(bytes)))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Parameter, A::Error> {
+        if !self.allows_names {
+            return refuse(self.refusal, Refusal::Type(OBJECT));
+        }
+        let mut names = BTreeMap::new();
+        while let Some(name) = object.next_key::<String>()? {
+            let seed = ParameterSeed { refusal: self.refusal, allows_names: false };
+            match object.next_value_seed(Any(seed))? {
+                // If a name occurs twice, the last value wins.
+                Parameter::Value(value) => drop(names.insert(name, value)),
+                Parameter::Names(_) => unreachable!("only the outermost object holds names"),
+            }
+        }
+        Ok(Parameter::Names(names.into_iter().collect()))
+    }
+}
+
+/// Reads an element of an array that stands for a blob.
+struct ByteSeed<'s> {
+    refusal: &'s mut Refusal,
+}
+
+impl<'de> Visitor<'de> for ByteSeed<'_> {
+    type Value = u8;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a byte")
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<u8, E> {
+        u8::try_from(value).or_else(|_| refuse(self.refusal, Refusal::Byte))
+    }
+
+    fn visit_i64<E: Error>(self, _: i64) -> Result<u8, E> {
+        refuse(self.refusal, Refusal::Byte)
+    }
+
+    fn visit_f64<E: Error>(self, _: f64) -> Result<u8, E> {
+        refuse(self.refusal, Refusal::Byte)
+    }
+
+    fn visit_str<E: Error>(self, _: &str) -> Result<u8, E> {
+        refuse(self.refusal, Refusal::Type("string"))
+    }
+
+    fn visit_bool<E: Error>(self, _: bool) -> Result<u8, E> {
+        refuse(self.refusal, Refusal::Type("bool"))
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<u8, E> {
+        refuse(self.refusal, Refusal::Type("<nil>"))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, _: A) -> Result<u8, A::Error> {
+        refuse(self.refusal, Refusal::Type(ARRAY))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, _: A) -> Result<u8, A::Error> {
+        refuse(self.refusal, Refusal::Type(OBJECT))
+    }
+}
+
+/// The bytes of text that looks like a blob literal, with an even number of hex digits.
+pub(crate) fn hex_literal(text: &str) -> Option<Vec<u8>> {
+    let quoted = text.trim().strip_prefix(['x', 'X'])?;
+    hex::decode(quoted.strip_prefix('\'')?.strip_suffix('\'')?)
 }
 
 #[cfg(test)]

@@ -73,37 +73,31 @@ impl Command {
     /// # Panics
     /// For pages, which are encoded by [`super::PagesEntry`].
     pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
-        let (kind, flags, instructions_max) = match &self.work {
-            Work::Batch(batch) => (
-                if batch.returns_rows { KIND_REQUEST } else { KIND_EXECUTE },
-                flags(batch),
-                batch.instructions_max,
-            ),
-            Work::Load { only_if_empty, .. } => {
-                (KIND_LOAD, if *only_if_empty { FLAG_ONLY_IF_EMPTY } else { 0 }, 0)
+        let entry = |kind, flags, instructions_max, payload: &[u8]| {
+            [&head(kind, flags, self.stamp, instructions_max), payload].concat()
+        };
+        match &self.work {
+            Work::Batch(batch) => {
+                let kind = if batch.returns_rows { KIND_REQUEST } else { KIND_EXECUTE };
+                entry(kind, flags(batch), batch.instructions_max, payload)
             }
-            Work::Script { .. } => (KIND_SCRIPT, 0, 0),
-            Work::Read => (KIND_READ, 0, 0),
+            Work::Load { sha256, only_if_empty } => {
+                let fields = match payload {
+                    [] => json!({ "sha256": sha256 }),
+                    _ => json!({ "origin": String::from_utf8_lossy(payload), "sha256": sha256 }),
+                };
+                let flags = if *only_if_empty { FLAG_ONLY_IF_EMPTY } else { 0 };
+                entry(KIND_LOAD, flags, 0, fields.to_string().as_bytes())
+            }
+            Work::Script { sha256 } => {
+                entry(KIND_SCRIPT, 0, 0, json!({ "sha256": sha256 }).to_string().as_bytes())
+            }
+            Work::Read => entry(KIND_READ, 0, 0, payload),
             Work::Begin { changed, pages } => {
-                return pages::encode_begin(self.stamp, *changed, *pages);
+                entry(KIND_BEGIN, 0, 0, [changed.to_le_bytes(), pages.to_le_bytes()].as_flattened())
             }
             Work::Pages(_) => unreachable!("pages are written with what changed them"),
-        };
-        let mut bytes = head(kind, flags, self.stamp, instructions_max);
-        bytes.reserve_exact(payload.len());
-        match &self.work {
-            Work::Batch(_) | Work::Read => bytes.extend_from_slice(payload),
-            Work::Load { sha256, .. } if !payload.is_empty() => {
-                let origin = String::from_utf8_lossy(payload);
-                bytes
-                    .extend(json!({ "origin": origin, "sha256": sha256 }).to_string().into_bytes());
-            }
-            Work::Load { sha256, .. } | Work::Script { sha256 } => {
-                bytes.extend(json!({ "sha256": sha256 }).to_string().into_bytes());
-            }
-            Work::Begin { .. } | Work::Pages(_) => {}
         }
-        bytes
     }
 
     /// Summarises an entry, for display and for scanning a log.
@@ -117,10 +111,9 @@ impl Command {
             KIND_READ => "read",
             KIND_PAGES | KIND_PAGES_IN_BODY => {
                 let (_, end) = pages::decode(head, payload)?;
-                let asked = payload.get(end + 4..).unwrap_or_default();
-                let length = payload.get(end..end + 4).map_or(0, length);
+                let asked = pages::take_bytes(&mut &payload[end..]).unwrap_or_default();
                 let kind = if head[2] & FLAG_RETURNS_ROWS == 0 { "execute" } else { "request" };
-                let payload = pages::split_user(asked.get(..length).unwrap_or_default()).0;
+                let payload = pages::split_user(asked).0;
                 return Ok(Outline { kind, stamp: stamp(head), transaction: false, payload });
             }
             KIND_BEGIN => {
@@ -172,15 +165,12 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEntry> {
         let (head, payload) = split(bytes)?;
         let batch = |returns_rows| {
-            let statements = parse_entry(payload).map_err(BadEntry::Statements)?;
-            let transaction = head[2] & FLAG_TRANSACTION != 0;
-            let instructions_max = u64::from_le_bytes(field(head, 24));
             Ok(Work::Batch(Batch {
-                statements,
-                transaction,
+                statements: parse_entry(payload).map_err(BadEntry::Statements)?,
+                transaction: head[2] & FLAG_TRANSACTION != 0,
                 returns_rows,
                 qualify_columns: head[2] & FLAG_QUALIFY_COLUMNS != 0,
-                instructions_max,
+                instructions_max: u64::from_le_bytes(field(head, 24)),
             }))
         };
         let work = match head[1] {
@@ -209,10 +199,6 @@ pub(super) fn head(kind: u8, flags: u8, stamp: Stamp, instructions_max: u64) -> 
     bytes
 }
 
-fn length(bytes: &[u8]) -> usize {
-    bytes.iter().rev().fold(0, |length, byte| length << 8 | usize::from(*byte))
-}
-
 fn flags(batch: &Batch) -> u8 {
     let transaction = if batch.transaction { FLAG_TRANSACTION } else { 0 };
     let qualify_columns = if batch.qualify_columns { FLAG_QUALIFY_COLUMNS } else { 0 };
@@ -221,9 +207,7 @@ fn flags(batch: &Batch) -> u8 {
 
 /// Splits an entry into header and payload, and checks the version.
 fn split(bytes: &[u8]) -> Result<(&[u8; HEAD_LENGTH], &[u8]), BadEntry> {
-    let Some((head, payload)) = bytes.split_first_chunk::<HEAD_LENGTH>() else {
-        return Err(BadEntry::Short(bytes.len()));
-    };
+    let (head, payload) = bytes.split_first_chunk().ok_or(BadEntry::Short(bytes.len()))?;
     if head[0] == VERSION { Ok((head, payload)) } else { Err(BadEntry::Version(head[0])) }
 }
 
@@ -255,10 +239,8 @@ fn field(head: &[u8; HEAD_LENGTH], offset: usize) -> [u8; 8] {
 fn digest(payload: &[u8]) -> Result<String, BadEntry> {
     let fields: serde_json::Value =
         serde_json::from_slice(payload).map_err(|_| BadEntry::Digest)?;
-    let text = fields["sha256"].as_str().ok_or(BadEntry::Digest)?;
-    let is_digest =
-        text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    if is_digest { Ok(text.to_owned()) } else { Err(BadEntry::Digest) }
+    let name = fields["sha256"].as_str().filter(|name| crate::hex::sha256(name).is_some());
+    name.map(str::to_owned).ok_or(BadEntry::Digest)
 }
 
 #[cfg(test)]

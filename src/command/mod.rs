@@ -27,8 +27,8 @@ pub mod events;
 pub(crate) mod fuzz;
 pub mod history;
 mod pages;
-mod parameter;
 
+pub(crate) use body::hex_literal;
 pub use body::{BadBody, parse_statements, parse_statements_up_to};
 pub use codec::{BadEntry, HEAD_LENGTH, Outline, restamp};
 pub use pages::{Asked, Changes, Pages, PagesEntry, split_user, with_user};

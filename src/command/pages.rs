@@ -119,7 +119,8 @@ impl PagesEntry<'_> {
         bytes.extend(self.checksums.1.to_le_bytes());
         match self.changes {
             Ok(changes) => {
-                put_bytes(&mut bytes, changes);
+                put_length(&mut bytes, changes.len());
+                bytes.extend_from_slice(changes);
             }
             Err(sha256) => bytes.extend(hex::sha256(sha256).expect("it is a SHA-256")),
         }
@@ -155,19 +156,6 @@ fn put_length(bytes: &mut Vec<u8>, length: usize) {
     bytes.extend(u32::try_from(length).expect("an entry is far shorter").to_le_bytes());
 }
 
-fn put_bytes(bytes: &mut Vec<u8>, part: &[u8]) {
-    put_length(bytes, part.len());
-    bytes.extend_from_slice(part);
-}
-
-/// Encodes the entry that switches to page replication.
-pub(super) fn encode_begin(stamp: Stamp, changed: u64, pages: u64) -> Vec<u8> {
-    let mut bytes = head(KIND_BEGIN, 0, stamp, 0);
-    bytes.extend(changed.to_le_bytes());
-    bytes.extend(pages.to_le_bytes());
-    bytes
-}
-
 /// Decodes a payload of kind 6, 7 or 8. Also returns the offset of its requests.
 pub(super) fn decode(head: &[u8; HEAD_LENGTH], payload: &[u8]) -> Result<(Work, usize), BadEntry> {
     let (kind, flags) = (head[1], head[2]);
@@ -177,14 +165,11 @@ pub(super) fn decode(head: &[u8; HEAD_LENGTH], payload: &[u8]) -> Result<(Work, 
         return Ok((Work::Begin { changed: first, pages: second }, payload.len()));
     }
     let changes = if kind == KIND_PAGES {
-        let length = take_length(&mut rest)?;
-        let from = payload.len() - rest.len();
-        rest = rest.get(length..).ok_or(BadEntry::Pages)?;
-        Changes::Here(HEAD_LENGTH + from..HEAD_LENGTH + from + length)
+        let length = take_bytes(&mut rest)?.len();
+        let end = HEAD_LENGTH + payload.len() - rest.len();
+        Changes::Here(end - length..end)
     } else {
-        let (digest, behind) = rest.split_first_chunk::<32>().ok_or(BadEntry::Pages)?;
-        rest = behind;
-        Changes::InBody(hex::encode(digest))
+        Changes::InBody(hex::encode(&take::<32>(&mut rest)?))
     };
     let foreign_keys = flags & FLAG_FOREIGN_KEYS != 0;
     let has_changes = flags & FLAG_CHANGES != 0;
@@ -197,11 +182,9 @@ pub(super) fn decode(head: &[u8; HEAD_LENGTH], payload: &[u8]) -> Result<(Work, 
 pub(super) fn requests(mut rest: &[u8]) -> Result<Vec<Asked>, BadEntry> {
     let mut requests = Vec::new();
     while !rest.is_empty() {
-        let length = take_length(&mut rest)?;
-        let (payload, behind) = rest.split_at_checked(length).ok_or(BadEntry::Pages)?;
-        rest = behind;
+        let payload = take_bytes(&mut rest)?;
         let mut outcomes = Vec::new();
-        for _ in 0..take_length(&mut rest)? {
+        for _ in 0..u32::from_le_bytes(take(&mut rest)?) {
             let rows = take_u64(&mut rest)?.cast_signed();
             outcomes.push(u64::try_from(rows).ok());
         }
@@ -210,16 +193,18 @@ pub(super) fn requests(mut rest: &[u8]) -> Result<Vec<Asked>, BadEntry> {
     Ok(requests)
 }
 
-fn take_u64(rest: &mut &[u8]) -> Result<u64, BadEntry> {
-    let (number, behind) = rest.split_first_chunk::<8>().ok_or(BadEntry::Pages)?;
-    *rest = behind;
-    Ok(u64::from_le_bytes(*number))
+fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], BadEntry> {
+    rest.split_off(..N).and_then(<[u8]>::first_chunk).copied().ok_or(BadEntry::Pages)
 }
 
-fn take_length(rest: &mut &[u8]) -> Result<usize, BadEntry> {
-    let (number, behind) = rest.split_first_chunk::<4>().ok_or(BadEntry::Pages)?;
-    *rest = behind;
-    Ok(u32::from_le_bytes(*number) as usize)
+fn take_u64(rest: &mut &[u8]) -> Result<u64, BadEntry> {
+    take(rest).map(u64::from_le_bytes)
+}
+
+/// Takes a length, and as many bytes.
+pub(super) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BadEntry> {
+    let length = u32::from_le_bytes(take(rest)?) as usize;
+    rest.split_off(..length).ok_or(BadEntry::Pages)
 }
 
 #[cfg(test)]

@@ -6,14 +6,27 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fmt::Display;
 
-use super::Failure;
 use super::flags::{self, Flag, Kind};
 use crate::duration::Span;
 use crate::size;
 
 /// Wrong letters up to which a flag is suggested. Two swapped letters count as two.
 const TYPOS_MAX: usize = 2;
+
+/// A command-line error.
+#[derive(Debug)]
+pub struct Failure {
+    /// The process's exit code.
+    pub code: u8,
+    /// The message for stderr, sometimes followed by the usage text.
+    pub text: String,
+}
+
+pub(super) fn fatal(text: impl Display) -> Failure {
+    Failure { code: 1, text: format!("fatal: {text}\n") }
+}
 
 /// A flag's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,15 +39,16 @@ pub(super) enum Value {
 }
 
 /// A value for every flag. The accessors panic on a name or type that does not match the table.
-pub(super) struct Values(BTreeMap<&'static str, Value>);
+pub(crate) struct Values {
+    all: BTreeMap<&'static str, Value>,
+    /// The flags that were given, each with its value as it was typed.
+    pub(super) given: Vec<(&'static str, String)>,
+}
 
 /// The parsed command line.
-pub(super) struct Arguments {
-    pub(super) values: Values,
-    /// The flags that were given.
-    pub(super) named: Vec<&'static str>,
-    /// The value of each of those, as it was typed.
-    pub(super) texts: Vec<String>,
+#[derive(Default)]
+pub(crate) struct Arguments {
+    pub(crate) values: Values,
     /// Whether `-h` or `-help` was given. Parsing stops there.
     pub(super) wants_help: bool,
     /// The arguments after the flags.
@@ -42,41 +56,32 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
-        let mut arguments = Arguments {
-            values: Values::defaults(),
-            named: Vec::new(),
-            texts: Vec::new(),
-            wants_help: false,
-            rest: Vec::new(),
-        };
+    pub(crate) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
+        let mut arguments = Self::default();
         let mut given = given.peekable();
         while let Some(argument) = given.next_if(is_flag) {
-            let text = argument.into_string().map_err(|bad| misuse(&bad_syntax(&bad)))?;
+            let bad_syntax = || misuse(&format!("bad flag syntax: {}", argument.display()));
+            let text = argument.to_str().ok_or_else(bad_syntax)?;
             let name = text.strip_prefix("--").unwrap_or(&text[1..]);
             if name.is_empty() {
                 break; // "--" ends the flags.
             }
             if name.starts_with(['-', '=']) {
-                return Err(misuse(&format!("bad flag syntax: {text}")));
+                return Err(bad_syntax());
             }
-            let (name, inline) = match name.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (name, None),
-            };
+            let (name, inline) = name.split_once('=').map_or((name, None), |it| (it.0, Some(it.1)));
             if matches!(name, "h" | "help") {
                 arguments.wants_help = true;
                 return Ok(arguments);
             }
             let flag = find(name)?;
             let text = match (inline, flag.1) {
-                (Some(text), _) => text,
+                (Some(text), _) => text.to_owned(),
                 (None, Kind::Switch(_)) => "true".to_owned(),
                 (None, _) => next_text(&mut given, name)?,
             };
-            arguments.values.0.insert(flag.0, parse(flag, &text)?);
-            arguments.named.push(flag.0);
-            arguments.texts.push(text);
+            arguments.values.all.insert(flag.0, parse(flag, &text)?);
+            arguments.values.given.push((flag.0, text));
         }
         arguments.rest = given.collect();
         Ok(arguments)
@@ -86,10 +91,6 @@ impl Arguments {
 fn is_flag(argument: &OsString) -> bool {
     let bytes = argument.as_encoded_bytes();
     bytes.len() > 1 && bytes[0] == b'-'
-}
-
-fn bad_syntax(argument: &OsString) -> String {
-    format!("bad flag syntax: {}", argument.display())
 }
 
 fn find(name: &str) -> Result<&'static Flag, Failure> {
@@ -166,49 +167,59 @@ fn misuse(message: &str) -> Failure {
     Failure { code: 2, text }
 }
 
+impl Default for Values {
+    fn default() -> Self {
+        Self { all: flags::all().map(|flag| (flag.0, default(flag))).collect(), given: Vec::new() }
+    }
+}
+
 impl Values {
-    fn defaults() -> Values {
-        Values(flags::all().map(|flag| (flag.0, default(flag))).collect())
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.given.iter().any(|(given, _)| *given == name)
     }
 
     /// Flags whose value is not their default, in the order of the table.
     pub(super) fn changed(&self) -> impl Iterator<Item = &'static Flag> {
-        flags::all().filter(|flag| self.0[flag.0] != default(flag))
+        flags::all().filter(|flag| self.all[flag.0] != default(flag))
     }
 
     pub(super) fn switch(&self, name: &str) -> bool {
-        match &self.0[name] {
-            Value::Switch(value) => *value,
-            other => unreachable!("-{name} is a switch, not {other:?}"),
-        }
+        let Value::Switch(value) = &self.all[name] else { panic!("-{name} is no switch") };
+        *value
     }
 
     pub(super) fn whole(&self, name: &str) -> i64 {
-        match &self.0[name] {
-            Value::Whole(value) => *value,
-            other => unreachable!("-{name} is a whole number, not {other:?}"),
-        }
+        let Value::Whole(value) = &self.all[name] else { panic!("-{name} is no whole number") };
+        *value
     }
 
     pub(super) fn count(&self, name: &str) -> u64 {
-        match &self.0[name] {
-            Value::Count(value) => *value,
-            other => unreachable!("-{name} is a count, not {other:?}"),
-        }
+        let Value::Count(value) = &self.all[name] else { panic!("-{name} is no count") };
+        *value
     }
 
     pub(super) fn span(&self, name: &str) -> Span {
-        match &self.0[name] {
-            Value::Span(value) => *value,
-            other => unreachable!("-{name} is a duration, not {other:?}"),
-        }
+        let Value::Span(value) = &self.all[name] else { panic!("-{name} is no duration") };
+        *value
     }
 
     pub(super) fn text(&self, name: &str) -> &str {
-        match &self.0[name] {
-            Value::Text(value) => value,
-            other => unreachable!("-{name} is a text, not {other:?}"),
-        }
+        let Value::Text(value) = &self.all[name] else { panic!("-{name} is no text") };
+        value
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        !self.text(name).is_empty()
+    }
+
+    /// A text or path, unless it is empty.
+    pub(super) fn optional<T: From<String>>(&self, name: &str) -> Option<T> {
+        self.has(name).then(|| self.text(name).to_owned().into())
+    }
+
+    /// A count, unless it is 0.
+    pub(super) fn limit(&self, name: &str) -> Option<u64> {
+        Some(self.count(name)).filter(|count| *count > 0)
     }
 }
 

@@ -1,12 +1,10 @@
 //! Settings that [`Config`](super::Config) lacks. It is released, and a new field would break the
 //! programs that build one.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::arguments::Arguments;
-use super::{Failure, fatal};
+use super::arguments::{Failure, Values, fatal};
 
 /// The values of the newer flags.
 #[derive(Clone, Debug)]
@@ -37,24 +35,21 @@ pub(crate) struct SocketFlags {
 }
 
 impl Extras {
-    /// Parses the arguments, excluding the program name.
-    pub(crate) fn from_arguments(given: impl Iterator<Item = OsString>) -> Result<Self, Failure> {
-        let Arguments { values, named, .. } = Arguments::read(given)?;
-        let text = |name| Some(values.text(name).to_owned()).filter(|text| !text.is_empty());
-        let (path, user) = (text("http-socket").map(PathBuf::from), text("http-socket-user"));
+    pub(crate) fn new(values: &Values) -> Result<Self, Failure> {
+        let (path, user) = (values.optional("http-socket"), values.optional("http-socket-user"));
         let mode = u32::from_str_radix(values.text("http-socket-mode"), 8).ok();
         let mode = mode.filter(|mode| *mode <= 0o777);
         let mode =
             mode.ok_or_else(|| fatal("-http-socket-mode takes three octal digits, as 660"))?;
-        if path.is_none() && (user.is_some() || named.contains(&"http-socket-mode")) {
+        if path.is_none() && (user.is_some() || values.is_given("http-socket-mode")) {
             return Err(fatal("-http-socket-mode and -http-socket-user need -http-socket"));
         }
         Ok(Self {
             socket: path.map(|path| SocketFlags { path, mode, user }),
             recursive_triggers: values.switch("recursive-triggers"),
             keeps_parameters: !values.switch("history-no-parameters"),
-            memory_bytes_max: Some(values.count("memory-max")).filter(|bytes| *bytes > 0),
-            names_connections: named.contains(&"http-max-conns"),
+            memory_bytes_max: values.limit("memory-max"),
+            names_connections: values.is_given("http-max-conns"),
             priority: u32::try_from(values.whole("raft-priority")).unwrap_or(u32::MAX),
             idle_max: values.span("tx-idle-timeout").if_positive(),
             blocking_idle_max: values.span("tx-blocking-idle-timeout").if_positive(),

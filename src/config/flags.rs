@@ -320,12 +320,12 @@ pub(super) const TOPICS: &[Topic] = &[
         flags: &[
             Flag(
                 "disk-free-min",
-                Bytes(super::disk::DEFAULT_BYTES),
+                Bytes(super::limits::DEFAULT_BYTES),
                 "Free disk space below which writes are rejected",
             ),
             Flag(
                 "disk-reserve",
-                Bytes(super::disk::DEFAULT_BYTES),
+                Bytes(super::limits::DEFAULT_BYTES),
                 "Disk space reserved for recovering from a full disk; 0: none",
             ),
             Flag(

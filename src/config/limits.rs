@@ -1,24 +1,14 @@
-//! Flags that limit the resources clients can use.
+//! Flags that limit resources: those of clients, free disk space, and the pace of the scrub.
 
 use std::time::Duration;
 
 use super::arguments::Values;
-use crate::duration::Span;
 
-/// With fewer connections, a browser could not load its first page.
-const CONNECTIONS_MIN: u64 = 8;
+/// The default of `-disk-free-min` and `-disk-reserve`.
+pub(super) const DEFAULT_BYTES: u64 = 16 << 20;
 
-/// Each connection may cost a thread and two memory maps. A process gets about 65,000 maps.
-const CONNECTIONS_MAX: u64 = 30_000;
-
-/// A lower body limit would reject ordinary requests.
-const BODY_BYTES_MIN: u64 = 64 << 10;
-
-/// A larger body would not fit in the budget for writes waiting on the disk.
-const BODY_BYTES_MAX: u64 = 400 << 20;
-
-/// Bounds the number of backup threads.
-const BACKUPS_MAX: u64 = 1000;
+/// Each default takes at most this part of the disk, so that half of a small one is left for data.
+const SHARE_OF_DISK: u64 = 4;
 
 /// Resource limits for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,38 +40,40 @@ impl ClientLimits {
             connections_max: number("http-max-conns"),
             connections_per_address_max: number("http-max-conns-per-addr"),
             body_bytes_max: values.count("http-max-body"),
-            held_bytes_max: Some(values.count("http-max-bodies")).filter(|max| *max > 0),
+            held_bytes_max: values.limit("http-max-bodies"),
             statements_max: number("http-max-statements"),
             query_time_max: values.span("db-query-timeout").if_positive(),
             write_time_max: values.span("db-write-timeout").if_positive(),
-            result_bytes_max: Some(values.count("db-max-result")).filter(|max| *max > 0),
+            result_bytes_max: values.limit("db-max-result"),
             backups_max: number("backup-max"),
         }
     }
 }
 
-/// Validates the limit flags and returns the first error.
-pub(super) fn check(values: &Values) -> Result<(), String> {
-    let range = |name: &str, min: u64, max: u64| {
-        let is_in = (min..=max).contains(&values.count(name));
-        if is_in { Ok(()) } else { Err(format!("-{name} must be from {min} to {max}")) }
-    };
-    range("http-max-conns", CONNECTIONS_MIN, CONNECTIONS_MAX)?;
-    range("http-max-conns-per-addr", CONNECTIONS_MIN, CONNECTIONS_MAX)?;
-    range("backup-max", 1, BACKUPS_MAX)?;
-    if values.count("http-max-statements") == 0 {
-        return Err("-http-max-statements must be at least 1".to_owned());
+/// Disk space thresholds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskLimits {
+    /// Free bytes below which writes are rejected; 0 rejects them only when the disk is full.
+    pub free_bytes_min: u64,
+    /// Bytes reserved for recovering from a full disk; 0 means no reserve.
+    pub reserve_bytes: u64,
+}
+
+impl DiskLimits {
+    /// Lowers the defaults to what suits a disk of this size.
+    pub(crate) fn on_disk_of(self, disk_bytes: u64) -> Self {
+        let fit = |bytes| {
+            if bytes == DEFAULT_BYTES { (disk_bytes / SHARE_OF_DISK).min(bytes) } else { bytes }
+        };
+        Self { free_bytes_min: fit(self.free_bytes_min), reserve_bytes: fit(self.reserve_bytes) }
     }
-    if (1..BODY_BYTES_MIN).contains(&values.count("http-max-bodies")) {
-        return Err("-http-max-bodies must be 0 or at least 64K".to_owned());
-    }
-    if !(BODY_BYTES_MIN..=BODY_BYTES_MAX).contains(&values.count("http-max-body")) {
-        return Err("-http-max-body must be from 64K to 400M".to_owned());
-    }
-    for name in ["db-query-timeout", "db-write-timeout"] {
-        if values.span(name) < Span::default() {
-            return Err(format!("-{name} must not be negative"));
-        }
-    }
-    Ok(())
+}
+
+/// The scrub schedule and rate limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Scrub {
+    /// Time between scrubs; `None` is never.
+    pub interval: Option<Duration>,
+    /// Bytes read per second; `None` is no limit.
+    pub rate: Option<u64>,
 }

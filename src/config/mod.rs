@@ -6,96 +6,32 @@
 
 mod address;
 mod arguments;
+mod commands;
 mod discovery;
-mod disk;
 pub(crate) mod extras;
 mod flags;
 mod help;
 mod limits;
 pub mod logging;
-mod otlp;
 pub(crate) mod remembered;
 mod rules;
-mod scrub;
-mod secret;
 mod security;
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use log::LevelFilter;
 
 pub use address::{Address, InvalidAddress};
-use arguments::{Arguments, Values};
+pub use arguments::Failure;
+pub(crate) use arguments::{Arguments, Values};
+pub use commands::Parsed;
+pub(crate) use commands::{is_help, is_path, parse};
 pub use discovery::{DiscoveryConfig, DiscoveryMode};
-pub use disk::DiskLimits;
-pub use limits::ClientLimits;
-pub use otlp::Otlp;
-pub use scrub::Scrub;
-pub use secret::{Also, Secret};
-pub use security::{Identity, Tls, Users};
-
-use crate::duration::Span;
-use crate::manual;
-
-/// Raft log level used when `-raft-log-level` is not recognized.
-const LOG_LEVEL: LevelFilter = LevelFilter::Warn;
-
-/// Heartbeat or election timeout used when its flag is 0.
-const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Used when `-cluster-connect-timeout` is 0.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Used when `-raft-snap` is 0.
-const CHECKPOINT_ENTRIES: u64 = 8192;
-
-/// Used when `-raft-snap-int` is 0.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The action that the command line requests.
-#[derive(Debug)]
-pub enum Parsed {
-    /// Run a node.
-    Start(Box<Config>),
-    /// Print the Raft log of a stopped node: `quorlited log DIR [--json]`.
-    Log {
-        /// The node's data directory.
-        folder: PathBuf,
-        /// Print one JSON object per line.
-        json: bool,
-    },
-    /// Set a stopped node's data aside: `quorlited forget DIR`.
-    Forget {
-        /// The node's data directory.
-        folder: PathBuf,
-    },
-    /// Export a stopped node's data to a new SQLite file: `quorlited rescue DIR FILE`.
-    Rescue {
-        /// The node's data directory.
-        folder: PathBuf,
-        /// The new file.
-        file: PathBuf,
-    },
-    /// Print this text on stderr and exit with 0.
-    Help(String),
-    /// Print this text on standard output and exit with 0: `quorlited help [TOPIC]`.
-    Manual(String),
-    /// Print the version on stderr and exit with 0.
-    Version,
-}
-
-/// A command-line error.
-#[derive(Debug)]
-pub struct Failure {
-    /// The process's exit code.
-    pub code: u8,
-    /// The message for stderr, sometimes followed by the usage text.
-    pub text: String,
-}
+pub use limits::{ClientLimits, DiskLimits, Scrub};
+pub use security::{Also, Identity, Secret, Tls, Users};
 
 /// A node's validated configuration.
 #[derive(Clone, Debug)]
@@ -245,87 +181,64 @@ pub struct BackupLimits {
     pub free_bytes_min: u64,
 }
 
-impl Config {
-    /// Parses the arguments, excluding the program name.
-    pub fn from_arguments(
-        arguments: impl IntoIterator<Item = OsString>,
-    ) -> Result<Parsed, Failure> {
-        let given: Vec<OsString> = arguments.into_iter().collect();
-        // A lone "log" is a data directory of that name.
-        if given.len() > 1 && given[0] == "log" {
-            return read_log_command(&given[1..]);
-        }
-        if let [word, folder] = given.as_slice()
-            && word == "forget"
-            && !folder.as_encoded_bytes().starts_with(b"-")
-        {
-            return Ok(Parsed::Forget { folder: absolute(folder)? });
-        }
-        if given.len() > 1 && given[0] == "rescue" {
-            return read_rescue_command(&given[1..]);
-        }
-        // An existing data directory may be named "help".
-        let is_data = given.len() == 1 && Path::new("help/identity").exists();
-        if given.first().is_some_and(|word| word == "help") && !is_data {
-            return read_help_command(&given[1..]);
-        }
-        let arguments = Arguments::read(given.into_iter())?;
-        if arguments.wants_help {
-            return Ok(Parsed::Help(help::usage()));
-        }
-        if arguments.values.switch("version") {
-            return Ok(Parsed::Version);
-        }
-        let folder = data_directory(&arguments.rest)?;
-        let values = &arguments.values;
-        let addresses = rules::check(values).map_err(|text| fatal(&text))?;
-        let secret = match values.text("cluster-secret") {
-            "" => None,
-            path => {
-                let secret = Secret::read(Path::new(path), values.text("cluster-secret-also"));
-                Some(secret.map_err(|text| fatal(&text))?)
-            }
-        };
-        let cluster = cluster(values, secret);
-        Ok(Parsed::Start(Box::new(Config::new(folder, addresses, cluster, values))))
-    }
+/// Where and how often to push metrics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Otlp {
+    /// The collector.
+    pub endpoint: Address,
+    /// Time between pushes; more than zero.
+    pub interval: Duration,
+    /// The client's side of TLS; `None` sends in clear.
+    pub tls: Option<Tls>,
+}
 
-    fn new(
-        folder: PathBuf,
-        addresses: rules::Addresses,
-        cluster: ClusterConfig,
-        values: &Values,
-    ) -> Config {
-        let text = |name| Some(values.text(name)).filter(|text| !text.is_empty());
+impl Otlp {
+    pub(super) fn new(values: &Values) -> Option<Self> {
+        let mut endpoint: Address = values.text("otlp-endpoint").parse().ok()?;
+        // gRPC reads ":4317" like this.
+        if endpoint.host.is_empty() {
+            "localhost".clone_into(&mut endpoint.host);
+        }
+        let tls = (!values.switch("otlp-insecure")).then(|| Tls {
+            trusts_any_server: values.switch("otlp-no-verify"),
+            ..Tls::of_files("otlp", values)
+        });
+        Some(Self { endpoint, interval: values.span("otlp-interval").or_zero(), tls })
+    }
+}
+
+impl Config {
+    fn new(folder: PathBuf, values: &Values) -> Result<Self, Failure> {
+        let addresses = rules::check(values)?;
+        let read = |path: PathBuf| Secret::read(&path, values.text("cluster-secret-also"));
+        let cluster = cluster(values, values.optional("cluster-secret").map(read).transpose()?);
         let notices = notices(values, &addresses);
-        Config {
+        let usual_entries = || Values::default().count("raft-snap");
+        let allowed_hosts = rules::join_list(values.text("http-allow-host"));
+        Ok(Self {
             folder,
-            node_id: text("node-id").map(str::to_owned),
+            node_id: values.optional("node-id"),
             http_address: addresses.http,
             http_advertised: addresses.http_advertised,
-            allow_origin: text("http-allow-origin").map(str::to_owned),
-            allowed_hosts: rules::join_list(values.text("http-allow-host"))
-                .map(str::to_owned)
-                .collect(),
+            allow_origin: values.optional("http-allow-origin"),
+            allowed_hosts: allowed_hosts.map(str::to_owned).collect(),
             raft_address: addresses.raft,
             raft_advertised: addresses.raft_advertised,
             foreign_keys: values.switch("fk"),
             extensions: rules::extensions(values).map(PathBuf::from).collect(),
-            cdc: text("cdc-config").map(str::to_owned),
+            cdc: values.optional("cdc-config"),
             readers_max: Some(size(values.whole("db-max-ro-conns"))).filter(|max| *max > 0),
             auto_vacuum_interval: values.span("auto-vacuum-int").if_positive(),
             auto_optimize_interval: values.span("auto-optimize-int").if_positive(),
             raft_log_level: level(values.text("raft-log-level")),
             checkpoint: CheckpointPolicy {
-                entries_max: Some(values.count("raft-snap"))
-                    .filter(|count| *count > 0)
-                    .unwrap_or(CHECKPOINT_ENTRIES),
-                wal_bytes_max: Some(values.count("raft-snap-wal-size")).filter(|max| *max > 0),
-                interval: values.span("raft-snap-int").if_positive().unwrap_or(CHECKPOINT_INTERVAL),
+                entries_max: values.limit("raft-snap").unwrap_or_else(usual_entries),
+                wal_bytes_max: values.limit("raft-snap-wal-size"),
+                interval: nonzero_time(values, "raft-snap-int"),
             },
             raft: RaftTimes {
-                heartbeat: protocol_timeout(values.span("raft-heartbeat-timeout")),
-                election: protocol_timeout(values.span("raft-election-timeout")),
+                heartbeat: nonzero_time(values, "raft-heartbeat-timeout"),
+                election: nonzero_time(values, "raft-election-timeout"),
                 apply: values.span("raft-apply-timeout").if_positive(),
             },
             cluster,
@@ -341,16 +254,26 @@ impl Config {
                 free_bytes_min: values.count("backup-free-min"),
             },
             limits: ClientLimits::new(values),
-            scrub: Scrub::new(values),
+            scrub: Scrub {
+                interval: values.span("scrub-interval").if_positive(),
+                rate: values.limit("scrub-rate"),
+            },
             otlp: Otlp::new(values),
-            disk: DiskLimits::new(values),
-            users: Users::new(values),
-            http_tls: Tls::of_clients(values),
-            node_tls: Tls::of_nodes(values),
-            auto_backup: security::path(values, "auto-backup"),
-            auto_restore: security::path(values, "auto-restore"),
+            disk: DiskLimits {
+                free_bytes_min: values.count("disk-free-min"),
+                reserve_bytes: values.count("disk-reserve"),
+            },
+            users: Users { file: values.optional("auth"), join_as: values.optional("join-as") },
+            http_tls: Tls::of("http", values),
+            node_tls: Tls {
+                trusts_any_server: values.switch("node-no-verify"),
+                server_name: values.optional("node-verify-server-name"),
+                ..Tls::of("node", values)
+            },
+            auto_backup: values.optional("auto-backup"),
+            auto_restore: values.optional("auto-restore"),
             notices,
-        }
+        })
     }
 }
 
@@ -371,16 +294,14 @@ fn cluster(values: &Values, secret: Option<Secret>) -> ClusterConfig {
         leaves_on_stop: values.switch("raft-cluster-remove-shutdown"),
         reap_voters_after: values.span("raft-reap-node-timeout").if_positive(),
         reap_replicas_after: values.span("raft-reap-read-only-node-timeout").if_positive(),
-        connect_timeout: values
-            .span("cluster-connect-timeout")
-            .if_positive()
-            .unwrap_or(CONNECT_TIMEOUT),
+        connect_timeout: nonzero_time(values, "cluster-connect-timeout"),
         secret,
     }
 }
 
-fn protocol_timeout(span: Span) -> Duration {
-    span.if_positive().unwrap_or(PROTOCOL_TIMEOUT)
+/// The value of a flag for which 0 means its default.
+fn nonzero_time(values: &Values, name: &str) -> Duration {
+    values.span(name).if_positive().unwrap_or_else(|| Values::default().span(name).or_zero())
 }
 
 /// Converts a validated number. Negative values mean "none" and become 0.
@@ -394,7 +315,7 @@ fn level(name: &str) -> LevelFilter {
         "ERROR" => LevelFilter::Error,
         "INFO" => LevelFilter::Info,
         "DEBUG" => LevelFilter::Debug,
-        _ => LOG_LEVEL,
+        _ => LevelFilter::Warn,
     }
 }
 
@@ -406,94 +327,4 @@ fn notices(values: &Values, addresses: &rules::Addresses) -> Vec<String> {
         .map(|url| format!("-join {url} names no node: give a Raft address, such as host:4002"));
     let unused = without_effect.chain(urls).chain(discovery::notices(values));
     unused.chain(security::gaps(values, addresses)).collect()
-}
-
-fn data_directory(rest: &[OsString]) -> Result<PathBuf, Failure> {
-    let [folder, more @ ..] = rest else {
-        return Err(Failure {
-            code: 1,
-            text: "failed to parse command-line flags: missing required argument: DataPath \
-                   (the data directory; -h shows the usage)\n"
-                .to_owned(),
-        });
-    };
-    if !more.is_empty() {
-        let more: Vec<_> = more.iter().map(|word| word.to_string_lossy()).collect();
-        let hint = if more.iter().any(|word| word.starts_with('-')) {
-            ": flags must come before it"
-        } else {
-            ""
-        };
-        return Err(fatal(&format!(
-            "arguments after data directory ({}) are not accepted ([{}]){hint}",
-            folder.display(),
-            more.join(" ")
-        )));
-    }
-    if folder.is_empty() {
-        return Err(fatal("data directory path is required"));
-    }
-    let folder = absolute(folder)?;
-    if folder.exists() && !folder.is_dir() {
-        return Err(fatal(&format!("{} is not a directory", folder.display())));
-    }
-    Ok(folder)
-}
-
-fn read_log_command(given: &[OsString]) -> Result<Parsed, Failure> {
-    let (flags, folders): (Vec<_>, Vec<_>) =
-        given.iter().partition(|word| word.as_encoded_bytes().starts_with(b"-"));
-    let mut json = false;
-    for flag in flags {
-        match flag.to_str() {
-            Some("--json" | "-json") => json = true,
-            Some("-h" | "-help" | "--help") => return Ok(Parsed::Help(help::usage())),
-            _ => return Err(log_misuse(&format!("unknown option {}", flag.display()))),
-        }
-    }
-    match folders.as_slice() {
-        [folder] => Ok(Parsed::Log { folder: absolute(folder)?, json }),
-        _ => Err(log_misuse("exactly one data directory is expected")),
-    }
-}
-
-fn read_rescue_command(given: &[OsString]) -> Result<Parsed, Failure> {
-    let is_path = |word: &OsString| !word.is_empty() && !word.as_encoded_bytes().starts_with(b"-");
-    match given {
-        [word] if matches!(word.to_str(), Some("-h" | "-help" | "--help")) => {
-            Ok(Parsed::Help(help::usage()))
-        }
-        [folder, file] if is_path(folder) && is_path(file) => {
-            Ok(Parsed::Rescue { folder: absolute(folder)?, file: absolute(file)? })
-        }
-        _ => {
-            let text = "a data directory and the name of a new file are expected\n\
-                        Usage: quorlited rescue DIR FILE\n";
-            Err(Failure { code: 2, text: text.to_owned() })
-        }
-    }
-}
-
-fn read_help_command(topics: &[OsString]) -> Result<Parsed, Failure> {
-    match topics {
-        [] => Ok(Parsed::Manual(help::usage_and_topics())),
-        [topic] => match topic.to_str().and_then(manual::find) {
-            Some(page) => Ok(Parsed::Manual(page.text.to_owned())),
-            None => Err(Failure { code: 2, text: help::no_such_page(&topic.to_string_lossy()) }),
-        },
-        _ => Err(Failure { code: 2, text: "Usage: quorlited help [TOPIC]\n".to_owned() }),
-    }
-}
-
-fn log_misuse(what: &str) -> Failure {
-    Failure { code: 2, text: format!("{what}\nUsage: quorlited log DIR [--json]\n") }
-}
-
-fn absolute(folder: &OsString) -> Result<PathBuf, Failure> {
-    std::path::absolute(Path::new(folder))
-        .map_err(|error| fatal(&format!("cannot make {} absolute: {error}", folder.display())))
-}
-
-fn fatal(text: &str) -> Failure {
-    Failure { code: 1, text: format!("fatal: {text}\n") }
 }

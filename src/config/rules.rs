@@ -1,15 +1,16 @@
 //! Validates flags and their combinations, with rqlite's error messages where they exist.
 //!
-//! Each error is printed after `fatal: `. Unsupported features are checked last.
+//! Each error is printed after `fatal: `.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::str::FromStr as _;
 use std::time::Duration;
 
 use super::address::{Address, InvalidAddress};
-use super::arguments::Values;
+use super::arguments::{Failure, Values, fatal};
+use super::discovery;
 use super::flags::{self, Kind};
-use super::{discovery, limits};
 use crate::duration::Span;
 
 /// No token of `init` is shorter.
@@ -19,14 +20,15 @@ const TOKEN_BYTES_MIN: usize = 64;
 const PAIRS: &[(&str, &str)] =
     &[("http-cert", "http-key"), ("node-cert", "node-key"), ("otlp-cert", "otlp-key")];
 
-/// Client verification flags and the certificate each needs. Without TLS they would verify nothing.
-const SWITCHES: &[(&str, &str)] =
-    &[("http-verify-client", "http-cert"), ("node-verify-client", "node-cert")];
-
-/// Common name flags and the verification flag each needs.
-const NAME_CHECKS: &[(&str, &str)] = &[
-    ("http-verify-common-name", "http-verify-client"),
-    ("node-verify-common-name", "node-verify-client"),
+/// A flag, the flag that it needs, and the end of the message.
+const NEEDS: &[(&str, &str, &str)] = &[
+    ("join-as", "auth", ", where the user's password is"),
+    ("cluster-secret-also", "cluster-secret", ", the secret that replaces it"),
+    ("http-verify-common-name", "http-verify-client", ""),
+    ("node-verify-common-name", "node-verify-client", ""),
+    // Without TLS they would verify nothing.
+    ("http-verify-client", "http-cert", ": without it everybody would be let in"),
+    ("node-verify-client", "node-cert", ": without it everybody would be let in"),
 ];
 
 /// Flags that require `-otlp-endpoint` and conflict with `-otlp-insecure`.
@@ -36,7 +38,22 @@ const OTLP_TLS: &[&str] = &["otlp-ca-cert", "otlp-cert", "otlp-key"];
 const PROTOCOL_TIMEOUT_MIN: Duration = Duration::from_millis(5);
 
 /// More voters than this only make every write wait for more disks.
-const BOOTSTRAP_EXPECT_MAX: i64 = 99;
+const BOOTSTRAP_MAX: i64 = 99;
+
+/// With fewer connections, a browser could not load its first page.
+const CONNECTIONS_MIN: u64 = 8;
+
+/// Each connection may cost a thread and two memory maps. A process gets about 65,000 maps.
+const CONNECTIONS_MAX: u64 = 30_000;
+
+/// A lower body limit would reject ordinary requests.
+const BODY_BYTES_MIN: u64 = 64 << 10;
+
+/// A larger body would not fit in the budget for writes waiting on the disk.
+const BODY_BYTES_MAX: u64 = 400 << 20;
+
+/// Bounds the number of backup threads.
+const BACKUPS_MAX: u64 = 1000;
 
 /// The node's bind and advertised addresses.
 pub(super) struct Addresses {
@@ -46,7 +63,7 @@ pub(super) struct Addresses {
     pub(super) raft_advertised: Address,
 }
 
-type Checked<T> = Result<T, String>;
+type Checked<T> = Result<T, Failure>;
 
 /// Runs all checks and returns the parsed addresses.
 pub(super) fn check(values: &Values) -> Checked<Addresses> {
@@ -56,7 +73,7 @@ pub(super) fn check(values: &Values) -> Checked<Addresses> {
     check_cluster(values)?;
     check_otlp(values)?;
     check_numbers(values)?;
-    limits::check(values)?;
+    check_limits(values)?;
     Ok(addresses)
 }
 
@@ -67,83 +84,60 @@ pub(super) fn extensions(values: &Values) -> impl Iterator<Item = &str> {
 fn check_files(values: &Values) -> Checked<()> {
     for flag in flags::all().filter(|flag| matches!(flag.1, Kind::File)) {
         let path = values.text(flag.0);
-        ensure(path.is_empty() || Path::new(path).exists(), || format!("{path} does not exist"))?;
+        ensure(path.is_empty() || Path::new(path).exists(), format!("{path} does not exist"))?;
     }
     for path in extensions(values) {
-        ensure(Path::new(path).exists(), || format!("extension path does not exist: {path}"))?;
+        ensure(Path::new(path).exists(), format!("extension path does not exist: {path}"))?;
     }
     Ok(())
 }
 
 fn check_pairs(values: &Values) -> Checked<()> {
     for (one, other) in PAIRS {
-        ensure(values.text(one).is_empty() == values.text(other).is_empty(), || {
-            format!("either both -{one} and -{other} must be set, or neither")
-        })?;
+        let both = format!("either both -{one} and -{other} must be set, or neither");
+        ensure(values.has(one) == values.has(other), both)?;
     }
-    ensure(values.text("join-as").is_empty() || !values.text("auth").is_empty(), || {
-        "-join-as requires -auth, where the user's password is".to_owned()
-    })?;
-    ensure(
-        values.text("cluster-secret-also").is_empty() || !values.text("cluster-secret").is_empty(),
-        || "-cluster-secret-also requires -cluster-secret, the secret that replaces it".to_owned(),
-    )?;
-    for (name, switch) in NAME_CHECKS {
-        ensure(values.text(name).is_empty() || values.switch(switch), || {
-            format!("-{name} requires -{switch}")
-        })?;
-    }
-    for (switch, certificate) in SWITCHES {
-        ensure(!values.switch(switch) || !values.text(certificate).is_empty(), || {
-            format!("-{switch} requires -{certificate}: without it everybody would be let in")
-        })?;
+    let is_set = |name: &str| values.changed().any(|flag| flag.0 == name);
+    for (flag, needed, why) in NEEDS {
+        ensure(!is_set(flag) || is_set(needed), format!("-{flag} requires -{needed}{why}"))?;
     }
     Ok(())
 }
 
 fn check_addresses(values: &Values) -> Checked<Addresses> {
     let (http, raft) = (values.text("http-addr"), values.text("raft-addr"));
-    ensure(http != raft, || "HTTP and Raft addresses must differ".to_owned())?;
+    ensure(http != raft, "HTTP and Raft addresses must differ")?;
     let http_advertised = or(values.text("http-adv-addr"), http);
     let raft_advertised = or(values.text("raft-adv-addr"), raft);
-    ensure(!has_scheme(http) && !has_scheme(http_advertised), || {
-        "HTTP options should not include protocol (http:// or https://)".to_owned()
-    })?;
+    let is_bare = !has_scheme(http) && !has_scheme(http_advertised);
+    ensure(is_bare, "HTTP options should not include protocol (http:// or https://)")?;
 
     let http = parse(http, "HTTP bind address not valid", "HTTP bind address not valid")?;
     let invalid = "HTTP advertised HTTP address not valid";
     let mut http_advertised = parse(http_advertised, invalid, invalid)?;
     // In this mode the server replaces a wildcard by the address of an interface.
     let is_lan = discovery::is_lan(values);
-    if http.is_unspecified() && !is_lan && values.text("http-adv-addr").is_empty() {
+    if http.is_unspecified() && !is_lan && !values.has("http-adv-addr") {
         let system = rustix::system::uname();
         let host = public_host(raft_advertised, &system.nodename().to_string_lossy());
         http_advertised.host = host.unwrap_or(http_advertised.host);
     }
-    ensure(is_lan || !http_advertised.is_unspecified(), || {
-        format!(
-            "advertised HTTP address is not routable ({}), specify it via -http-addr or \
-             -http-adv-addr",
-            http_advertised.host
-        )
-    })?;
+    check_routable(&http_advertised, "HTTP", is_lan)?;
     let raft = parse(raft, "raft bind address not valid", "raft bind port not valid")?;
-    let raft_advertised = parse(
-        raft_advertised,
-        "raft advertised address not valid",
-        "raft advertised port is not valid",
-    )?;
-    ensure(is_lan || !raft_advertised.is_unspecified(), || {
-        format!(
-            "advertised Raft address is not routable ({}), specify it via -raft-addr or \
-             -raft-adv-addr",
-            raft_advertised.host
-        )
-    })?;
-    ensure(http_advertised != raft_advertised, || {
-        "advertised HTTP and Raft addresses must differ".to_owned()
-    })?;
+    let invalid = "raft advertised address not valid";
+    let raft_advertised = parse(raft_advertised, invalid, "raft advertised port is not valid")?;
+    check_routable(&raft_advertised, "Raft", is_lan)?;
+    ensure(http_advertised != raft_advertised, "advertised HTTP and Raft addresses must differ")?;
     Ok(Addresses { http, http_advertised, raft, raft_advertised })
+}
+
+fn check_routable(advertised: &Address, kind: &str, is_lan: bool) -> Checked<()> {
+    let (host, flag) = (&advertised.host, kind.to_lowercase());
+    let refusal = format!(
+        "advertised {kind} address is not routable ({host}), specify it via -{flag}-addr or \
+         -{flag}-adv-addr"
+    );
+    ensure(is_lan || !advertised.is_unspecified(), refusal)
 }
 
 /// The host by which other machines know this one: that of its Raft address, or else its name.
@@ -164,8 +158,8 @@ fn has_scheme(text: &str) -> bool {
 
 fn parse(text: &str, bad_shape: &str, bad_port: &str) -> Checked<Address> {
     Address::from_str(text).map_err(|error| match error {
-        InvalidAddress::Shape => bad_shape.to_owned(),
-        InvalidAddress::Port => bad_port.to_owned(),
+        InvalidAddress::Shape => fatal(bad_shape),
+        InvalidAddress::Port => fatal(bad_port),
     })
 }
 
@@ -173,43 +167,40 @@ fn check_cluster(values: &Values) -> Checked<()> {
     let bootstraps = values.whole("bootstrap-expect") > 0;
     let votes = !values.switch("raft-non-voter");
     let (join, mode) = (values.text("join"), values.text("disco-mode"));
-    ensure(!bootstraps || votes, || "bootstrapping only applicable to voting nodes".to_owned())?;
+    ensure(!bootstraps || votes, "bootstrapping only applicable to voting nodes")?;
     for text in join_list(join).filter(|text| !is_url_without_port(text)) {
         let is_address = Address::from_str(text)
             .is_ok_and(|address| !address.host.is_empty() && address.port > 0);
         // A token of `init` must not reach a log.
-        ensure(
-            is_address || !text.starts_with("quorlite") || text.len() < TOKEN_BYTES_MIN,
-            || "-join takes addresses; for a token, run: quorlited join TOKEN DIR".to_owned(),
-        )?;
-        ensure(is_address, || format!("{text} is an invalid join address"))?;
+        let is_no_token =
+            is_address || !text.starts_with("quorlite") || text.len() < TOKEN_BYTES_MIN;
+        ensure(is_no_token, "-join takes addresses; for a token, run: quorlited join TOKEN DIR")?;
+        ensure(is_address, format!("{text} is an invalid join address"))?;
     }
-    ensure(join.is_empty() || bootstraps || values.text("auto-restore").is_empty(), || {
-        "auto-restoring cannot be used when joining a cluster".to_owned()
-    })?;
-    ensure(join.is_empty() || mode.is_empty(), || {
-        "disco mode cannot be used when also explicitly joining a cluster".to_owned()
-    })?;
+    let may_restore = join.is_empty() || bootstraps || !values.has("auto-restore");
+    ensure(may_restore, "auto-restoring cannot be used when joining a cluster")?;
+    let has_one_way = join.is_empty() || mode.is_empty();
+    ensure(has_one_way, "disco mode cannot be used when also explicitly joining a cluster")?;
     match mode {
         "" => {}
         "consul-kv" | "etcd-kv" => {
-            ensure(!bootstraps, || format!("bootstrapping not applicable when using {mode}"))?;
+            ensure(!bootstraps, format!("bootstrapping not applicable when using {mode}"))?;
         }
-        "dns" | "dns-srv" => ensure(bootstraps || !votes, || {
-            format!("bootstrap-expect value required when using {mode} with a voting node")
-        })?,
-        "lan" => ensure(!values.text("cluster-secret").is_empty(), || {
-            "-disco-mode lan requires -cluster-secret, by which nodes know each other".to_owned()
-        })?,
+        "dns" | "dns-srv" => ensure(
+            bootstraps || !votes,
+            format!("bootstrap-expect value required when using {mode} with a voting node"),
+        )?,
+        "lan" => ensure(
+            values.has("cluster-secret"),
+            "-disco-mode lan requires -cluster-secret, by which nodes know each other",
+        )?,
         _ => {
-            return Err(
-                "disco mode must be one of consul-kv, etcd-kv, dns, or dns-srv (or lan)".to_owned()
-            );
+            return Err(fatal(
+                "disco mode must be one of consul-kv, etcd-kv, dns, or dns-srv (or lan)",
+            ));
         }
     }
-    ensure(values.text("cdc-config").is_empty() || votes, || {
-        "CDC cannot be enabled on non-voting nodes".to_owned()
-    })
+    ensure(!values.has("cdc-config") || votes, "CDC cannot be enabled on non-voting nodes")
 }
 
 pub(super) fn join_urls(values: &Values) -> impl Iterator<Item = &str> {
@@ -229,44 +220,52 @@ pub(super) fn join_list(list: &str) -> impl Iterator<Item = &str> {
 fn check_otlp(values: &Values) -> Checked<()> {
     let endpoint = values.text("otlp-endpoint");
     let mut changed = values.changed().map(|flag| flag.0);
-    ensure(!endpoint.is_empty() || !changed.any(|name| name.starts_with("otlp-")), || {
-        "OTLP options require -otlp-endpoint".to_owned()
-    })?;
-    ensure(!endpoint.contains("://"), || {
-        "-otlp-endpoint must not include a protocol scheme".to_owned()
-    })?;
-    ensure(endpoint.is_empty() || Address::from_str(endpoint).is_ok(), || {
-        "-otlp-endpoint is not a valid address".to_owned()
-    })?;
-    ensure(values.span("otlp-interval").if_positive().is_some(), || {
-        "-otlp-interval must be greater than zero".to_owned()
-    })?;
-    let uses_tls = values.switch("otlp-no-verify")
-        || OTLP_TLS.iter().any(|name| !values.text(name).is_empty());
-    ensure(!values.switch("otlp-insecure") || !uses_tls, || {
-        "-otlp-insecure cannot be used with other OTLP TLS options".to_owned()
-    })
+    let is_complete = !endpoint.is_empty() || !changed.any(|name| name.starts_with("otlp-"));
+    ensure(is_complete, "OTLP options require -otlp-endpoint")?;
+    ensure(!endpoint.contains("://"), "-otlp-endpoint must not include a protocol scheme")?;
+    let is_valid = endpoint.is_empty() || Address::from_str(endpoint).is_ok();
+    ensure(is_valid, "-otlp-endpoint is not a valid address")?;
+    let has_interval = values.span("otlp-interval").if_positive().is_some();
+    ensure(has_interval, "-otlp-interval must be greater than zero")?;
+    let uses_tls = values.switch("otlp-no-verify") || OTLP_TLS.iter().any(|name| values.has(name));
+    let is_consistent = !values.switch("otlp-insecure") || !uses_tls;
+    ensure(is_consistent, "-otlp-insecure cannot be used with other OTLP TLS options")
 }
 
 fn check_numbers(values: &Values) -> Checked<()> {
     for name in ["write-queue-capacity", "write-queue-batch-size", "join-attempts"] {
-        ensure(values.whole(name) > 0, || format!("-{name} must be at least 1"))?;
+        ensure(values.whole(name) > 0, format!("-{name} must be at least 1"))?;
     }
     for name in ["write-queue-timeout", "join-interval"] {
-        ensure(values.span(name) >= Span::default(), || format!("-{name} must not be negative"))?;
+        ensure(values.span(name) >= Span::default(), format!("-{name} must not be negative"))?;
     }
-    ensure(u32::try_from(values.whole("raft-priority")).is_ok(), || {
-        format!("-raft-priority must be from 0 to {}", u32::MAX)
-    })?;
-    let expected = values.whole("bootstrap-expect");
-    ensure((0..=BOOTSTRAP_EXPECT_MAX).contains(&expected), || {
-        format!("-bootstrap-expect must be from 0 to {BOOTSTRAP_EXPECT_MAX}")
-    })?;
+    for (name, max) in [("raft-priority", u32::MAX.into()), ("bootstrap-expect", BOOTSTRAP_MAX)] {
+        let is_in = (0..=max).contains(&values.whole(name));
+        ensure(is_in, format!("-{name} must be from 0 to {max}"))?;
+    }
     for name in ["raft-heartbeat-timeout", "raft-election-timeout"] {
         let span = values.span(name);
-        ensure(span == Span::default() || span.or_zero() >= PROTOCOL_TIMEOUT_MIN, || {
-            format!("-{name} must be at least 5ms, or 0 for the default")
-        })?;
+        let is_long = span == Span::default() || span.or_zero() >= PROTOCOL_TIMEOUT_MIN;
+        ensure(is_long, format!("-{name} must be at least 5ms, or 0 for the default"))?;
+    }
+    Ok(())
+}
+
+fn check_limits(values: &Values) -> Checked<()> {
+    let is_in = |name, min, max| (min..=max).contains(&values.count(name));
+    let range = |name, min, max| {
+        ensure(is_in(name, min, max), format!("-{name} must be from {min} to {max}"))
+    };
+    range("http-max-conns", CONNECTIONS_MIN, CONNECTIONS_MAX)?;
+    range("http-max-conns-per-addr", CONNECTIONS_MIN, CONNECTIONS_MAX)?;
+    range("backup-max", 1, BACKUPS_MAX)?;
+    ensure(values.count("http-max-statements") > 0, "-http-max-statements must be at least 1")?;
+    let is_tiny = is_in("http-max-bodies", 1, BODY_BYTES_MIN - 1);
+    ensure(!is_tiny, "-http-max-bodies must be 0 or at least 64K")?;
+    let fits = is_in("http-max-body", BODY_BYTES_MIN, BODY_BYTES_MAX);
+    ensure(fits, "-http-max-body must be from 64K to 400M")?;
+    for name in ["db-query-timeout", "db-write-timeout"] {
+        ensure(values.span(name) >= Span::default(), format!("-{name} must not be negative"))?;
     }
     Ok(())
 }
@@ -275,8 +274,8 @@ fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
     if text.is_empty() { otherwise } else { text }
 }
 
-fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Checked<()> {
-    if holds { Ok(()) } else { Err(otherwise()) }
+fn ensure(holds: bool, otherwise: impl Display) -> Checked<()> {
+    if holds { Ok(()) } else { Err(fatal(otherwise)) }
 }
 
 #[cfg(test)]

@@ -1,11 +1,22 @@
 //! Flags for authentication and TLS.
 //!
 //! Only paths are stored here, because the files may change while the node runs.
+//! The cluster's secret is read at once. It must never appear in logs or `Debug` output.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
-use super::arguments::Values;
+use super::arguments::{Failure, Values, fatal};
 use super::rules::Addresses;
+
+/// A shorter secret could be guessed.
+const BYTES_MIN: usize = 16;
+
+/// A longer file is probably the wrong one.
+const BYTES_MAX: usize = 4096;
+
+/// Value of `-cluster-secret-also` that accepts nodes without a secret.
+const NONE: &str = "none";
 
 /// The users of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,65 +53,51 @@ pub struct Identity {
     pub key: PathBuf,
 }
 
-impl Users {
-    pub(super) fn new(values: &Values) -> Self {
-        Self { file: path(values, "auth"), join_as: text(values, "join-as") }
-    }
-}
-
 impl Tls {
     /// Returns the URL scheme, `http` or `https`.
     pub fn scheme(&self) -> &'static str {
         if self.identity.is_some() { "https" } else { "http" }
     }
 
-    /// Reads the settings for the HTTP API.
-    pub(super) fn of_clients(values: &Values) -> Self {
+    /// Reads the flags that both listeners have. `listener` is how their names begin.
+    pub(super) fn of(listener: &str, values: &Values) -> Self {
         Self {
-            identity: identity(values, "http-cert", "http-key"),
-            authorities: path(values, "http-ca-cert"),
-            verifies_clients: values.switch("http-verify-client"),
-            client_common_name: text(values, "http-verify-common-name"),
-            trusts_any_server: false,
-            server_name: None,
+            verifies_clients: values.switch(&format!("{listener}-verify-client")),
+            client_common_name: values.optional(&format!("{listener}-verify-common-name")),
+            ..Self::of_files(listener, values)
         }
     }
 
-    /// Reads the settings for traffic between nodes.
-    pub(super) fn of_nodes(values: &Values) -> Self {
-        Self {
-            identity: identity(values, "node-cert", "node-key"),
-            authorities: path(values, "node-ca-cert"),
-            verifies_clients: values.switch("node-verify-client"),
-            client_common_name: text(values, "node-verify-common-name"),
-            trusts_any_server: values.switch("node-no-verify"),
-            server_name: text(values, "node-verify-server-name"),
-        }
+    /// Reads the three flags for files whose names begin with `user`.
+    pub(super) fn of_files(user: &str, values: &Values) -> Self {
+        let file = |name| values.optional(&format!("{user}-{name}"));
+        let identity =
+            file("cert").zip(file("key")).map(|(certificate, key)| Identity { certificate, key });
+        Self { identity, authorities: file("ca-cert"), ..Self::default() }
     }
 }
 
 /// Returns startup warnings about addresses that other machines reach, and that lack protection.
 pub(super) fn gaps(values: &Values, addresses: &Addresses) -> Vec<String> {
     let Addresses { http, raft, .. } = addresses;
-    let has = |name| !values.text(name).is_empty();
-    let knows_nodes = has("cluster-secret") || values.switch("node-verify-client");
-    let open = has("auth") && !knows_nodes;
+    let knows_nodes = values.has("cluster-secret") || values.switch("node-verify-client");
+    let open = values.has("auth") && !knows_nodes;
     let open = open.then(|| {
         format!(
             "ANYBODY who reaches the Raft address {raft} can write without a password by posing \
              as a node: set -cluster-secret, or -node-verify-client with -node-cert"
         )
     });
-    let clear = has("http-cert") && !has("node-cert");
+    let clear = values.has("http-cert") && !values.has("node-cert");
     let clear = clear.then(|| {
         format!(
             "HTTPS requests, including passwords, are forwarded to other nodes IN CLEAR (Raft \
              address {raft}): set -node-cert and -node-key"
         )
     });
-    let knows_clients = has("auth") || values.switch("http-verify-client");
-    let bare =
-        [(http, !knows_clients, "-auth"), (raft, !has("auth") && !knows_nodes, "-cluster-secret")];
+    let knows_clients = values.has("auth") || values.switch("http-verify-client");
+    let guards_raft = values.has("auth") || knows_nodes;
+    let bare = [(http, !knows_clients, "-auth"), (raft, !guards_raft, "-cluster-secret")];
     let bare = bare.into_iter().filter(|(address, is_bare, _)| *is_bare && !address.is_loopback());
     let bare = bare.map(|(address, _, flag)| {
         format!(
@@ -111,14 +108,89 @@ pub(super) fn gaps(values: &Values, addresses: &Addresses) -> Vec<String> {
     open.into_iter().chain(clear).filter(|_| !raft.is_loopback()).chain(bare).collect()
 }
 
-pub(super) fn identity(values: &Values, certificate: &str, key: &str) -> Option<Identity> {
-    Some(Identity { certificate: path(values, certificate)?, key: path(values, key)? })
+/// The cluster's shared secret, plus an alternative accepted during rotation.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(Vec<u8>, Option<Also>);
+
+/// The alternative accepted from nodes not yet restarted with the new secret.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Also {
+    /// No secret at all.
+    Nothing,
+    /// A different secret.
+    Other(Vec<u8>),
 }
 
-pub(super) fn path(values: &Values, name: &str) -> Option<PathBuf> {
-    text(values, name).map(PathBuf::from)
+impl Secret {
+    /// Reads the secret from `path`. `also` is another path, the word `none`, or empty.
+    pub(super) fn read(path: &Path, also: &str) -> Result<Self, Failure> {
+        let also = match also {
+            "" => None,
+            NONE => Some(Also::Nothing),
+            other => Some(Also::Other(read(Path::new(other))?)),
+        };
+        Ok(Self(read(path)?, also))
+    }
+
+    /// Returns the secret. Compare it in constant time, and send it only to other nodes.
+    pub fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns the alternative accepted during rotation.
+    pub fn also(&self) -> Option<&Also> {
+        self.1.as_ref()
+    }
 }
 
-fn text(values: &Values, name: &str) -> Option<String> {
-    Some(values.text(name)).filter(|text| !text.is_empty()).map(str::to_owned)
+/// Reads a secret, trims surrounding whitespace and checks its length.
+fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    let bytes = std::fs::read(path)
+        .map_err(|error| fatal(format!("cannot read {}: {error}", path.display())))?;
+    let secret = bytes.trim_ascii();
+    if (BYTES_MIN..=BYTES_MAX).contains(&secret.len()) {
+        return Ok(secret.to_owned());
+    }
+    Err(fatal(format!(
+        "{} holds {} bytes: a cluster secret must have from {BYTES_MIN} to {BYTES_MAX}",
+        path.display(),
+        secret.len()
+    )))
+}
+
+impl fmt::Debug for Also {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Also(..)")
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_no_secret_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("secret");
+        for (bytes, is_good) in [
+            (&b""[..], false),
+            (b"   too short   \n\n", false),
+            (&[b'x'; 4097], false),
+            (b" \xff123456789abcdef\n", true),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(Secret::read(&file, "").is_ok(), is_good, "{} bytes", bytes.len());
+        }
+        assert!(Secret::read(folder.path(), "").is_err(), "a folder");
+        assert!(Secret::read(&file, NONE).unwrap().also() == Some(&Also::Nothing));
+        let other = file.display().to_string();
+        assert!(matches!(Secret::read(&file, &other).unwrap().also(), Some(Also::Other(_))));
+        assert!(Secret::read(&file, "no/such").is_err(), "what is also taken must be there");
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests of command-line parsing.
 
+use std::ffi::OsString;
 use std::fs;
 
 use super::*;

@@ -33,8 +33,9 @@ pub(crate) fn mark(data: &[u8]) {
     }
     Mark::from_text(data).ok();
     let text = [data, format!("\ncrc32c {:08x}\n", crc32c::crc32c(data)).as_bytes()].concat();
-    if let Ok(mark) = Mark::from_text(&text) {
-        assert_eq!(Mark::from_text(mark.to_text().as_bytes()).ok(), Some(mark), "as it is written");
+    if let Ok((mark, seal)) = Mark::from_text(&text) {
+        let read = Mark::from_text(mark.to_text(seal).as_bytes());
+        assert_eq!(read.ok(), Some((mark, seal)), "as it is written");
     }
 }
 

@@ -16,13 +16,14 @@ use super::copies::snapshot::{Limits, Pins, Snapshot, Unpinned};
 use super::files::checkpoint::{self, Checkpoint, Marked};
 use super::files::healing::Source;
 use super::files::mark::Standing;
-use super::files::page_check::Witness;
+use super::files::page_sums::Witness;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
 use super::query::readers::Readers;
 use super::run::connection::{self, Pragmas};
 use super::run::fault::{Fault, FaultKind};
 use super::run::instruction_limit::Interrupter;
+use super::run::schema;
 use super::write::base::Base;
 use super::write::changes::Chain;
 use super::write::drafting::Drafting;
@@ -88,7 +89,6 @@ impl StateMachine {
         durable::create_folder(&options.directory).map_err(RecoveryError::Files)?;
         let marked = recovery::recover(&options.directory)?;
         let standing = marked.mark().standing.clone();
-        let interrupter = Interrupter::default();
         let database = marked.database();
         marked.sums().healer().set_source(source_of(&standing));
         let base = Base::open(marked.sums())
@@ -96,7 +96,6 @@ impl StateMachine {
         let readers = Arc::new(Readers::new(&database, options.readers_max));
         readers.switch_to(&database, Some(base.cache.clone()));
         readers.set_foreign_keys(standing.settings.foreign_keys);
-        let pins = Pins::new(options.backup_limits);
         Ok(Self {
             base,
             write_back: WriteBack::default(),
@@ -105,16 +104,15 @@ impl StateMachine {
             marked,
             standing,
             readers,
-            pins,
-            interrupter,
+            pins: Pins::new(options.backup_limits),
+            interrupter: Interrupter::default(),
             freeable_bytes: 0,
         })
     }
 
     /// Whether the schema is empty.
     pub fn is_empty(&mut self) -> Result<bool, Fault> {
-        let sql = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
-        self.on_base(|writer| writer.query_row(sql, [], |row| row.get(0)))
+        self.on_base(|writer| schema::is_empty(writer))
     }
 
     /// Replaces the database with `file`. The inner error means that every node rejects the file.

@@ -2,13 +2,12 @@
 //!
 //! Consul's environment variables are the defaults, as in the client library that rqlite uses.
 
-use std::io;
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::web::{self, Endpoint, Tls};
-use super::{StartError, filled, finish, section};
+use super::web::{self, Endpoint, RequestError, Tls};
+use super::{StartError, finish};
 use crate::auth::Credentials;
 use crate::fields::expand::Lookup;
 use crate::fields::{ConfigError, Fields};
@@ -36,26 +35,26 @@ impl Consul {
         let key = format!("{prefix}/leader").trim_start_matches('/').to_owned();
         let mut target = format!("/v1/kv/{}?", utf8_percent_encode(&key, ESCAPED));
         for (parameter, value) in [
-            ("dc", filled(fields, "datacenter")?),
-            ("ns", filled(fields, "namespace")?.or_else(|| lookup("CONSUL_NAMESPACE"))),
-            ("partition", filled(fields, "partition")?.or_else(|| lookup("CONSUL_PARTITION"))),
+            ("dc", fields.filled("datacenter")?),
+            ("ns", fields.filled("namespace")?.or_else(|| lookup("CONSUL_NAMESPACE"))),
+            ("partition", fields.filled("partition")?.or_else(|| lookup("CONSUL_PARTITION"))),
         ] {
             if let Some(value) = value {
                 target += &format!("{parameter}={}&", utf8_percent_encode(&value, ESCAPED));
             }
         }
         let (token, login) = (Token::new(fields, lookup)?, login(fields, lookup)?);
-        let address = filled(fields, "address")?.or_else(|| lookup("CONSUL_HTTP_ADDR"));
+        let address = fields.filled("address")?.or_else(|| lookup("CONSUL_HTTP_ADDR"));
         let address = address.as_deref().unwrap_or("127.0.0.1:8500");
         let usual =
             if web::switch(lookup, "CONSUL_HTTP_SSL") == Some(true) { "https" } else { "http" };
-        let scheme = filled(fields, "scheme")?.unwrap_or_else(|| usual.to_owned());
+        let scheme = fields.filled("scheme")?.unwrap_or_else(|| usual.to_owned());
         let tls = Tls::read(fields, lookup)?;
         let endpoint = Endpoint::new(address, &scheme, &tls, web::REQUEST_MAX)?;
         Ok(Self { endpoint, key, target, token, login, _tls: tls })
     }
 
-    fn headers(&self) -> Result<Vec<(&'static str, String)>, NoToken> {
+    fn headers(&self) -> Result<Vec<(&'static str, String)>, RequestError> {
         let token = self.token.read()?.map(|token| ("X-Consul-Token", token));
         let login = self.login.clone().map(|login| ("Authorization", login));
         Ok(token.into_iter().chain(login).collect())
@@ -69,8 +68,7 @@ impl Register for Consul {
 
     fn read(&self) -> Result<Option<(u64, Vec<u8>)>, String> {
         let target = format!("{}consistent", self.target);
-        let headers = self.headers().map_err(|why| why.to_string())?;
-        let response = self.endpoint.send("GET", &target, &headers, b"")?;
+        let response = self.endpoint.send("GET", &target, &self.headers()?, b"")?;
         let pair = &response.json()[0];
         match (response.status, pair["ModifyIndex"].as_u64().zip(web::decode(&pair["Value"]))) {
             (200, Some(found)) => Ok(Some(found)),
@@ -82,8 +80,7 @@ impl Register for Consul {
 
     fn swap(&self, revision: u64, value: &[u8]) -> Result<(), String> {
         let target = format!("{}cas={revision}", self.target);
-        let headers = self.headers().map_err(|why| why.to_string())?;
-        let response = self.endpoint.send("PUT", &target, &headers, value)?;
+        let response = self.endpoint.send("PUT", &target, &self.headers()?, value)?;
         if response.status == 200 && response.json().is_boolean() {
             return Ok(());
         }
@@ -97,13 +94,9 @@ struct Token {
     given: Option<String>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("cannot read the token in {0}: {1}")]
-pub(crate) struct NoToken(String, io::Error);
-
 impl Token {
     fn new(fields: &mut Fields, lookup: Lookup<'_>) -> Result<Self, StartError> {
-        let (file, given) = match (filled(fields, "token_file")?, filled(fields, "token")?) {
+        let (file, given) = match (fields.filled("token_file")?, fields.filled("token")?) {
             (None, None) => (lookup("CONSUL_HTTP_TOKEN_FILE"), lookup("CONSUL_HTTP_TOKEN")),
             both => both,
         };
@@ -113,19 +106,19 @@ impl Token {
     }
 
     /// Reads the file each time, because tokens are replaced while nodes run.
-    fn read(&self) -> Result<Option<String>, NoToken> {
+    fn read(&self) -> Result<Option<String>, RequestError> {
         let Some(file) = &self.file else { return Ok(self.given.clone()) };
         let text = text::read(Path::new(file));
-        let text = text.map_err(|error| NoToken(file.clone(), error))?;
+        let text = text.map_err(|error| RequestError::NoToken(file.clone(), error))?;
         let text = text.trim();
         Ok(if text.is_empty() { self.given.clone() } else { Some(text.to_owned()) })
     }
 }
 
 fn login(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Option<String>, ConfigError> {
-    let mut fields = section(outer, "basic_auth", "in basic_auth")?;
+    let mut fields = outer.section("basic_auth", "in basic_auth")?;
     let password = fields.text("password")?.unwrap_or_default();
-    let given = filled(&mut fields, "username")?.map(|name| Credentials::header(&name, &password));
+    let given = fields.filled("username")?.map(|name| Credentials::header(&name, &password));
     finish(fields);
     Ok(given.or_else(|| {
         let both = lookup("CONSUL_HTTP_AUTH")?;

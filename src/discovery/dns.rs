@@ -1,21 +1,35 @@
 //! Lists the nodes by the address records of a name, or by SRV records.
+//!
+//! `getaddrinfo` gives no SRV records, so the name servers of `/etc/resolv.conf` are asked
+//! directly.
 
-use std::io;
-use std::net::ToSocketAddrs as _;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
-use super::resolver::Resolver;
-use super::{PLACE, filled, variable};
+use super::{PLACE, variable};
 use crate::config::Address;
 use crate::fields::{ConfigError, Fields};
 use crate::node::List;
+use crate::os;
 
 /// rqlite's default for the name and for the service.
 const DEFAULT: &str = "rqlite";
 
 /// The variable whose addresses replace the lookup.
 const OVERRIDE: &str = "RQLITE_DISCO_DNS_HOSTS";
+
+const PORT: u16 = 53;
+
+/// The wait for one server, as in the C library.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// A datagram has 512 bytes at most (RFC 1035, 4.2.1), but some servers send more.
+const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The mode `dns`.
 pub(super) enum Hosts {
@@ -29,20 +43,19 @@ impl Hosts {
         own_port: u16,
         status: &mut Value,
     ) -> Result<Self, ConfigError> {
-        let name = filled(fields, "name")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let port =
             fields.count("port")?.filter(|port| *port > 0).map_or(Ok(own_port), u16::try_from);
         let port = port.map_err(|_| ConfigError::wrong("port", PLACE, "at most 65535"))?;
         status["name"] = json!(name);
         status["port"] = json!(port);
         let Some(list) = variable(OVERRIDE) else { return Ok(Self::Named(name, port)) };
-        let addresses = list.split(',').map(|text| match text.trim().parse::<Address>() {
-            Ok(address) => Ok(address.to_string()),
-            Err(why) => Err(ConfigError::rule(format!(
-                "{OVERRIDE} holds the invalid address {text:?}: {why}"
-            ))),
-        });
-        addresses.collect::<Result<_, _>>().map(Self::Given)
+        let address = |text: &str| {
+            let invalid = |why| format!("{OVERRIDE} holds the invalid address {text:?}: {why}");
+            text.trim().parse::<Address>().map(|address| address.to_string()).map_err(invalid)
+        };
+        let addresses: Result<_, _> = list.split(',').map(address).collect();
+        addresses.map(Self::Given).map_err(ConfigError::Rule)
     }
 }
 
@@ -62,8 +75,8 @@ pub(super) struct Services(String);
 
 impl Services {
     pub(super) fn new(fields: &mut Fields, status: &mut Value) -> Result<Self, ConfigError> {
-        let name = filled(fields, "name")?.unwrap_or_else(|| DEFAULT.to_owned());
-        let service = filled(fields, "service")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let service = fields.filled("service")?.unwrap_or_else(|| DEFAULT.to_owned());
         status["name"] = json!(name);
         status["service"] = json!(service);
         Ok(Self(format!("_{service}._tcp.{name}")))
@@ -84,4 +97,150 @@ impl List for Services {
 
 fn look_up(host: &str, port: u16) -> io::Result<Vec<String>> {
     Ok((host, port).to_socket_addrs()?.map(|address| address.to_string()).collect())
+}
+
+/// Hosts with their ports.
+type Targets = Vec<(String, u16)>;
+
+pub(super) struct Resolver {
+    servers: Vec<IpAddr>,
+    search: Vec<String>,
+    /// A name with fewer dots is tried in the search domains first.
+    dots_min: usize,
+}
+
+/// The last failure of a lookup.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotFound {
+    #[error("it has no SRV records")]
+    NoRecords,
+    #[error("name server {0} does not answer")]
+    Silent(IpAddr),
+    #[error("name server {0}: {1}")]
+    Failed(IpAddr, io::Error),
+}
+
+impl Resolver {
+    /// Reads the file anew, because DHCP may write it after the node has started.
+    fn of_system() -> Self {
+        Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+    }
+
+    fn parse(text: &str) -> Self {
+        let (mut servers, mut search, mut dots_min) = (Vec::new(), Vec::new(), 1);
+        for line in text.lines() {
+            let mut words =
+                line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
+            match words.next() {
+                Some("nameserver") => {
+                    servers.extend(words.find_map(|ip| ip.parse::<IpAddr>().ok()));
+                }
+                Some("search" | "domain") => search = words.map(str::to_owned).collect(),
+                Some("options") => {
+                    let given = words.find_map(|word| word.strip_prefix("ndots:")?.parse().ok());
+                    dots_min = given.unwrap_or(dots_min);
+                }
+                _ => {}
+            }
+        }
+        if servers.is_empty() {
+            servers.push(Ipv4Addr::LOCALHOST.into());
+        }
+        Self { servers, search, dots_min }
+    }
+
+    pub(super) fn services(&self, name: &str) -> Result<Targets, NotFound> {
+        let mut failure = NotFound::NoRecords;
+        for name in self.candidates(name) {
+            for server in &self.servers {
+                match ask(SocketAddr::new(*server, PORT), &name) {
+                    Ok(targets) if targets.is_empty() => break,
+                    Ok(targets) => return Ok(targets),
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                        failure = NotFound::Silent(*server);
+                    }
+                    Err(error) => failure = NotFound::Failed(*server, error),
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    fn candidates(&self, name: &str) -> Vec<String> {
+        if let Some(absolute) = name.strip_suffix('.') {
+            return vec![absolute.to_owned()];
+        }
+        let domains = self.search.iter().filter(|domain| *domain != ".");
+        let mut names: Vec<_> = domains.map(|domain| format!("{name}.{domain}")).collect();
+        let place = if name.matches('.').count() >= self.dots_min { 0 } else { names.len() };
+        names.insert(place, name.to_owned());
+        names
+    }
+}
+
+fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
+    let mut id = [0; 2];
+    os::fill_random(&mut id);
+    let mut query = Packet::new_query(u16::from_be_bytes(id));
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    let name = Name::new(name).map_err(io::Error::other)?;
+    query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    let sent = query.build_bytes_vec().map_err(io::Error::other)?;
+    let mut bytes = by_udp(server, &sent)?;
+    if header_buffer::has_flags(&bytes, PacketFlag::TRUNCATION).unwrap_or(false) {
+        bytes = by_tcp(server, &sent)?;
+    }
+    let reply = Packet::parse(&bytes).ok().filter(|reply| reply.id() == query.id());
+    let reply = reply.ok_or_else(|| io::Error::other("its response is invalid"))?;
+    if !matches!(reply.rcode(), RCODE::NoError | RCODE::NameError) {
+        return Err(io::Error::other(format!("it answers {:?}", reply.rcode())));
+    }
+    let targets = reply.answers.iter().filter_map(|record| match &record.rdata {
+        // The root as target means that there is no service (RFC 2782).
+        RData::SRV(found) if !found.target.get_labels().is_empty() => {
+            Some((found.target.to_string(), found.port))
+        }
+        _ => None,
+    });
+    Ok(targets.collect())
+}
+
+fn by_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(server)?;
+    socket.set_read_timeout(Some(ANSWER_MAX))?;
+    socket.send(query)?;
+    let mut reply = vec![0; DATAGRAM_BYTES_MAX];
+    let length = socket.recv(&mut reply)?;
+    reply.truncate(length);
+    Ok(reply)
+}
+
+fn by_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server, ANSWER_MAX)?;
+    stream.set_read_timeout(Some(ANSWER_MAX))?;
+    let mut length = u16::try_from(query.len()).map_err(io::Error::other)?.to_be_bytes();
+    stream.write_all(&[&length, query].concat())?;
+    stream.read_exact(&mut length)?;
+    let mut reply = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut reply)?;
+    Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_searched_as_the_file_says() {
+        let text = "#nameserver ::2\nnameserver ::1\nsearch x y # z\noptions rotate ndots:2";
+        let resolver = Resolver::parse(text);
+        assert_eq!(resolver.servers, [Ipv6Addr::LOCALHOST]);
+        assert_eq!(resolver.candidates("a.b"), ["a.b.x", "a.b.y", "a.b"]);
+        assert_eq!(resolver.candidates("a.b.c"), ["a.b.c", "a.b.c.x", "a.b.c.y"]);
+        assert_eq!(resolver.candidates("a."), ["a"]);
+        assert_eq!(Resolver::parse("").servers, [Ipv4Addr::LOCALHOST]);
+    }
 }

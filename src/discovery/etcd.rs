@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::web::{self, Endpoint, RequestError, Tls};
-use super::{PLACE, filled, finish, section};
+use super::{PLACE, finish};
 use crate::fields::{ConfigError, Fields, whole};
 use crate::node::Register;
 use crate::os;
@@ -28,6 +28,9 @@ const OF_GRPC: [&str; 10] = [
     "reject-old-cluster",
 ];
 
+/// What a server without users says to a login.
+const NO_LOGIN: &str = "authentication is not enabled";
+
 pub(super) struct Etcd {
     endpoints: Vec<Endpoint>,
     key: String,
@@ -45,7 +48,7 @@ impl Etcd {
         if addresses.is_empty() {
             return Err(ConfigError::wrong("endpoints", PLACE, "a list such as [\"host:2379\"]"));
         }
-        let has_tls = ["TLS", "tls_config"].iter().any(|name| fields.clone().take(name).is_some());
+        let has_tls = ["TLS", "tls_config"].iter().any(|name| fields.peek(name).is_some());
         let scheme = if has_tls { "https" } else { "http" };
         let tls = read_tls(fields)?;
         let dial = if fields.clone().count("dial-timeout") == Ok(Some(0)) {
@@ -58,7 +61,7 @@ impl Etcd {
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         let password = fields.text("password")?.unwrap_or_default();
         let login =
-            filled(fields, "username")?.map(|name| json!({ "name": name, "password": password }));
+            fields.filled("username")?.map(|name| json!({ "name": name, "password": password }));
         for name in OF_GRPC.into_iter().filter(|name| fields.take(name).is_some()) {
             log::warn!("{name} in -disco-config has no effect: Quorlite does not use gRPC");
         }
@@ -97,11 +100,7 @@ impl Etcd {
         let Some(login) = &self.login else { return Ok(None) };
         match post(endpoint, "/v3/auth/authenticate", None, login) {
             Ok(answer) => Ok(answer["token"].as_str().map(str::to_owned)),
-            Err(RequestError::Unexpected { text, .. })
-                if text.contains("authentication is not enabled") =>
-            {
-                Ok(None)
-            }
+            Err(RequestError::Unexpected { text, .. }) if text.contains(NO_LOGIN) => Ok(None),
             Err(why) => Err(why),
         }
     }
@@ -132,9 +131,9 @@ impl Register for Etcd {
 /// Reads `tls_config`, and `TLS`, which is what JSON can express of Go's TLS settings.
 fn read_tls(outer: &mut Fields) -> Result<Tls, ConfigError> {
     let mut tls = Tls::read(outer, &|_| None)?;
-    let mut fields = section(outer, "TLS", "in TLS")?;
+    let mut fields = outer.section("TLS", "in TLS")?;
     tls.trust.trusts_any |= fields.flag("InsecureSkipVerify")?.unwrap_or(false);
-    tls.trust.server_name = filled(&mut fields, "ServerName")?.or(tls.trust.server_name);
+    tls.trust.server_name = fields.filled("ServerName")?.or(tls.trust.server_name);
     finish(fields);
     Ok(tls)
 }

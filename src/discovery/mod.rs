@@ -2,7 +2,7 @@
 //!
 //! | mode | module | gives the node |
 //! |---|---|---|
-//! | `dns`, `dns-srv` | `dns`, `resolver` | a [`List`] of addresses |
+//! | `dns`, `dns-srv` | `dns` | a [`List`] of addresses |
 //! | `lan` | `lan` | a [`List`] of the nodes that know the secret |
 //! | `consul-kv`, `etcd-kv` | `consul`, `etcd`, `web` | a [`Register`] |
 //!
@@ -13,7 +13,6 @@ mod consul;
 mod dns;
 mod etcd;
 mod lan;
-mod resolver;
 mod web;
 
 use std::io;
@@ -51,7 +50,7 @@ pub(crate) enum StartError {
     #[error("-disco-config: {0}")]
     Syntax(ConfigError),
     #[error(transparent)]
-    Token(#[from] consul::NoToken),
+    Token(#[from] web::RequestError),
     #[error("cannot list the network interfaces: {0}")]
     Interfaces(io::Error),
     #[error("this machine has no IPv4 address")]
@@ -64,35 +63,25 @@ impl Service {
     pub(crate) fn new(wanted: &DiscoveryConfig, config: &Config) -> Result<Self, StartError> {
         let mut read = read_fields(&wanted.config)?;
         let (fields, key) = (&mut read, wanted.key.as_str());
-        let mut status = json!({ "mode": wanted.mode.name() });
-        let service = match wanted.mode {
+        let status = Arc::new(Mutex::new(json!({ "mode": wanted.mode.name() })));
+        let list = |client: Box<dyn List>| Discovery::List(Shown::new(client, &status));
+        let register = |client: Box<dyn Register>| Discovery::Register(Shown::new(client, &status));
+        let discovery = match wanted.mode {
             DiscoveryMode::Dns => {
-                let hosts = dns::Hosts::new(fields, config.raft_address.port, &mut status)?;
-                Self::of_list(hosts, status)
+                let port = config.raft_address.port;
+                list(Box::new(dns::Hosts::new(fields, port, &mut os::lock(&status))?))
             }
             DiscoveryMode::DnsSrv => {
-                Self::of_list(dns::Services::new(fields, &mut status)?, status)
+                list(Box::new(dns::Services::new(fields, &mut os::lock(&status))?))
             }
-            DiscoveryMode::Lan => Self::of_list(lan::Lan::start(fields, key, config)?, status),
+            DiscoveryMode::Lan => list(Box::new(lan::Lan::start(fields, key, config)?)),
             DiscoveryMode::Consul => {
-                Self::of_register(consul::Consul::new(fields, key, &variable)?, status)
+                register(Box::new(consul::Consul::new(fields, key, &variable)?))
             }
-            DiscoveryMode::Etcd => Self::of_register(etcd::Etcd::new(fields, key)?, status),
+            DiscoveryMode::Etcd => register(Box::new(etcd::Etcd::new(fields, key)?)),
         };
         finish(read);
-        Ok(service)
-    }
-
-    fn of_list(client: impl List + 'static, status: Value) -> Self {
-        let status = Arc::new(Mutex::new(status));
-        let shown = Shown { client, status: Arc::clone(&status) };
-        Self { discovery: Discovery::List(Arc::new(shown)), status }
-    }
-
-    fn of_register(client: impl Register + 'static, status: Value) -> Self {
-        let status = Arc::new(Mutex::new(status));
-        let shown = Shown { client, status: Arc::clone(&status) };
-        Self { discovery: Discovery::Register(Arc::new(shown)), status }
+        Ok(Self { discovery, status })
     }
 }
 
@@ -111,7 +100,11 @@ struct Shown<C> {
 }
 
 impl<C> Shown<C> {
-    fn note<T>(&self, result: Result<T, String>) -> Result<T, String> {
+    fn new(client: C, status: &Status) -> Arc<Self> {
+        Arc::new(Self { client, status: Arc::clone(status) })
+    }
+
+    fn note<T, E: serde::Serialize>(&self, result: Result<T, E>) -> Result<T, E> {
         let mut status = os::lock(&self.status);
         if let Err(why) = &result {
             status["last_error"] = json!(why);
@@ -124,7 +117,7 @@ impl<C> Shown<C> {
     }
 }
 
-impl<C: List> List for Shown<C> {
+impl List for Shown<Box<dyn List>> {
     fn addresses(&self) -> Result<Vec<String>, String> {
         let mut addresses = self.note(self.client.addresses())?;
         addresses.sort();
@@ -134,7 +127,7 @@ impl<C: List> List for Shown<C> {
     }
 }
 
-impl<C: Register> Register for Shown<C> {
+impl Register for Shown<Box<dyn Register>> {
     fn name(&self) -> String {
         self.client.name()
     }
@@ -163,16 +156,6 @@ fn read_fields(given: &str) -> Result<Fields, StartError> {
 /// An unknown field is only a warning, because rqlite starts with it.
 fn finish(fields: Fields) {
     fields.finish().unwrap_or_else(|why| log::warn!("{why} has no effect"));
-}
-
-/// Takes a string. An empty one means the default, as in rqlite.
-fn filled(fields: &mut Fields, name: &str) -> Result<Option<String>, ConfigError> {
-    Ok(fields.text(name)?.filter(|text| !text.is_empty()))
-}
-
-/// Takes a nested object that may be missing.
-fn section(fields: &mut Fields, name: &str, place: &'static str) -> Result<Fields, ConfigError> {
-    Fields::new(place, fields.take(name).unwrap_or_else(|| json!({})))
 }
 
 fn variable(name: &str) -> Option<String> {

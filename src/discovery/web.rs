@@ -13,10 +13,10 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::http::{Request, Uri};
 
-use super::{filled, finish, section};
+use super::finish;
 use crate::config::Address;
 use crate::fields::expand::Lookup;
-use crate::fields::{ConfigError, Fields};
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::tls::Trust;
 use crate::{outbound, proxy};
 
@@ -45,7 +45,9 @@ pub(super) struct Response {
 
 /// Why a request has no usable answer. Another server may give one.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RequestError {
+pub(crate) enum RequestError {
+    #[error("cannot read the token in {0}: {1}")]
+    NoToken(String, io::Error),
     #[error("no answer from {url}: {error}")]
     NoAnswer { url: String, error: ureq::Error },
     #[error("{url} gives the unexpected answer {status} {text:?}")]
@@ -72,11 +74,8 @@ impl Endpoint {
         tls: &Tls,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
-        if address.contains('@') {
-            return Err(ConfigError::rule(
-                "an address holds a user: use the fields username and password",
-            ));
-        }
+        let rule = "an address holds a user: use the fields username and password";
+        forbid(address.contains('@'), rule)?;
         let (scheme, rest) = address.split_once("://").unwrap_or((scheme, address));
         let url = format!("{scheme}://{}", rest.trim_end_matches('/'));
         let uri = url.parse::<Uri>().ok().filter(|_| matches!(scheme, "http" | "https"));
@@ -143,29 +142,26 @@ pub(super) struct Tls {
 impl Tls {
     /// `lookup` provides Consul's variables, which are the defaults.
     pub(super) fn read(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Self, ConfigError> {
-        let mut fields = section(outer, "tls_config", "in tls_config")?;
+        let mut fields = outer.section("tls_config", "in tls_config")?;
         let mut tls = Self::default();
         let mut source = |pem, file, variable| -> Result<Option<PathBuf>, ConfigError> {
-            let file = filled(&mut fields, file)?.or_else(|| lookup(variable));
-            let Some(text) = filled(&mut fields, pem)? else { return Ok(file.map(PathBuf::from)) };
+            let file = fields.filled(file)?.or_else(|| lookup(variable));
+            let Some(text) = fields.filled(pem)? else { return Ok(file.map(PathBuf::from)) };
             // Go reads these fields as base64.
             tls.hold(pem, &STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes())).map(Some)
         };
         let mut authorities = source("ca_pem", "ca_file", "CONSUL_CACERT")?;
         let certificate = source("cert_pem", "cert_file", "CONSUL_CLIENT_CERT")?;
         let key = source("key_pem", "key_file", "CONSUL_CLIENT_KEY")?;
-        if certificate.is_some() != key.is_some() {
-            return Err(ConfigError::rule(
-                "tls_config needs both a certificate and its key, or neither",
-            ));
-        }
-        let folder = filled(&mut fields, "ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
+        let rule = "tls_config needs both a certificate and its key, or neither";
+        forbid(certificate.is_some() != key.is_some(), rule)?;
+        let folder = fields.filled("ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
         if let (None, Some(folder)) = (&authorities, folder) {
             let all = read_all(&folder)
                 .map_err(|error| ConfigError::rule(format!("cannot read {folder}: {error}")))?;
             authorities = Some(tls.hold("ca_path", &all)?);
         }
-        let name = filled(&mut fields, "address")?.or_else(|| lookup("CONSUL_TLS_SERVER_NAME"));
+        let name = fields.filled("address")?.or_else(|| lookup("CONSUL_TLS_SERVER_NAME"));
         let skips = fields.flag("insecure_skip_verify")?;
         tls.trust = Trust {
             trusts_any: skips.unwrap_or(switch(lookup, "CONSUL_HTTP_SSL_VERIFY") == Some(false)),

@@ -13,6 +13,13 @@ const PUBLIC_PREFIX: &str = "age1";
 const POST_QUANTUM_PREFIX: &str = "age1pq1";
 const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 
+/// The length of a public key that is not post-quantum.
+const PUBLIC_LENGTH: usize = 62;
+
+/// How the keys of SSH begin. Reading them would take RSA, AES and their crates.
+const SSH_PREFIXES: [&str; 5] =
+    ["ssh-", "sk-ssh-", "ecdsa-sha2-", "-----BEGIN OPENSSH ", "-----BEGIN RSA "];
+
 /// This many characters tell an owner's keys apart. They are too few to encrypt with.
 const SHORT_LENGTH: usize = 14;
 
@@ -28,6 +35,11 @@ pub(crate) enum KeyError {
          age1, as quorlite keygen prints it"
     )]
     BadRecipient(String),
+    #[error(
+        "{0} is a key of {1}, which Quorlite cannot use. Make a key with quorlite keygen. To open a \
+         file that is encrypted to this one, use age -d"
+    )]
+    Foreign(String, &'static str),
     #[error(
         "a secret key is given as a recipient. Give its public key, which begins with age1 and \
          stands in the same file"
@@ -107,14 +119,18 @@ impl Recipients {
     pub(crate) fn read(given: &[String]) -> Result<Self, KeyError> {
         let mut keys = Vec::new();
         for one in given.iter().map(|one| one.trim()) {
-            let is_key =
-                [PUBLIC_PREFIX, SECRET_PREFIX, "ssh-"].iter().any(|it| one.starts_with(it));
+            if !Path::new(one).is_file() {
+                refuse_foreign(one, || "a recipient".to_owned())?;
+            }
+            let is_key = one.starts_with(PUBLIC_PREFIX) || one.starts_with(SECRET_PREFIX);
             if one.is_empty() || (is_key && !Path::new(one).is_file()) {
                 keys.push(recipient(one, || format!("\"{one}\""))?);
                 continue;
             }
             for (number, line) in lines(&read(Path::new(one))?) {
-                keys.push(recipient(line, || format!("line {number} of {one}"))?);
+                let name = || format!("line {number} of {one}");
+                refuse_foreign(line, name)?;
+                keys.push(recipient(line, name)?);
             }
         }
         keys.sort_by(|one, other| one.public.cmp(&other.public));
@@ -155,6 +171,8 @@ impl Identities {
                 keys.push(identity(key).ok_or_else(bad)?);
             }
             if keys.len() == before {
+                let name = || path.display().to_string();
+                lines(&text).try_for_each(|(_, line)| refuse_foreign(line, name))?;
                 return Err(KeyError::NoIdentity(path.to_owned()));
             }
         }
@@ -197,6 +215,21 @@ fn read(path: &Path) -> Result<String, KeyError> {
 /// The lines that hold a key, with their numbers.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines().map(str::trim)).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+}
+
+/// Fails for a key that only the program `age` can use.
+fn refuse_foreign(text: &str, name: impl FnOnce() -> String) -> Result<(), KeyError> {
+    // A plug-in's name ends with a 1. In a key of the usual length, that is a mistyped l.
+    let is_named = text.strip_prefix(PUBLIC_PREFIX).is_some_and(|rest| rest.contains('1'));
+    let is_plugin =
+        is_named && text.len() > PUBLIC_LENGTH && !text.starts_with(POST_QUANTUM_PREFIX);
+    if SSH_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
+        Err(KeyError::Foreign(name(), "SSH"))
+    } else if is_plugin || text.starts_with("AGE-PLUGIN-") {
+        Err(KeyError::Foreign(name(), "a plug-in of age"))
+    } else {
+        Ok(())
+    }
 }
 
 #[expect(deprecated, reason = "the age of most distributions knows only X25519")]

@@ -127,9 +127,8 @@ impl Identities {
     /// Decrypts `source` if it is encrypted, and passes it on otherwise. No changed byte is ever
     /// returned, but damage shows only when it is reached: see [`OpenError::is_damage`].
     pub(crate) fn open<R: Read>(&self, mut source: R) -> Result<Opened<R>, OpenError> {
-        let mut head = Vec::new();
-        let start = source.by_ref().take(START_BYTES as u64).read_to_end(&mut head);
-        start.map_err(OpenError::Unreadable)?;
+        let start = crate::streams::start(&mut source, START_BYTES as u64);
+        let mut head = start.map_err(OpenError::Unreadable)?;
         if head.starts_with(ARMOR) {
             return Err(OpenError::Foreign);
         }

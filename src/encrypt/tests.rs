@@ -100,3 +100,27 @@ fn bad_keys_are_refused_without_showing_a_secret() {
     fs::write(&file, format!("#\n{}", &keys.secret[..50])).unwrap();
     assert!(matches!(Identities::read(&[&file]), Err(KeyError::BadIdentity { line: 2, .. })));
 }
+
+#[test]
+fn keys_of_ssh_and_of_plug_ins_are_called_so() {
+    let (file, public) = (tempfile::NamedTempFile::new().unwrap(), generate(false).public);
+    let path = file.path().display().to_string();
+    for (key, kind) in [
+        ("ssh-ed25519 AAAAC3Nz/aC1l ann@box", "SSH"),
+        ("-----BEGIN OPENSSH PRIVATE KEY-----\nAAAA", "SSH"),
+        (&public.replace("age1", "age1yubikey1"), "a plug-in"),
+        ("AGE-PLUGIN-YUBIKEY-1AAAA", "a plug-in"),
+    ] {
+        fs::write(&file, format!("# a comment\n{key}\n")).unwrap();
+        let given = [key.to_owned(), path.clone()].map(|one| Recipients::read(&[one]).err());
+        for error in given.into_iter().chain([Identities::read(&[&file]).err()]) {
+            let said = error.unwrap().to_string();
+            assert!(
+                said.contains(&format!("is a key of {kind}")) && !said.contains("AAAA"),
+                "{said}"
+            );
+        }
+    }
+    let mistyped = format!("{}1{}", &public[..9], &public[10..]);
+    assert!(matches!(Recipients::read(&[mistyped]), Err(KeyError::BadRecipient(_))));
+}

@@ -2,6 +2,11 @@
 //!
 //! Folders and archives may hold other files too, such as a licence. Archives are unpacked flat,
 //! so no name in them can lead out of the folder.
+//!
+//! Checks a library's ELF header (elf(5)).
+//!
+//! The system's loader calls a library for another processor "not found", and crashes on a
+//! truncated one.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -13,10 +18,20 @@ use std::path::{Path, PathBuf};
 use flate2::read::{DeflateDecoder, GzDecoder};
 use rawzip::{CompressionMethod, ZipArchive};
 
-use super::elf;
-
 /// Size limit of an unpacked library. ICU with all its data has a sixth of it.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
+
+/// The first bytes of every library.
+const MAGIC: &[u8] = b"\x7fELF";
+
+/// The size of the header on 64 bits, which is the larger one.
+const HEADER_BYTES: u64 = 64;
+
+/// Values of `e_machine`, with Rust's names.
+const MACHINES: [(u64, &str); 5] =
+    [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
+
+const UNKNOWN_COMPRESSION: &str = "its compression is unknown: unpack it into a folder";
 
 /// Why a path gives no libraries.
 #[derive(Debug, thiserror::Error)]
@@ -51,17 +66,10 @@ pub(super) fn libraries(
         }
         for library in found {
             let name = library.file_name().unwrap_or_default().to_owned();
-            let is_new = names.insert(name.clone());
-            let checked = if is_new {
-                check(&library)
-            } else {
-                Err(io::Error::other("two libraries have this name: remove one"))
-            };
-            checked.map_err(|why| BadSource::Library {
-                name: name.into(),
-                path: path.clone(),
-                why,
-            })?;
+            let twice = || io::Error::other("two libraries have this name: remove one");
+            let checked = if names.insert(name.clone()) { check(&library) } else { Err(twice()) };
+            let (name, path) = (name.into(), path.clone());
+            checked.map_err(|why| BadSource::Library { name, path, why })?;
             all.push(library);
         }
     }
@@ -76,7 +84,7 @@ fn is_empty_folder(path: &Path) -> bool {
 
 fn check(library: &Path) -> io::Result<()> {
     let file = File::open(library)?;
-    elf::check(&header(&file)?, file.metadata()?.len(), std::env::consts::ARCH)
+    check_elf(&header(&file)?, file.metadata()?.len(), std::env::consts::ARCH)
         .map_err(io::Error::other)
 }
 
@@ -90,7 +98,7 @@ fn find(path: &Path, unpacked: Option<&Path>) -> io::Result<Vec<PathBuf>> {
     match header(File::open(&path)?)?.as_slice() {
         [b'P', b'K', ..] => from_zip(&fs::read(&path)?, unpacked?),
         [0x1f, 0x8b, ..] => from_tar(File::open(&path)?, unpacked?),
-        start => Ok(Vec::from_iter(start.starts_with(elf::MAGIC).then_some(path))),
+        start => Ok(Vec::from_iter(start.starts_with(MAGIC).then_some(path))),
     }
 }
 
@@ -113,11 +121,7 @@ fn from_zip(bytes: &[u8], folder: &Path) -> io::Result<Vec<PathBuf>> {
         let content: Box<dyn Read> = match entry.compression_method() {
             CompressionMethod::STORE => Box::new(stored.data()),
             CompressionMethod::DEFLATE => Box::new(DeflateDecoder::new(stored.data())),
-            _ => {
-                return Err(io::Error::other(
-                    "its compression is unknown: unpack it into a folder",
-                ));
-            }
+            _ => return Err(io::Error::other(UNKNOWN_COMPRESSION)),
         };
         let name = Path::new(OsStr::from_bytes(entry.file_path().as_bytes()));
         found.extend(unpack(name, &mut stored.verifying_reader(content), folder)?);
@@ -154,10 +158,41 @@ fn unpack(name: &Path, content: &mut dyn Read, folder: &Path) -> io::Result<Opti
 /// A `.so` file with other content counts too, so that it fails the start and is not overlooked.
 fn is_library(path: &Path, header: &[u8]) -> bool {
     let name = path.file_name().unwrap_or_default().as_bytes();
-    !name.starts_with(b".") && (header.starts_with(elf::MAGIC) || name.ends_with(b".so"))
+    !name.starts_with(b".") && (header.starts_with(MAGIC) || name.ends_with(b".so"))
 }
 
 fn header(content: impl Read) -> io::Result<Vec<u8>> {
-    let mut start = Vec::new();
-    content.take(elf::HEADER_BYTES).read_to_end(&mut start).map(|_| start)
+    crate::streams::start(content, HEADER_BYTES)
+}
+
+/// Why a library cannot run here.
+#[derive(Debug, thiserror::Error)]
+enum BadLibrary {
+    #[error("it is no library for Linux: get the build for Linux")]
+    NotElf,
+    #[error("it is cut short: copy it again")]
+    CutShort,
+    #[error("it is built for the processor {other}: get the build for {own}")]
+    Processor { other: &'static str, own: &'static str },
+}
+
+/// Checks a library of `length` bytes for the processor `own`.
+fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result<(), BadLibrary> {
+    if !header.starts_with(MAGIC) {
+        return Err(BadLibrary::NotElf);
+    }
+    let number = |at: usize, bytes: usize| {
+        let mut digits = header.get(at..at + bytes).ok_or(BadLibrary::CutShort)?.to_vec();
+        if header.get(5) == Some(&1) {
+            digits.reverse();
+        }
+        Ok::<_, BadLibrary>(digits.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+    };
+    let machine = number(18, 2)?;
+    if let Some((_, other)) = MACHINES.iter().find(|known| known.0 == machine && known.1 != own) {
+        return Err(BadLibrary::Processor { other, own });
+    }
+    // The section table is at the end of the file.
+    let sections = if number(4, 1)? == 1 { number(32, 4)? } else { number(40, 8)? };
+    if sections > length { Err(BadLibrary::CutShort) } else { Ok(()) }
 }

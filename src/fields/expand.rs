@@ -58,11 +58,7 @@ fn expand_between_texts(json: &str, lookup: Lookup<'_>) -> String {
     for (at, letter) in json.char_indices() {
         if letter == '"' && !is_escaped {
             let part = &json[from..at];
-            expanded.push_str(&if is_text {
-                part.to_owned()
-            } else {
-                expand(part, lookup, Unset::IsNothing)
-            });
+            expanded += &if is_text { part.into() } else { expand(part, lookup, Unset::IsNothing) };
             (from, is_text) = (at, !is_text);
         }
         is_escaped = is_text && letter == '\\' && !is_escaped;

@@ -49,10 +49,9 @@ impl ConfigError {
     }
 }
 
-impl From<ConfigError> for String {
-    fn from(error: ConfigError) -> Self {
-        error.to_string()
-    }
+/// Fails with the sentence of a `rule` that is broken.
+pub(crate) fn forbid(is_broken: bool, rule: &str) -> Result<(), ConfigError> {
+    if is_broken { Err(ConfigError::rule(rule)) } else { Ok(()) }
 }
 
 /// The unread fields of an object. Names are case-insensitive, as in Go.
@@ -77,18 +76,34 @@ impl Fields {
         self.left.remove(&key).filter(|value| !value.is_null())
     }
 
+    /// Returns a field without taking it.
+    pub(crate) fn peek(&self, name: &str) -> Option<Value> {
+        self.clone().take(name)
+    }
+
+    /// Takes a field, which is not what is `wanted` if `read` gives `None`.
+    fn typed<T>(
+        &mut self,
+        name: &str,
+        wanted: &'static str,
+        read: impl FnOnce(&Value) -> Option<T>,
+    ) -> Result<Option<T>, ConfigError> {
+        let Some(value) = self.take(name) else { return Ok(None) };
+        read(&value).map(Some).ok_or_else(|| ConfigError::wrong(name, self.place, wanted))
+    }
+
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ConfigError> {
-        match self.take(name) {
-            None => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(self.wrong(name, "a string")),
-        }
+        self.typed(name, "a string", |value| value.as_str().map(str::to_owned))
+    }
+
+    /// Takes a string. An empty one means the default, as in rqlite.
+    pub(crate) fn filled(&mut self, name: &str) -> Result<Option<String>, ConfigError> {
+        Ok(self.text(name)?.filter(|text| !text.is_empty()))
     }
 
     /// Takes a required, non-empty string.
     pub(crate) fn needed_text(&mut self, name: &str) -> Result<String, ConfigError> {
-        let text = self.text(name)?.filter(|text| !text.is_empty());
-        text.ok_or_else(|| ConfigError::Missing { name: name.to_owned(), place: self.place })
+        self.filled(name)?.ok_or_else(|| self.missing(name))
     }
 
     /// Takes a required keyword, trimmed and in lower case.
@@ -97,67 +112,48 @@ impl Fields {
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, ConfigError> {
-        match self.take(name) {
-            None => Ok(None),
-            Some(Value::Bool(flag)) => Ok(Some(flag)),
-            Some(Value::String(text)) if text.trim().eq_ignore_ascii_case("true") => Ok(Some(true)),
-            Some(Value::String(text)) if text.trim().eq_ignore_ascii_case("false") => {
-                Ok(Some(false))
-            }
-            Some(_) => Err(self.wrong(name, "true or false")),
-        }
+        self.typed(name, "true or false", |value| match value {
+            Value::String(text) => text.trim().to_ascii_lowercase().parse().ok(),
+            _ => value.as_bool(),
+        })
     }
 
     /// Takes a non-negative integer.
     pub(crate) fn count(&mut self, name: &str) -> Result<Option<u64>, ConfigError> {
-        match self.take(name) {
-            None => Ok(None),
-            Some(value) => {
-                whole(&value).map(Some).ok_or_else(|| self.wrong(name, "a whole number"))
-            }
-        }
+        self.typed(name, "a whole number", whole)
     }
 
     /// Takes a size: a number of bytes, or a string such as `100M`.
     pub(crate) fn bytes(&mut self, name: &str) -> Result<Option<u64>, ConfigError> {
-        let bytes = match self.take(name) {
-            None => return Ok(None),
-            Some(Value::String(text)) => size::parse(text.trim()),
-            Some(value) => whole(&value),
-        };
-        bytes.map(Some).ok_or_else(|| self.wrong(name, "a number of bytes, such as \"100M\""))
+        self.typed(name, "a number of bytes, such as \"100M\"", |value| match value {
+            Value::String(text) => size::parse(text.trim()),
+            _ => whole(value),
+        })
     }
 
     /// Takes a positive duration: a string in Go's format, or a number of nanoseconds.
     pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, ConfigError> {
-        let nanoseconds = match self.take(name) {
-            None => return Ok(None),
-            Some(Value::String(text)) => {
-                text.trim().parse::<Span>().ok().map(|span| span.nanoseconds)
+        let span = self.typed(name, "a duration, such as \"5m\" or \"24h\"", |value| {
+            let Some(count) = value.as_i64() else { return value.as_str()?.trim().parse().ok() };
+            if (1..=LIKE_SECONDS_MAX).contains(&count) {
+                log::warn!(
+                    "{name} is {count} nanoseconds: for seconds, write \"{count}s\" instead"
+                );
             }
-            Some(value) => value.as_i64().inspect(|number| {
-                if (1..=LIKE_SECONDS_MAX).contains(number) {
-                    log::warn!(
-                        "{name} is {number} nanoseconds: for seconds, write \"{number}s\" instead"
-                    );
-                }
-            }),
-        };
-        let wrong = || self.wrong(name, "a duration, such as \"5m\" or \"24h\"");
-        let length = Span { nanoseconds: nanoseconds.ok_or_else(wrong)? }.if_positive();
-        length.map(Some).ok_or_else(|| ConfigError::NotPositive(name.to_owned()))
+            Some(Span { nanoseconds: count })
+        })?;
+        let Some(span) = span else { return Ok(None) };
+        span.if_positive().map(Some).ok_or_else(|| ConfigError::NotPositive(name.to_owned()))
     }
 
     /// Takes a required nested object.
-    pub(crate) fn object(
-        &mut self,
-        name: &str,
-        place: &'static str,
-    ) -> Result<Fields, ConfigError> {
-        let value = self
-            .take(name)
-            .ok_or_else(|| ConfigError::Missing { name: name.to_owned(), place: self.place })?;
-        Fields::new(place, value)
+    pub(crate) fn object(&mut self, name: &str, place: &'static str) -> Result<Self, ConfigError> {
+        Self::new(place, self.take(name).ok_or_else(|| self.missing(name))?)
+    }
+
+    /// Takes a nested object that may be missing.
+    pub(crate) fn section(&mut self, name: &str, place: &'static str) -> Result<Self, ConfigError> {
+        Self::new(place, self.take(name).unwrap_or_else(|| Map::new().into()))
     }
 
     /// Fails if an unknown field is left.
@@ -168,8 +164,8 @@ impl Fields {
         }
     }
 
-    fn wrong(&self, name: &str, wanted: &'static str) -> ConfigError {
-        ConfigError::wrong(name, self.place, wanted)
+    fn missing(&self, name: &str) -> ConfigError {
+        ConfigError::Missing { name: name.to_owned(), place: self.place }
     }
 }
 

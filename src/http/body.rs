@@ -4,7 +4,7 @@
 //! statement must not run. After an error all reads fail and the connection closes. No allocation
 //! depends on a declared length.
 
-use std::io::{self, ErrorKind, IoSlice, Read};
+use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
 
 use super::counters::Count;
@@ -15,14 +15,10 @@ use super::stream::Stream;
 /// A request body. The first read sends `100 Continue` if the client expects it, so check
 /// authorization before reading.
 pub struct Body<'c> {
-    incoming: &'c mut Incoming,
+    pub(super) incoming: &'c mut Incoming,
 }
 
-impl<'c> Body<'c> {
-    pub(super) fn new(incoming: &'c mut Incoming) -> Self {
-        Self { incoming }
-    }
-
+impl Body<'_> {
     /// Bytes announced by `Content-Length`; `None` when chunked; `Some(0)` without a body.
     pub fn length(&self) -> Option<u64> {
         self.incoming.length
@@ -104,16 +100,14 @@ impl Incoming {
             self.drain(drain_bytes_max);
             self.patience.may_wait = true;
         }
-        match self.framing {
-            _ if self.failed.is_some() || self.expects_continue => Rest::Much,
-            Framing::Done | Framing::Sized { left: 0 } => Rest::Nothing,
-            Framing::Sized { left } if left <= drain_bytes_max => Rest::Little,
-            Framing::Sized { .. }
-            | Framing::ChunkSize
-            | Framing::ChunkData { .. }
-            | Framing::ChunkEnd
-            | Framing::Trailers { .. } => Rest::Much,
+        if self.failed.is_some() || self.expects_continue {
+            return Rest::Much;
         }
+        if self.is_finished() {
+            return Rest::Nothing;
+        }
+        let is_little = matches!(self.framing, Framing::Sized { left } if left <= drain_bytes_max);
+        if is_little { Rest::Little } else { Rest::Much }
     }
 
     /// Discards the rest of the body. Returns false if it exceeds `bytes_max` or reading fails.
@@ -138,19 +132,15 @@ impl Incoming {
         if buffer.is_empty() || self.is_finished() {
             return Ok(0);
         }
-        if self.expects_continue {
-            self.expects_continue = false;
-            if self.input.is_empty() {
-                let part = IoSlice::new(b"HTTP/1.1 100 Continue\r\n\r\n");
-                self.stream.write_all(&mut [part], &|| true)?;
-            }
+        if std::mem::take(&mut self.expects_continue) && self.input.is_empty() {
+            self.stream.write_all(&[b"HTTP/1.1 100 Continue\r\n\r\n"], &|| true)?;
         }
         let result = self.decode(buffer);
         if let Err(error) = &result
             && error.kind() != ErrorKind::WouldBlock
         {
             self.failed = Some(error.kind());
-            self.stream.tally().one(Count::BadBodies);
+            self.stream.link.tally.one(Count::BadBodies);
         }
         result
     }
@@ -221,10 +211,8 @@ impl Incoming {
             let pending = self.input.pending();
             let seen = &pending[..pending.len().min(bytes_max)];
             if let Some(end) = seen.iter().position(|byte| *byte == b'\n') {
-                let is_whole = end > 0 && seen[end - 1] == b'\r';
-                return is_whole
-                    .then(|| end - 1)
-                    .ok_or_else(|| invalid("a line does not end in CRLF"));
+                let line = seen[..end].strip_suffix(b"\r");
+                return line.map(<[u8]>::len).ok_or_else(|| invalid("a line does not end in CRLF"));
             }
             if seen.len() == bytes_max {
                 return Err(invalid("a line between chunks is too long"));
@@ -277,11 +265,8 @@ impl Patience {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            let left = self.left();
             let start = Instant::now();
-            if left.is_zero() || !stream.wait(left)? {
-                return Err(ErrorKind::TimedOut.into());
-            }
+            stream.link.wait(self.left())?;
             self.waited += start.elapsed();
         }
     }
@@ -316,7 +301,7 @@ fn is_printable(byte: u8) -> bool {
     byte == b'\t' || byte == b' ' || byte.is_ascii_graphic()
 }
 
-fn at_most(room: usize, left: u64) -> usize {
+pub(super) fn at_most(room: usize, left: u64) -> usize {
     usize::try_from(left).map_or(room, |left| room.min(left))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Pipelined requests are handled one at a time. An error ends only this connection.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -39,30 +39,18 @@ enum Goodbye {
     Reset,
 }
 
-/// Why no further request can be read.
-enum Stop {
-    Quiet,
-    Refused(Refusal),
-}
-
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
-    }
-}
-
 /// Serves one connection to its end. Never panics.
 pub(super) fn serve(shared: &Shared, link: &Arc<Link>) {
     let served = catch_unwind(AssertUnwindSafe(|| {
-        let tally = Arc::clone(&shared.tally);
         // It fails when the client has reset the connection already.
-        let Ok(mut stream) = Stream::new(Arc::clone(link), tally, &shared.limits) else { return };
+        let Ok(mut stream) = Stream::new(Arc::clone(link), &shared.limits) else { return };
         if let Some(doorkeeper) = &shared.doorkeeper
             && !stream.encrypt(doorkeeper, &shared.limits)
         {
             return;
         }
-        let mut connection = Connection::new(shared, stream);
+        let (incoming, fields, scratch) = (Incoming::new(stream), Fields::default(), Vec::new());
+        let mut connection = Connection { shared, incoming, fields, scratch, is_fresh: true };
         let goodbye = connection.run();
         connection.end(goodbye);
     }));
@@ -83,23 +71,13 @@ struct Connection<'s> {
     is_fresh: bool,
 }
 
-impl<'s> Connection<'s> {
-    fn new(shared: &'s Shared, stream: Stream) -> Self {
-        Self {
-            shared,
-            incoming: Incoming::new(stream),
-            fields: Fields::default(),
-            scratch: Vec::new(),
-            is_fresh: true,
-        }
-    }
-
+impl Connection<'_> {
     fn run(&mut self) -> Goodbye {
         loop {
             let head = match self.next_head() {
-                Ok(head) => head,
-                Err(Stop::Quiet) => return Goodbye::Close,
-                Err(Stop::Refused(refusal)) => return self.refuse(refusal),
+                Ok(Some(head)) => head,
+                Ok(None) => return Goodbye::Close,
+                Err(refusal) => return self.refuse(refusal),
             };
             if let Err(goodbye) = self.answer(head) {
                 return goodbye;
@@ -111,10 +89,10 @@ impl<'s> Connection<'s> {
         let stream = &mut self.incoming.stream;
         match goodbye {
             Goodbye::Close => stream.close(),
-            Goodbye::Reset => stream.link().reset(),
+            Goodbye::Reset => stream.link.reset(),
             Goodbye::Linger => {
                 // Mark the connection idle, so that eviction or shutdown can close it.
-                if self.shared.registry.begin_rest(stream.link()) {
+                if self.shared.registry.begin_rest(&stream.link) {
                     stream.close_gently(self.shared.limits.linger);
                 } else {
                     stream.close_gently(self.shared.limits.linger / 8);
@@ -124,7 +102,8 @@ impl<'s> Connection<'s> {
     }
 
     /// Waits for a whole head. One blank line before it is skipped (RFC 9112, section 2.2).
-    fn next_head(&mut self) -> Result<Head, Stop> {
+    /// Returns `None` if the client has gone, or stays silent.
+    fn next_head(&mut self) -> Result<Option<Head>, Refusal> {
         let limits = &self.shared.limits;
         let mut scan = Scan::default();
         let mut deadline = None;
@@ -140,7 +119,7 @@ impl<'s> Connection<'s> {
             if !is_skipping && let Some(end) = scan.find_end(input.pending(), limits)? {
                 let head = head::parse(&input.pending()[..end], &mut self.fields)?;
                 input.consume(end);
-                return Ok(head);
+                return Ok(Some(head));
             }
             let read = if input.is_empty() {
                 self.incoming.stream.read_at_rest(input.room())
@@ -148,30 +127,24 @@ impl<'s> Connection<'s> {
                 let until = *deadline.get_or_insert_with(|| Instant::now() + limits.head_timeout);
                 self.incoming.stream.read_until(input.room(), until)
             };
-            let count = self.received(read)?;
-            self.incoming.input.filled(count);
-        }
-    }
-
-    fn received(&self, read: io::Result<usize>) -> Result<usize, Stop> {
-        match read {
-            Ok(0) => Err(Stop::Quiet),
-            Ok(count) => Ok(count),
-            Err(error) if error.kind() == ErrorKind::TimedOut => {
-                if self.incoming.input.is_empty() {
+            match read.map_err(|error| error.kind()) {
+                Ok(count @ 1..) => input.filled(count),
+                Err(ErrorKind::TimedOut) if input.is_empty() => {
                     self.shared.tally.one(Count::IdleTimeouts);
-                    return Err(Stop::Quiet);
+                    return Ok(None);
                 }
-                self.shared.tally.one(Count::HeadTimeouts);
-                Err(Refusal { status: 408, reason: "the head took too long" }.into())
+                Err(ErrorKind::TimedOut) => {
+                    self.shared.tally.one(Count::HeadTimeouts);
+                    return Err(Refusal { status: 408, reason: "the head took too long" });
+                }
+                Ok(0) | Err(_) => return Ok(None),
             }
-            Err(_) => Err(Stop::Quiet),
         }
     }
 
     fn refuse(&mut self, refusal: Refusal) -> Goodbye {
         self.shared.tally.one(Count::BadRequests);
-        if !self.shared.registry.begin_work(self.incoming.stream.link()) {
+        if !self.shared.registry.begin_work(&self.incoming.stream.link) {
             return Goodbye::Close;
         }
         let reply = reply::text(refusal.status, refusal.reason);
@@ -185,7 +158,7 @@ impl<'s> Connection<'s> {
     /// Handles one request. `Err` says how to end the connection.
     fn answer(&mut self, head: Head) -> Result<(), Goodbye> {
         let Shared { registry, limits, tally, .. } = self.shared;
-        if !registry.begin_work(self.incoming.stream.link()) {
+        if !registry.begin_work(&self.incoming.stream.link) {
             return Err(Goodbye::Close);
         }
         tally.one(Count::Requests);
@@ -202,16 +175,11 @@ impl<'s> Connection<'s> {
         let terms = Terms { is_head, is_http_1_0, keeps_alive };
         let keeps_alive = self.send(reply, terms)?;
 
-        let link = self.incoming.stream.link();
-        match rest {
-            Rest::Much => return Err(Goodbye::Linger),
-            Rest::Nothing | Rest::Little if !keeps_alive => {
-                let is_clean = rest == Rest::Nothing && self.incoming.input.is_empty();
-                return Err(if is_clean { Goodbye::Close } else { Goodbye::Linger });
-            }
-            Rest::Nothing | Rest::Little => {}
+        if !keeps_alive {
+            let is_clean = rest == Rest::Nothing && self.incoming.input.is_empty();
+            return Err(if is_clean { Goodbye::Close } else { Goodbye::Linger });
         }
-        if !registry.begin_rest(link) {
+        if !registry.begin_rest(&self.incoming.stream.link) {
             return Err(Goodbye::Linger);
         }
         if rest == Rest::Little && !self.incoming.drain(limits.drain_bytes_max) {
@@ -223,16 +191,10 @@ impl<'s> Connection<'s> {
     /// Calls the handler. Returns `None` if it panicked.
     fn ask_handler(&mut self, method: Method) -> Option<super::Reply> {
         let Fields { path, query, headers } = mem::take(&mut self.fields);
-        let link = Arc::clone(self.incoming.stream.link());
-        let mut request = Request {
-            method,
-            path,
-            query,
-            headers,
-            peer: link.peer,
-            body: Body::new(&mut self.incoming),
-            client: Client { link },
-        };
+        let link = Arc::clone(&self.incoming.stream.link);
+        let (peer, body) = (link.peer, Body { incoming: &mut self.incoming });
+        let client = Client { link };
+        let mut request = Request { method, path, query, headers, peer, body, client };
         let handler = &self.shared.handler;
         let answered = catch_unwind(AssertUnwindSafe(|| handler.answer(&mut request)));
         if answered.is_err() {
@@ -250,11 +212,11 @@ impl<'s> Connection<'s> {
         let ends_by_close = terms.is_http_1_0
             && matches!(reply.content, Content::Stream { length: None, .. } | Content::Pushed(_));
         if ends_by_close {
-            stream.link().reset_on_close(true).map_err(|_| Goodbye::Reset)?;
+            stream.link.reset_on_close(true).map_err(|_| Goodbye::Reset)?;
         }
         let sent = reply::send(stream, &mut self.scratch, reply, terms);
         if ends_by_close && sent.is_ok() {
-            stream.link().reset_on_close(false).map_err(|_| Goodbye::Reset)?;
+            stream.link.reset_on_close(false).map_err(|_| Goodbye::Reset)?;
         }
         sent.map_err(|error| {
             if let SendError::Source(error) = error {
@@ -277,8 +239,7 @@ impl<'s> Connection<'s> {
         if kept > INPUT_BYTES {
             self.fields = Fields::default();
         }
-        if self.is_fresh {
-            self.is_fresh = false;
+        if mem::take(&mut self.is_fresh) {
             let idle_timeout = self.shared.limits.idle_timeout;
             self.incoming.stream.set_rest(idle_timeout).map_err(|_| Goodbye::Close)?;
         }

@@ -5,8 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::ToSocketAddrs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
@@ -86,21 +85,16 @@ impl Listener {
 
     /// Starts serving until the server is shut down or dropped. `name` prefixes the thread names.
     pub fn start(self, name: &str, handler: Arc<dyn Handler>) -> io::Result<Server> {
-        let tally = self.tally;
-        let shared = Arc::new(Shared {
-            handler,
-            registry: Registry::new(Arc::clone(&tally)),
-            tally: Arc::clone(&tally),
-            limits: self.limits,
-            doorkeeper: self.doorkeeper,
-        });
+        let Self { socket, limits, tally, doorkeeper, .. } = self;
+        let registry = Registry::new(Arc::clone(&tally));
+        let shared = Arc::new(Shared { handler, limits, registry, tally, doorkeeper });
         let worker = Arc::clone(&shared);
         let threads_max = shared.limits.connections_max + THREADS_SPARE;
         let work = Box::new(move |link| connection::serve(&worker, &link));
-        let pool = Pool::new(name, threads_max, tally, work);
+        let pool = Pool::new(name, threads_max, Arc::clone(&shared.tally), work);
         let (waker, woken) = UnixStream::pair()?;
         let acceptor = Acceptor {
-            listener: self.socket,
+            listener: socket,
             woken,
             shared: Arc::clone(&shared),
             pool: Arc::clone(&pool),
@@ -215,9 +209,8 @@ impl Acceptor {
         if told.is_ok() {
             // Read pending input, because closing with unread bytes sends a reset that may overtake
             // the response. Errors do not matter here.
-            match socket.read(&mut [0; 4096]) {
-                Ok(_) | Err(_) => socket.shutdown(Shutdown::Write).ok(),
-            };
+            let _discarded = socket.read(&mut [0; 4096]);
+            socket.shutdown(Shutdown::Write).ok();
         }
     }
 
@@ -236,11 +229,8 @@ impl Acceptor {
     fn wait_for_client(&self) -> bool {
         let mut polled =
             [PollFd::new(&self.woken, PollFlags::IN), PollFd::new(&self.listener, PollFlags::IN)];
-        match rustix::event::poll(&mut polled, None) {
-            Ok(_) => polled[0].revents().is_empty(),
-            // Interrupted or out of memory. Let accept report the error.
-            Err(_) => true,
-        }
+        // If it is interrupted or out of memory, let accept report the error.
+        rustix::event::poll(&mut polled, None).is_err() || polled[0].revents().is_empty()
     }
 
     fn is_stopped_within(&self, pause: Duration) -> bool {

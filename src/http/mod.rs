@@ -17,7 +17,7 @@
 //! | `connection` | the request loop |
 //! | `head`, `body` | strict request parsing |
 //! | `reply`, `outlet` | sending responses; sending bodies as they are generated |
-//! | `writing`, `pace` | socket writes; timeouts for slow clients |
+//! | `writing` | socket writes; timeouts for slow clients |
 //! | `types` | the interface for handlers |
 //! | `limits`, `counters` | limits and metrics |
 //!
@@ -37,7 +37,6 @@ mod input;
 mod limits;
 mod listener;
 mod outlet;
-mod pace;
 mod pool;
 mod registry;
 mod reply;

@@ -19,12 +19,12 @@ pub struct Outlet<'o> {
     pub(super) status: u16,
     pub(super) headers: &'o [Header],
     pub(super) terms: Terms,
-    pub(super) state: State,
+    pub(super) state: Progress,
 }
 
 /// Progress of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum Progress {
     /// Not even the head was sent.
     NotBegun,
     /// Part of the body was sent.
@@ -44,27 +44,22 @@ impl Outlet<'_> {
         if part.is_empty() {
             return Ok(()); // An empty chunk would be the end.
         }
-        if self.state == State::NotBegun && self.print_head(&self.open_end()).is_none() {
+        let ending = self.terms.open_end();
+        if self.state == Progress::NotBegun && self.print_head(&ending).is_none() {
             return Err(ErrorKind::InvalidInput.into());
         }
-        let size = format!("{:x}\r\n", part.len());
-        let parts: [&[u8]; 4] = match self.open_end() {
-            Ending::Chunks => [self.head.as_slice(), size.as_bytes(), part, b"\r\n"],
-            Ending::NoBody | Ending::Length(_) | Ending::Close => [self.head, part, b"", b""],
-        };
-        let sent = reply::write_while(self.stream, &parts, is_wanted);
+        let sent = reply::write_part(self.stream, self.head, part, &ending, is_wanted);
         self.state = match &sent {
-            Ok(()) => State::Begun,
-            Err(error) if error.kind() == ErrorKind::Interrupted => State::Broken,
-            Err(_) => State::Gone,
+            Ok(()) => Progress::Begun,
+            Err(error) if error.kind() == ErrorKind::Interrupted => Progress::Broken,
+            Err(_) => Progress::Gone,
         };
-        self.head.clear();
         sent
     }
 
     /// Whether sending has started, which makes the status final.
     pub fn has_begun(&self) -> bool {
-        self.state != State::NotBegun
+        self.state != Progress::NotBegun
     }
 
     /// Changes the status. Has no effect once sending has started.
@@ -78,11 +73,11 @@ impl Outlet<'_> {
         match made {
             Ok(Ok(rest)) if self.has_begun() => self.finish(&rest),
             Ok(Ok(all)) => self.send_whole(&all),
-            Ok(Err(_)) if self.state == State::Gone => Err(SendError::Client),
+            Ok(Err(_)) if self.state == Progress::Gone => Err(SendError::Client),
             Ok(Err(error)) if self.has_begun() => Err(SendError::Source(error)),
             Ok(Err(error)) => self.send_internal_error(&error.to_string()),
             Err(_) => {
-                self.stream.tally().one(Count::Panics);
+                self.stream.link.tally.one(Count::Panics);
                 if self.has_begun() {
                     return Err(SendError::Source(io::Error::other("the body producer panicked")));
                 }
@@ -100,7 +95,7 @@ impl Outlet<'_> {
     }
 
     fn finish(self, rest: &[u8]) -> Result<bool, SendError> {
-        if matches!(self.open_end(), Ending::Close) {
+        if matches!(self.terms.open_end(), Ending::Close) {
             reply::write(self.stream, &[rest])?;
             return Ok(false);
         }
@@ -118,11 +113,6 @@ impl Outlet<'_> {
         let terms = Terms { keeps_alive: false, ..self.terms };
         let reply = reply::text(500, "the request could not be answered: internal error");
         reply::send(self.stream, self.head, reply, terms)
-    }
-
-    /// Returns the framing for a body of unknown length.
-    fn open_end(&self) -> Ending {
-        if self.terms.is_http_1_0 { Ending::Close } else { Ending::Chunks }
     }
 
     fn print_head(&mut self, ending: &Ending) -> Option<()> {

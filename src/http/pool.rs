@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 
 use super::counters::{Count, Tally};
 use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_SURE};
@@ -31,12 +31,12 @@ pub(super) struct Pool {
     threads_max: usize,
     work: Work,
     tally: Arc<Tally>,
-    state: Mutex<State>,
+    state: Mutex<Workers>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct Workers {
     /// Connections waiting for a thread, bounded by the connection limit.
     queue: VecDeque<Arc<Link>>,
     /// Threads that wait for a connection.
@@ -50,19 +50,13 @@ struct State {
 impl Pool {
     /// Creates an empty pool whose threads will be named `name-0`, `name-1` and so on.
     pub(super) fn new(name: &str, threads_max: usize, tally: Arc<Tally>, work: Work) -> Arc<Self> {
-        Arc::new(Self {
-            name: name.to_owned(),
-            threads_max,
-            work,
-            tally,
-            state: Mutex::default(),
-            wake: Condvar::new(),
-        })
+        let (state, wake) = (Mutex::default(), Condvar::new());
+        Arc::new(Self { name: name.to_owned(), threads_max, work, tally, state, wake })
     }
 
     /// Hands `link` to a thread. Returns it if no thread can be started.
     pub(super) fn serve(self: &Arc<Self>, link: Arc<Link>) -> Result<(), Arc<Link>> {
-        let mut state = self.lock();
+        let mut state = os::lock(&self.state);
         if state.queue.len() < state.waiting || state.threads >= self.threads_max {
             state.queue.push_back(link);
             self.wake.notify_one();
@@ -90,7 +84,7 @@ impl Pool {
 
     /// Makes each thread exit as soon as it is idle.
     pub(super) fn close(&self) {
-        self.lock().is_closed = true;
+        os::lock(&self.state).is_closed = true;
         self.wake.notify_all();
     }
 
@@ -104,26 +98,13 @@ impl Pool {
 
     /// The next connection to serve; `None` when the thread is no longer needed.
     fn next(&self) -> Option<Arc<Link>> {
-        let mut state = self.lock();
-        let mut is_surplus = false;
-        loop {
-            if let Some(link) = state.queue.pop_front() {
-                return Some(link);
-            }
-            if state.is_closed || is_surplus {
-                state.threads -= 1;
-                return None;
-            }
-            state.waiting += 1;
-            let woken = self.wake.wait_timeout(state, THREAD_IDLE);
-            let (held, timeout) = woken.unwrap_or_else(PoisonError::into_inner);
-            state = held;
-            state.waiting -= 1;
-            is_surplus = timeout.timed_out();
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        os::lock(&self.state)
+        let mut state = os::lock(&self.state);
+        state.waiting += 1;
+        let is_idle = |state: &mut Workers| state.queue.is_empty() && !state.is_closed;
+        let woken = self.wake.wait_timeout_while(state, THREAD_IDLE, is_idle);
+        let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        state.waiting -= 1;
+        state.threads -= usize::from(state.queue.is_empty());
+        state.queue.pop_front()
     }
 }

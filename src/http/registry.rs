@@ -1,4 +1,4 @@
-//! Tracks open connections for admission, eviction and shutdown.
+//! The sockets of open connections, tracked for admission, eviction and shutdown.
 //!
 //! A connection is idle (*at rest*) until a whole head arrives, and busy (*at work*) until its
 //! response is sent. Other threads close only idle connections, until a shutdown's grace period
@@ -6,14 +6,14 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
-use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::net::RecvFlags;
 use rustix::net::sockopt::set_socket_linger;
 
 use super::counters::{Count, Tally};
@@ -30,6 +30,7 @@ pub(super) struct Link {
     pub(super) peer: SocketAddr,
     /// What a handler has left here, to be dropped with the connection.
     pub(super) kept: OnceLock<Arc<dyn Any + Send + Sync>>,
+    pub(super) tally: Arc<Tally>,
     number: u64,
     state: AtomicU64,
 }
@@ -38,12 +39,26 @@ impl Link {
     /// Checks without blocking whether the client has closed or reset the connection.
     pub(super) fn is_gone(&self) -> bool {
         let gone = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
-        let mut polled = [PollFd::from_borrowed_fd(self.socket.as_fd(), PollFlags::RDHUP)];
-        let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-        match rustix::event::poll(&mut polled, Some(&at_once)) {
-            Ok(_) => polled[0].revents().intersects(gone),
-            Err(_) => false,
+        self.poll(PollFlags::RDHUP, Duration::ZERO).is_ok_and(|events| events.intersects(gone))
+    }
+
+    /// Waits until a read is worth trying again, or fails with `TimedOut`.
+    pub(super) fn wait(&self, time: Duration) -> io::Result<()> {
+        if time.is_zero() {
+            return Err(ErrorKind::TimedOut.into());
         }
+        match self.poll(PollFlags::IN, time) {
+            Ok(events) if events.is_empty() => Err(ErrorKind::TimedOut.into()),
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The time is capped at one day. No caller waits that long.
+    fn poll(&self, wanted: PollFlags, time: Duration) -> rustix::io::Result<PollFlags> {
+        let time = Timespec::try_from(time.min(Duration::from_secs(86_400))).expect("a day fits");
+        let mut polled = [PollFd::new(&self.socket, wanted)];
+        rustix::event::poll(&mut polled, Some(&time)).map(|_| polled[0].revents())
     }
 
     /// Shuts down both directions, which wakes any blocked reader or writer.
@@ -70,10 +85,38 @@ impl Link {
     fn cut_at_rest(&self, since: u64) -> bool {
         let state = &self.state;
         let free = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
-        if free.is_ok() {
-            self.cut();
-        }
-        free.is_ok()
+        free.inspect(|_| self.cut()).is_ok()
+    }
+}
+
+/// Reads never block.
+impl Read for &Link {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let (count, _) = rustix::net::recv(&self.socket, buffer, RecvFlags::DONTWAIT)?;
+        self.tally.add(Count::BytesIn, count as u64);
+        Ok(count)
+    }
+}
+
+/// Writes carry only the messages of TLS itself, and block briefly.
+impl Write for &Link {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(buffer)])
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let count = loop {
+            match (&self.socket).write_vectored(parts) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                done => break done?,
+            }
+        };
+        self.tally.add(Count::BytesOut, count as u64);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -112,7 +155,7 @@ impl Registry {
         limits: &Limits,
     ) -> Result<Arc<Link>, TcpStream> {
         let origin = origin(peer.ip());
-        let mut open = self.lock();
+        let mut open = os::lock(&self.open);
         let of_origin = open.by_origin.get(&origin).copied().unwrap_or(0);
         let has_room = if of_origin >= limits.connections_per_address_max {
             self.evict(&mut open, Some(origin))
@@ -125,7 +168,8 @@ impl Registry {
         let number = open.next;
         open.next += 1;
         let (kept, state) = (OnceLock::new(), AtomicU64::new(self.now()));
-        let link = Arc::new(Link { socket, peer, kept, number, state });
+        let link =
+            Arc::new(Link { socket, peer, kept, tally: Arc::clone(&self.tally), number, state });
         open.links.insert(number, Arc::clone(&link));
         *open.by_origin.entry(origin).or_default() += 1;
         self.tally.one(Count::Open);
@@ -134,8 +178,7 @@ impl Registry {
 
     /// Evicts the longest idle connection, if any, to free a descriptor.
     pub(super) fn make_room(&self) -> bool {
-        let mut open = self.lock();
-        self.evict(&mut open, None)
+        self.evict(&mut os::lock(&self.open), None)
     }
 
     fn evict(&self, open: &mut Open, origin_wanted: Option<IpAddr>) -> bool {
@@ -159,8 +202,7 @@ impl Registry {
 
     /// Unregisters a connection. Its own thread calls this, even after an eviction.
     pub(super) fn remove(&self, link: &Link) {
-        let mut open = self.lock();
-        self.forget(&mut open, link.number);
+        self.forget(&mut os::lock(&self.open), link.number);
     }
 
     fn forget(&self, open: &mut Open, number: u64) {
@@ -200,22 +242,15 @@ impl Registry {
     /// Closes idle connections, waits up to `grace` for busy ones, then resets those.
     pub(super) fn close(&self, grace: Duration) {
         self.closing.store(true, Ordering::SeqCst);
-        let deadline = Instant::now() + grace;
-        let mut open = self.lock();
+        let open = os::lock(&self.open);
         for link in open.links.values() {
             let since = link.state.load(Ordering::SeqCst);
             if since < CLOSED {
                 link.cut_at_rest(since);
             }
         }
-        while !open.links.is_empty() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
-            }
-            let waited = self.changed.wait_timeout(open, left);
-            open = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
+        let waited = self.changed.wait_timeout_while(open, grace, |open| !open.links.is_empty());
+        let (open, _) = waited.unwrap_or_else(PoisonError::into_inner);
         for link in open.links.values() {
             if link.state.load(Ordering::SeqCst) == AT_WORK { link.reset() } else { link.cut() }
         }
@@ -224,10 +259,6 @@ impl Registry {
     /// Milliseconds since the server started.
     fn now(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(CLOSED - 1)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        os::lock(&self.open)
     }
 }
 

@@ -4,15 +4,18 @@
 //! even if its source failed. So it is given a length of 0, and that last header line is then
 //! replaced with the real framing.
 
-use std::io::{self, ErrorKind, IoSlice, Read};
+use std::cell::RefCell;
+use std::io::{self, ErrorKind, Read, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tiny_http::{HTTPVersion, Response, StatusCode};
 
+use super::body::at_most;
 use super::limits::STREAM_BYTES;
-use super::outlet::{Outlet, State};
+use super::outlet::{Outlet, Progress};
 use super::stream::Stream;
 use super::types::{Content, Header, Reply};
+use crate::{os, streams};
 
 /// Value of the `Server` header. It omits the version, which scanners look for.
 const SERVER: &str = "quorlite";
@@ -32,6 +35,22 @@ const RESERVED: [&str; 8] = [
 /// The end of each head that tiny_http prints for us.
 const PRINTED_END: &[u8] = b"Content-Length: 0\r\n\r\n";
 
+/// A longer head is unusual, and each connection would hold it.
+const KEPT_BYTES_MAX: usize = 512;
+
+/// The last head of a connection. Within the second of its date, the next is usually the same.
+#[derive(Default)]
+struct Last {
+    second: u64,
+    status: u16,
+    headers: Vec<Header>,
+    printed: Vec<u8>,
+}
+
+thread_local! {
+    static LAST: RefCell<Last> = RefCell::default();
+}
+
 /// How a reply is to be sent.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
@@ -40,6 +59,13 @@ pub(super) struct Terms {
     pub(super) is_http_1_0: bool,
     /// Whether to keep the connection open. An HTTP/1.0 body of unknown length overrides this.
     pub(super) keeps_alive: bool,
+}
+
+impl Terms {
+    /// Returns the framing for a body of unknown length.
+    pub(super) fn open_end(self) -> Ending {
+        if self.is_http_1_0 { Ending::Close } else { Ending::Chunks }
+    }
 }
 
 /// Why a response was not fully sent. The caller must reset the connection.
@@ -69,22 +95,16 @@ pub(super) fn send(
 ) -> Result<bool, SendError> {
     let Reply { status, headers, content } = reply;
     stream.begin_reply();
-    let content = match content {
-        Content::Pushed(make) if !terms.is_head && !matches!(status, 204 | 304) => {
-            let (head, headers, state) = (scratch, headers.as_slice(), State::NotBegun);
+    let ending = match content {
+        _ if matches!(status, 204 | 304) => Ending::NoBody,
+        Content::Pushed(make) if !terms.is_head => {
+            let (head, headers, state) = (scratch, headers.as_slice(), Progress::NotBegun);
             return Outlet { stream, head, status, headers, terms, state }.run(make);
         }
-        content => content,
-    };
-    let ending = match &content {
-        _ if matches!(status, 204 | 304) => Ending::NoBody,
         Content::Empty => Ending::Length(0),
-        Content::Bytes(bytes) => Ending::Length(bytes.len() as u64),
-        Content::Stream { length: Some(length), .. } => Ending::Length(*length),
-        Content::Stream { length: None, .. } | Content::Pushed(_) if terms.is_http_1_0 => {
-            Ending::Close
-        }
-        Content::Stream { length: None, .. } | Content::Pushed(_) => Ending::Chunks,
+        Content::Bytes(ref bytes) => Ending::Length(bytes.len() as u64),
+        Content::Stream { length: Some(length), .. } => Ending::Length(length),
+        Content::Stream { length: None, .. } | Content::Pushed(_) => terms.open_end(),
     };
     let keeps_alive = terms.keeps_alive && !matches!(ending, Ending::Close);
     let terms = Terms { keeps_alive, ..terms };
@@ -95,8 +115,8 @@ pub(super) fn send(
     };
     let is_bare = terms.is_head || matches!(ending, Ending::NoBody);
     match content {
-        Content::Stream { source, .. } if !is_bare => {
-            Streaming { stream, head: scratch, source }.send(&ending)?;
+        Content::Stream { mut source, .. } if !is_bare => {
+            copy(stream, scratch, &mut source, &ending)?;
         }
         Content::Bytes(bytes) if !is_bare => write(stream, &[scratch, &bytes])?,
         Content::Empty | Content::Bytes(_) | Content::Stream { .. } | Content::Pushed(_) => {
@@ -127,24 +147,20 @@ pub(super) fn print_head(
     if !(200..=599).contains(&status) {
         return None;
     }
-    let mut printed = Vec::with_capacity(headers.len() + 1);
-    printed.push(header("Server", SERVER)?);
-    for (name, value) in headers {
-        if !RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved)) {
-            printed.push(header(name, value)?);
+    let second = os::wall_clock().as_secs();
+    LAST.with_borrow_mut(|last| {
+        if (last.second, last.status) == (second, status) && last.headers == headers {
+            out.extend_from_slice(&last.printed);
+            return Some(());
         }
-    }
-    let response = Response::new(StatusCode(status), printed, io::empty(), Some(0), None);
-    response.raw_print(&mut *out, HTTPVersion(1, 1), &[], true, None).ok()?;
-    assert!(out.ends_with(PRINTED_END), "tiny_http prints the length last");
-    out.truncate(out.len() - PRINTED_END.len());
-
+        print_fields(out, status, headers)?;
+        if out.len() <= KEPT_BYTES_MAX {
+            *last = Last { second, status, headers: headers.to_vec(), printed: out.clone() };
+        }
+        Some(())
+    })?;
     match ending {
-        Ending::Length(length) => {
-            out.extend_from_slice(b"Content-Length: ");
-            out.extend_from_slice(length.to_string().as_bytes());
-            out.extend_from_slice(b"\r\n");
-        }
+        Ending::Length(length) => write!(out, "Content-Length: {length}\r\n").ok()?,
         Ending::Chunks => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
         Ending::NoBody | Ending::Close => {}
     }
@@ -157,6 +173,22 @@ pub(super) fn print_head(
     Some(())
 }
 
+/// Prints a head up to its framing.
+fn print_fields(out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()> {
+    let mut printed = Vec::with_capacity(headers.len() + 1);
+    printed.push(header("Server", SERVER)?);
+    for (name, value) in headers {
+        if !RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved)) {
+            printed.push(header(name, value)?);
+        }
+    }
+    let response = Response::new(StatusCode(status), printed, io::empty(), Some(0), None);
+    response.raw_print(&mut *out, HTTPVersion(1, 1), &[], true, None).ok()?;
+    assert!(out.ends_with(PRINTED_END), "tiny_http prints the length last");
+    out.truncate(out.len() - PRINTED_END.len());
+    Some(())
+}
+
 /// Builds a header, rejecting characters that would allow header injection.
 fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
     // Without an early exit, the compiler checks many bytes at a time.
@@ -165,90 +197,53 @@ fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
     let is_sound = !name.is_empty()
         && all(name, |byte| byte.is_ascii_graphic() & (byte != b':'))
         && all(value, |byte| (byte == b'\t') | (b' '..=b'~').contains(&byte));
-    if !is_sound {
-        return None;
-    }
-    tiny_http::Header::from_bytes(name, value).ok()
+    is_sound.then(|| tiny_http::Header::from_bytes(name, value).ok())?
 }
 
 /// Copies a body from its source to the client. The head is sent with the first bytes.
-struct Streaming<'s> {
-    stream: &'s mut Stream,
-    head: &'s mut Vec<u8>,
-    source: Box<dyn Read + Send>,
+fn copy(
+    stream: &mut Stream,
+    head: &mut Vec<u8>,
+    source: &mut dyn Read,
+    ending: &Ending,
+) -> Result<(), SendError> {
+    let mut buffer = vec![0; STREAM_BYTES];
+    let mut left = if let Ending::Length(length) = ending { *length } else { u64::MAX };
+    while left > 0 {
+        let room = &mut buffer[..at_most(STREAM_BYTES, left)];
+        let read = catch_unwind(AssertUnwindSafe(|| streams::read(source, room)));
+        let read = read.unwrap_or_else(|_| Err(io::Error::other("the source panicked")));
+        let count @ 1.. = read.map_err(SendError::Source)? else { break };
+        write_part(stream, head, &room[..count], ending, &|| true).or(Err(SendError::Client))?;
+        left -= count as u64;
+    }
+    match ending {
+        Ending::Length(_) if left > 0 => Err(SendError::Source(ErrorKind::UnexpectedEof.into())),
+        Ending::Chunks => write(stream, &[head, b"0\r\n\r\n"]),
+        Ending::NoBody | Ending::Length(_) | Ending::Close => write(stream, &[head]),
+    }
 }
 
-impl Streaming<'_> {
-    fn send(mut self, ending: &Ending) -> Result<(), SendError> {
-        let mut buffer = vec![0; STREAM_BYTES];
-        match *ending {
-            Ending::NoBody => {}
-            Ending::Length(length) => self.send_sized(&mut buffer, length)?,
-            Ending::Chunks => {
-                while let count @ 1.. = self.read(&mut buffer)? {
-                    let size = format!("{count:x}\r\n");
-                    self.write(&[size.as_bytes(), &buffer[..count], b"\r\n"])?;
-                }
-                self.write(&[b"0\r\n\r\n"])?;
-            }
-            Ending::Close => {
-                while let count @ 1.. = self.read(&mut buffer)? {
-                    self.write(&[&buffer[..count]])?;
-                }
-            }
-        }
-        self.write(&[])
-    }
-
-    fn send_sized(&mut self, buffer: &mut [u8], length: u64) -> Result<(), SendError> {
-        let mut left = length;
-        while left > 0 {
-            let wanted = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
-            let count = self.read(&mut buffer[..wanted])?;
-            if count == 0 {
-                return Err(SendError::Source(ErrorKind::UnexpectedEof.into()));
-            }
-            self.write(&[&buffer[..count]])?;
-            left -= count as u64;
-        }
-        Ok(())
-    }
-
-    /// Reads from the source, treating a panic as an error.
-    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SendError> {
-        loop {
-            let source = &mut self.source;
-            match catch_unwind(AssertUnwindSafe(|| source.read(buffer))) {
-                Ok(Err(error)) if error.kind() == ErrorKind::Interrupted => {}
-                Ok(done) => return done.map_err(SendError::Source),
-                Err(_) => return Err(SendError::Source(io::Error::other("the source panicked"))),
-            }
-        }
-    }
-
-    fn write(&mut self, parts: &[&[u8]]) -> Result<(), SendError> {
-        let all: Vec<&[u8]> = [self.head.as_slice()].iter().chain(parts).copied().collect();
-        write(self.stream, &all)?;
-        self.head.clear();
-        Ok(())
-    }
+/// Sends `head` and a part of the body, which must not be empty. Leaves `head` empty.
+pub(super) fn write_part(
+    stream: &mut Stream,
+    head: &mut Vec<u8>,
+    part: &[u8],
+    ending: &Ending,
+    is_wanted: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    let sent = if matches!(ending, Ending::Chunks) {
+        let size = format!("{:x}\r\n", part.len());
+        stream.write_all(&[head, size.as_bytes(), part, b"\r\n"], is_wanted)
+    } else {
+        stream.write_all(&[head, part], is_wanted)
+    };
+    head.clear();
+    sent
 }
 
 pub(super) fn write(stream: &mut Stream, parts: &[&[u8]]) -> Result<(), SendError> {
-    write_while(stream, parts, &|| true).map_err(|_| SendError::Client)
-}
-
-/// Like `write`, but fails with `Interrupted` if `is_wanted` returns false while blocked.
-pub(super) fn write_while(
-    stream: &mut Stream,
-    parts: &[&[u8]],
-    is_wanted: &dyn Fn() -> bool,
-) -> io::Result<()> {
-    let mut slices = [IoSlice::new(&[]); 4];
-    for (slice, part) in slices.iter_mut().zip(parts) {
-        *slice = IoSlice::new(part);
-    }
-    stream.write_all(&mut slices[..parts.len()], is_wanted)
+    stream.write_all(parts, &|| true).map_err(|_| SendError::Client)
 }
 
 #[cfg(test)]

@@ -3,59 +3,50 @@
 //! Writes and the first read of a head use socket timeouts, which saves a system call per request.
 //! Other reads call `poll`, and only when no data is available.
 
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind, IoSlice, Read as _, Write as _};
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::net::RecvFlags;
-
-use super::counters::{Count, Tally};
-use super::encrypted::{Encrypted, IN_CLEAR, Refusal};
+use super::counters::Count;
+use super::encrypted::{self, IN_CLEAR, Refusal};
 use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_LOOK_EVERY};
-use super::pace::Pace;
 use super::registry::Link;
-use super::writing::Writing;
+use super::writing::{Pace, Writing};
 use crate::os::Eager;
-use crate::tls::{self, Doorkeeper};
+use crate::tls::{self, Doorkeeper, Session};
+
+/// The most parts of a write: a head, and a chunk between its size and its end.
+const PARTS_MAX: usize = 4;
 
 /// Reads and writes of one connection.
 pub(super) struct Stream {
-    link: Arc<Link>,
-    tally: Arc<Tally>,
+    pub(super) link: Arc<Link>,
     pace: Pace,
     /// How long `read_at_rest` waits.
     rest: Duration,
     eager: Eager,
-    encrypted: Option<Box<Encrypted>>,
+    session: Option<Box<Session>>,
 }
 
 impl Stream {
     /// Sets the socket timeouts. A new connection may stay silent for `head_timeout`.
-    pub(super) fn new(link: Arc<Link>, tally: Arc<Tally>, limits: &Limits) -> io::Result<Self> {
+    pub(super) fn new(link: Arc<Link>, limits: &Limits) -> io::Result<Self> {
         link.socket.set_read_timeout(Some(limits.head_timeout))?;
         link.socket.set_write_timeout(Some(WRITE_LOOK_EVERY.min(limits.write_timeout)))?;
         let pace = Pace::new(limits);
-        Ok(Self {
-            link,
-            tally,
-            pace,
-            rest: limits.head_timeout,
-            eager: Eager::default(),
-            encrypted: None,
-        })
+        Ok(Self { link, pace, rest: limits.head_timeout, eager: Eager::default(), session: None })
     }
 
     /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
     pub(super) fn encrypt(&mut self, doorkeeper: &Doorkeeper, limits: &Limits) -> bool {
-        let Self { link, tally, .. } = self;
+        let link = &self.link;
         let deadline = Instant::now() + limits.handshake_timeout;
         let session = doorkeeper.welcome().map_err(Refusal::Broken);
-        match session.and_then(|session| Encrypted::new(session, link, tally, deadline)) {
-            Ok(encrypted) => {
-                tally.one(Count::Handshakes);
-                self.encrypted = Some(Box::new(encrypted));
+        match session.and_then(|session| encrypted::shake_hands(session, link, deadline)) {
+            Ok(session) => {
+                link.tally.one(Count::Handshakes);
+                self.session = Some(Box::new(session));
                 return true;
             }
             Err(Refusal::Looked) => {
@@ -64,7 +55,7 @@ impl Stream {
             }
             Err(Refusal::InClear) => {
                 doorkeeper.note_refusal(link.peer, "it speaks plain HTTP");
-                if self.write_all(&mut [IoSlice::new(IN_CLEAR)], &|| true).is_ok() {
+                if self.write_all(&[IN_CLEAR], &|| true).is_ok() {
                     self.close_gently(limits.linger);
                 }
             }
@@ -75,16 +66,8 @@ impl Stream {
                 self.close_gently(if is_told { limits.linger / 8 } else { Duration::ZERO });
             }
         }
-        self.tally.one(Count::FailedHandshakes);
+        self.link.tally.one(Count::FailedHandshakes);
         false
-    }
-
-    pub(super) fn link(&self) -> &Arc<Link> {
-        &self.link
-    }
-
-    pub(super) fn tally(&self) -> &Tally {
-        &self.tally
     }
 
     /// Sets the timeout of `read_at_rest`.
@@ -95,12 +78,15 @@ impl Stream {
 
     /// Reads with the idle timeout. Returns 0 at EOF, and `TimedOut` on timeout.
     pub(super) fn read_at_rest(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.encrypted.is_some() {
+        if self.session.is_some() {
             return self.read_until(buffer, Instant::now() + self.rest);
         }
         loop {
             match self.eager.read(&self.link.socket, buffer) {
-                Ok(count) => return Ok(self.counted(count)),
+                Ok(count) => {
+                    self.link.tally.add(Count::BytesIn, count as u64);
+                    return Ok(count);
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     return Err(ErrorKind::TimedOut.into());
@@ -112,11 +98,10 @@ impl Stream {
 
     /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
     pub(super) fn read_at_once(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Some(encrypted) = &mut self.encrypted {
-            return encrypted.read_at_once(&self.link, &self.tally, buffer);
+        match &mut self.session {
+            Some(session) => encrypted::read(session, &self.link, buffer),
+            None => (&*self.link).read(buffer),
         }
-        let (count, _) = rustix::net::recv(&self.link.socket, buffer, RecvFlags::DONTWAIT)?;
-        Ok(self.counted(count))
     }
 
     /// Reads with a deadline. Returns 0 at EOF, and `TimedOut` on timeout.
@@ -127,20 +112,7 @@ impl Stream {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 done => return done,
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() || !self.wait(left)? {
-                return Err(ErrorKind::TimedOut.into());
-            }
-        }
-    }
-
-    /// Waits until the socket is readable or at EOF. Returns false on timeout.
-    pub(super) fn wait(&self, time: Duration) -> io::Result<bool> {
-        let mut polled = [PollFd::new(&self.link.socket, PollFlags::IN)];
-        match rustix::event::poll(&mut polled, Some(&timespec(time))) {
-            Ok(ready) => Ok(ready > 0),
-            Err(rustix::io::Errno::INTR) => Ok(true),
-            Err(error) => Err(error.into()),
+            self.link.wait(deadline.saturating_duration_since(Instant::now()))?;
         }
     }
 
@@ -154,52 +126,58 @@ impl Stream {
     /// slow, and with `Interrupted` if `is_wanted` returns false while the write is blocked.
     pub(super) fn write_all(
         &mut self,
-        parts: &mut [IoSlice<'_>],
+        parts: &[&[u8]],
         is_wanted: &dyn Fn() -> bool,
     ) -> io::Result<()> {
-        let Self { link, tally, pace, encrypted, .. } = self;
-        let mut writing = Writing { link, tally, pace, is_wanted };
-        match encrypted {
-            Some(encrypted) => encrypted.write_all(&mut writing, parts),
-            None => writing.write_all_parts(parts),
+        let mut slices = [IoSlice::new(&[]); PARTS_MAX];
+        for (slice, part) in slices.iter_mut().zip(parts) {
+            *slice = IoSlice::new(part);
+        }
+        let mut parts = &mut slices[..parts.len()];
+        let mut writing = Writing { link: &self.link, pace: &mut self.pace, is_wanted };
+        IoSlice::advance_slices(&mut parts, 0);
+        while !parts.is_empty() {
+            let count = match &mut self.session {
+                Some(session) => {
+                    let count = session.write(parts)?;
+                    encrypted::send(session, &mut writing)?;
+                    count
+                }
+                None => writing.write_vectored(parts)?,
+            };
+            IoSlice::advance_slices(&mut parts, count);
+        }
+        Ok(())
+    }
+
+    /// Sends `close_notify`, if the connection has TLS.
+    fn end_session(&mut self) {
+        if let Some(mut session) = self.session.take() {
+            session.close();
+            // The client may already be gone.
+            encrypted::send(&mut session, &mut &*self.link).ok();
         }
     }
 
     /// Closes the connection cleanly.
     pub(super) fn close(&mut self) {
-        if let Some(mut encrypted) = self.encrypted.take() {
-            encrypted.close(&self.link, &self.tally);
-        }
+        self.end_session();
         self.link.cut();
     }
 
     /// Shuts down the write side, then discards input for up to `linger`, so that the client can
     /// still read the response.
     pub(super) fn close_gently(&mut self, linger: Duration) {
-        if let Some(mut encrypted) = self.encrypted.take() {
-            encrypted.close(&self.link, &self.tally);
-        }
+        self.end_session();
         if self.link.socket.shutdown(Shutdown::Write).is_ok() {
             let deadline = Instant::now() + linger;
             let mut left = LINGER_BYTES_MAX;
             let mut dropped = [0; 16 * 1024];
             while left > 0 && Instant::now() < deadline {
-                match self.read_until(&mut dropped, deadline) {
-                    Ok(count) if count > 0 => left = left.saturating_sub(count),
-                    Ok(_) | Err(_) => break,
-                }
+                let Ok(count @ 1..) = self.read_until(&mut dropped, deadline) else { break };
+                left = left.saturating_sub(count);
             }
         }
         self.link.cut();
     }
-
-    fn counted(&self, count: usize) -> usize {
-        self.tally.add(Count::BytesIn, count as u64);
-        count
-    }
-}
-
-/// Converts a timeout, capped at one day. No caller waits that long.
-pub(super) fn timespec(time: Duration) -> Timespec {
-    Timespec::try_from(time.min(Duration::from_secs(86_400))).expect("a day fits a timespec")
 }

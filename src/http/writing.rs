@@ -1,31 +1,20 @@
 //! Socket writes with the timeouts for slow clients, used for both plain and TLS responses.
+//!
+//! Only time spent waiting for the client counts, not time spent generating the response.
 
 use std::io::{self, ErrorKind, IoSlice, Write};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::counters::{Count, Tally};
-use super::pace::Pace;
+use super::counters::Count;
+use super::limits::Limits;
 use super::registry::Link;
 
 /// A short-lived writer for one connection.
 pub(super) struct Writing<'s> {
     pub(super) link: &'s Link,
-    pub(super) tally: &'s Tally,
     pub(super) pace: &'s mut Pace,
     /// Polled after each incomplete write. Returning false cancels the write.
     pub(super) is_wanted: &'s dyn Fn() -> bool,
-}
-
-impl Writing<'_> {
-    /// Sends all of `parts`, in one write if possible.
-    pub(super) fn write_all_parts(&mut self, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        IoSlice::advance_slices(&mut parts, 0);
-        while !parts.is_empty() {
-            let count = self.write_vectored(parts)?;
-            IoSlice::advance_slices(&mut parts, count);
-        }
-        Ok(())
-    }
 }
 
 impl Write for Writing<'_> {
@@ -46,13 +35,13 @@ impl Write for Writing<'_> {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
                 Err(error) => return Err(error),
             };
-            self.tally.add(Count::BytesOut, count as u64);
+            self.link.tally.add(Count::BytesOut, count as u64);
             let keeps_up = self.pace.keeps_up(began.elapsed(), count);
             if count == all {
                 return Ok(count);
             }
             if !keeps_up {
-                self.tally.one(Count::WriteTimeouts);
+                self.link.tally.one(Count::WriteTimeouts);
                 return Err(ErrorKind::TimedOut.into());
             }
             if !(self.is_wanted)() {
@@ -66,5 +55,67 @@ impl Write for Writing<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Tracks the write rate of one response.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pace {
+    still_max: Duration,
+    rate_min: u64,
+    /// Time since the client last accepted a byte.
+    still: Duration,
+    waited: Duration,
+    bytes: u64,
+}
+
+impl Pace {
+    pub(super) fn new(limits: &Limits) -> Self {
+        let rate_min = limits.write_rate_min.max(1);
+        Self { still_max: limits.write_timeout, rate_min, ..Self::default() }
+    }
+
+    /// Resets the measurements for a new response.
+    pub(super) fn begin(&mut self) {
+        (self.still, self.waited, self.bytes) = (Duration::ZERO, Duration::ZERO, 0);
+    }
+
+    /// Records a write's duration and size. Returns false if the client is too slow.
+    pub(super) fn keeps_up(&mut self, time: Duration, bytes: usize) -> bool {
+        self.bytes += bytes as u64;
+        self.waited += time;
+        self.still = if bytes > 0 { Duration::ZERO } else { self.still + time };
+        let due = self.still_max + Duration::from_secs(self.bytes / self.rate_min);
+        self.still < self.still_max && self.waited < due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn pace() -> Pace {
+        let write_timeout = 10 * SECOND;
+        Pace::new(&Limits { write_timeout, write_rate_min: 1000, ..Limits::default() })
+    }
+
+    #[test]
+    fn a_client_may_stand_still_for_a_while() {
+        let mut pace = pace();
+        assert!((0..9).all(|_| pace.keeps_up(SECOND, 0)));
+        assert!(!pace.keeps_up(SECOND, 0));
+        pace.begin();
+        assert!(pace.keeps_up(SECOND, 0));
+    }
+
+    #[test]
+    fn a_client_must_not_trickle() {
+        let mut pace = pace();
+        assert!((0..1000).all(|_| pace.keeps_up(SECOND, 1000)), "the least speed");
+        pace.begin();
+        let lasted = (0..1000).take_while(|_| pace.keeps_up(SECOND, 1)).count();
+        assert_eq!(lasted, 9, "after the time that everybody has");
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use job::{
     Job, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage,
     uncharged, used,
 };
-pub(crate) use pool::{Held, NEVER_FITS, Patience, Pool, Short, Use};
+pub(crate) use pool::{Held, NEVER_FITS, Patience, Pool, Short};
 pub(crate) use shares::{Needs, Shares};
 
 static SHARES: OnceLock<Shares> = OnceLock::new();

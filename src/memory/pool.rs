@@ -1,6 +1,5 @@
 //! A share of the budget that threads draw from, and wait for in order.
 
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
@@ -27,7 +26,8 @@ const NOW: &str = "other requests kept the node's memory for too long: try again
                    -memory-max";
 
 /// Why there is no memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.sentence())]
 pub(crate) enum Short {
     /// It would not fit even if nothing else ran.
     Never,
@@ -49,14 +49,6 @@ impl Short {
         }
     }
 }
-
-impl fmt::Display for Short {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.sentence())
-    }
-}
-
-impl std::error::Error for Short {}
 
 /// How long work waits for memory, each time that it needs more.
 #[derive(Clone)]
@@ -227,11 +219,7 @@ impl Held {
 
     /// Gives back all but `bytes`.
     pub(crate) fn shrink_to(&mut self, bytes: u64) {
-        self.set(bytes.min(self.bytes));
-    }
-
-    fn set(&mut self, bytes: u64) {
-        if bytes == self.bytes {
+        if bytes >= self.bytes {
             return;
         }
         // The next large holder may want blocks of another size than those that malloc has kept.
@@ -247,7 +235,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.set(0);
+        self.shrink_to(0);
     }
 }
 

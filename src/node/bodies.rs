@@ -7,10 +7,10 @@
 //! A body that becomes the database gets modified, so it must be transferred anew if needed again.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use crate::db::mark::Stamp;
 use crate::os;
@@ -24,7 +24,7 @@ const VISIT_MAX: Duration = Duration::from_mins(10);
 
 /// The directory of bodies and their reference counts.
 pub(super) struct Claims {
-    bodies: Bodies,
+    pub(super) bodies: Bodies,
     known: Mutex<Known>,
     /// Signalled when a claim is released.
     free: Condvar,
@@ -67,10 +67,6 @@ impl Claims {
         }
         bodies.sweep(|sha256| known.counts.contains_key(sha256))?;
         Ok(Self { bodies, known: Mutex::new(known), free: Condvar::new() })
-    }
-
-    pub(super) fn folder(&self) -> Bodies {
-        self.bodies.clone()
     }
 
     /// Starts writing a new body.
@@ -188,13 +184,6 @@ impl Claims {
         Ok(None)
     }
 
-    /// Copies a claimed body to a file that the caller must delete. Startup removes any leftover.
-    pub(super) fn copy(body: &Path) -> io::Result<PathBuf> {
-        let copy = durable::temporary_path(body);
-        fs::copy(body, &copy).map_err(|error| durable::at(&copy, &error))?;
-        Ok(copy)
-    }
-
     /// Unlinks a body that has become the database. An error leaves a file whose content will no
     /// longer match its name.
     pub(super) fn used_up(&self, sha256: &str) -> io::Result<()> {
@@ -232,6 +221,7 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+    use std::fs;
 
     fn staged(claims: &Claims) -> Staging {
         let mut staging = claims.stage().unwrap();

@@ -39,7 +39,16 @@ pub(super) fn agree(one: i64, other: i64) -> bool {
 
 /// Returns the local Unix time in milliseconds.
 pub(super) fn own() -> i64 {
-    i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
+    os::unix_milliseconds()
+}
+
+/// Whether the `last` time is `every` ago or more. If so, now becomes the last time.
+pub(super) fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
+    let is_due = last.is_none_or(|at| os::since(at) >= every);
+    if is_due {
+        *last = Some(os::now());
+    }
+    is_due
 }
 
 /// Says how the time in SQL differs from the machine's, if it does.

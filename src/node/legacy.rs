@@ -6,9 +6,8 @@
 //! release 0.1.0 may lack rows without knowing it. `db::legacy` applies these entries.
 
 use super::board::Board;
-use super::handle::Handle;
 use super::loads::Replaces;
-use super::proposals::{Job, Made, Proposal, Reply, Request};
+use super::proposals::{Job, Made, Proposal, Request};
 use super::requests::{Allowance, ProposeError};
 use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
@@ -35,14 +34,7 @@ pub(super) enum Route {
     Wait,
 }
 
-impl Handle {
-    /// Whether a member runs release 0.1.0, so that the log must hold SQL that it can read. Cheap.
-    pub(crate) fn is_legacy(&self) -> bool {
-        is_legacy(&self.inner.board)
-    }
-}
-
-fn is_legacy(board: &Board) -> bool {
+pub(super) fn is_legacy(board: &Board) -> bool {
     board.consensus.with_raft(|view| view.membership.is_legacy())
 }
 
@@ -87,15 +79,7 @@ pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
             return None;
         }
     };
-    let command = Command { stamp: Stamp::default(), work };
-    let body = command.encode(&payload);
-    Some(Proposal {
-        command,
-        body,
-        reply: Reply::One(reply),
-        staged,
-        allowance: Allowance::Reserve,
-    })
+    Some(Proposal { staged, ..Proposal::new(work, &payload, reply, Allowance::Reserve) })
 }
 
 /// Builds the entry that starts page replication.
@@ -115,6 +99,7 @@ mod tests {
     use crate::db::outcome::StatementResult;
     use crate::node::directory::Directory;
     use crate::node::directory::tests::settings;
+    use crate::node::handle::Handle;
     use crate::node::{Accept, Member, Node, Settings};
     use crate::raft::{EntryId, EntryKind};
     use crate::storage::Entry;

@@ -16,9 +16,8 @@ use crate::db::lineage::Forebear;
 use crate::db::load::{self, LoadError as FileError};
 use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
-use crate::os;
-use crate::storage::bodies::{Body, Staging};
-use sha2::{Digest as _, Sha256};
+use crate::storage::bodies::{Body, Staging, sha256_of};
+use crate::{os, streams};
 
 /// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
@@ -35,9 +34,9 @@ const SYNC_BYTES: u64 = 16 << 20;
 const SAME_FILE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Loads {
-    claims: Arc<Claims>,
+    pub(super) claims: Arc<Claims>,
     /// Where uploads are stored.
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
 }
 
 /// A complete, synced and validated upload. Dropping it releases its claim on the body.
@@ -80,18 +79,13 @@ impl Staged {
 
     /// Names a database by the start of the SHA-256 that a scheduled backup of these bytes has.
     pub(super) fn as_forebear(&self) -> io::Result<Forebear> {
-        let (mut file, mut head, mut hash) =
-            (File::open(self.path())?, [0; JOURNAL_BYTES_AT + ROLLBACK_BYTES.len()], Sha256::new());
+        let mut file = File::open(self.path())?;
+        let mut head = [0; JOURNAL_BYTES_AT + ROLLBACK_BYTES.len()];
         file.read_exact(&mut head)?;
         // A body is in WAL mode, and a scheduled backup is not.
         head[JOURNAL_BYTES_AT..].copy_from_slice(&ROLLBACK_BYTES);
-        hash.update(head);
-        let mut buffer = vec![0; COPY_BYTES];
-        while let count @ 1.. = file.read(&mut buffer)? {
-            hash.update(&buffer[..count]);
-        }
-        let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(0);
-        Ok(Forebear::File(crate::hex::encode(&hash.finalize()[..NAME_BYTES]), now))
+        let sha256 = sha256_of(&mut head.chain(file))?;
+        Ok(Forebear::File(sha256[..2 * NAME_BYTES].to_owned(), os::unix_milliseconds()))
     }
 
     /// Returns the work for this upload's log entry.
@@ -105,22 +99,6 @@ impl Staged {
 }
 
 impl Loads {
-    pub(super) fn new(claims: Arc<Claims>, folder: PathBuf) -> Self {
-        Self { claims, folder }
-    }
-
-    pub(super) fn holds(&self, sha256: &str) -> bool {
-        self.claims.path_of(sha256).is_some()
-    }
-
-    pub(super) fn path_of(&self, sha256: &str) -> Option<PathBuf> {
-        self.claims.path_of(sha256)
-    }
-
-    pub(super) fn bodies(&self) -> crate::storage::bodies::Bodies {
-        self.claims.folder()
-    }
-
     /// Stores and validates a whole upload. Returns `None` if it is empty.
     pub(super) fn stage(
         &self,
@@ -166,19 +144,15 @@ impl Loads {
 fn copy(upload: &mut Upload<'_>, staging: &mut Staging) -> Result<(), LoadError> {
     let mut buffer = vec![0; COPY_BYTES];
     let mut synced = 0;
-    loop {
-        let count = match upload.read(&mut buffer) {
-            Ok(0) => return Ok(()),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(refuse(FileError::from(error))),
-        };
+    let unread = |error| refuse(FileError::from(error));
+    while let count @ 1.. = streams::read(upload, &mut buffer).map_err(unread)? {
         staging.write_all(&buffer[..count]).map_err(disk)?;
         if staging.bytes() - synced >= SYNC_BYTES {
             synced = staging.bytes();
             staging.sync_behind().map_err(disk)?;
         }
     }
+    Ok(())
 }
 
 fn refuse(error: FileError) -> LoadError {
@@ -210,3 +184,12 @@ fn disk(error: io::Error) -> LoadError {
 /// How long a body transfer may make no progress on any peer, which allows for a peer's restart.
 /// The total transfer time is unlimited.
 pub(super) const HAND_OVER_STILL_MAX: Duration = Duration::from_secs(60);
+
+/// The error for a transfer that has stood still for too long. `what` is what no majority has.
+pub(super) fn stalled(what: &str) -> ProposeError {
+    ProposeError::Refused(format!(
+        "no majority of the nodes has {what}, and the transfer has stalled for {} s (is a disk \
+         full?); nothing was changed",
+        HAND_OVER_STILL_MAX.as_secs()
+    ))
+}

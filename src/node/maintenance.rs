@@ -7,9 +7,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::handle::Handle;
+use super::proposals::own_statement;
 use super::requests::ProposeError;
 use super::settings::Settings;
-use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::os::Worker;
 use crate::stats::{self, Stat};
@@ -20,41 +20,31 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A periodic statement.
 struct Duty {
     sql: &'static str,
-    every: Duration,
-    due: Instant,
     done: Stat,
     failed: Stat,
     spent: Stat,
 }
 
+const VACUUM: Duty = Duty {
+    sql: "VACUUM",
+    done: Stat::AutoVacuums,
+    failed: Stat::AutoVacuumsFailed,
+    spent: Stat::AutoVacuumDuration,
+};
+
+const OPTIMIZE: Duty = Duty {
+    sql: "PRAGMA optimize",
+    done: Stat::AutoOptimizes,
+    failed: Stat::AutoOptimizesFailed,
+    spent: Stat::AutoOptimizeDuration,
+};
+
 /// Starts the thread if any interval is set.
 pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<Worker>> {
     let now = Instant::now();
-    let duty = |sql, every, done, failed, spent| Duty {
-        sql,
-        every,
-        due: now + every,
-        done,
-        failed,
-        spent,
-    };
-    let mut duties = vec![
-        duty(
-            "VACUUM",
-            settings.vacuum_interval,
-            Stat::AutoVacuums,
-            Stat::AutoVacuumsFailed,
-            Stat::AutoVacuumDuration,
-        ),
-        duty(
-            "PRAGMA optimize",
-            settings.optimize_interval,
-            Stat::AutoOptimizes,
-            Stat::AutoOptimizesFailed,
-            Stat::AutoOptimizeDuration,
-        ),
-    ];
-    duties.retain(|duty| !duty.every.is_zero());
+    let all = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
+    let wanted = all.into_iter().filter(|(_, every)| !every.is_zero());
+    let mut duties: Vec<_> = wanted.map(|(duty, every)| (duty, every, now + every)).collect();
     if duties.is_empty() {
         return Ok(None);
     }
@@ -62,11 +52,11 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<W
     let worker = Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
         loop {
             let now = Instant::now();
-            for duty in duties.iter_mut().filter(|duty| duty.due <= now) {
-                duty.due = now + duty.every;
+            for (duty, every, due) in duties.iter_mut().filter(|(.., due)| *due <= now) {
+                *due = now + *every;
                 perform(&handle, duty);
             }
-            let next = duties.iter().map(|duty| duty.due).min().unwrap_or(now);
+            let next = duties.iter().map(|(.., due)| *due).min().unwrap_or(now);
             if !sleeper.sleep(next.saturating_duration_since(Instant::now())) {
                 return;
             }
@@ -76,16 +66,9 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<W
 }
 
 fn perform(handle: &Handle, duty: &Duty) {
-    let batch = Batch {
-        statements: vec![Statement::plain(duty.sql)],
-        transaction: false,
-        returns_rows: false,
-        qualify_columns: false,
-        instructions_max: 0,
-    };
-    let payload = format!("[\"{}\"]", duty.sql);
+    let (batch, payload) = own_statement(duty.sql);
     let began = Instant::now();
-    let failure = match handle.execute(batch, payload.as_bytes(), WAIT_MAX) {
+    let failure = match handle.execute(batch, &payload, WAIT_MAX) {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),
             StatementResult::Written { .. } | StatementResult::Rows(_) => None,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Sender, bounded};
 
 use super::board::Board;
 use super::cluster::changes::ChangeRequest;
@@ -98,7 +98,7 @@ pub(super) struct Arrival {
     pub(super) reply: Option<Sender<Message>>,
 }
 
-/// A database received from a leader.
+/// A database received from a leader. Its file is whole and synced, and is removed after use.
 pub(super) struct Copy {
     pub(super) file: PathBuf,
     pub(super) standing: Standing,
@@ -111,7 +111,7 @@ pub(super) enum Order {
     /// Run a request and propose its changes.
     Run(Request),
     /// Open a read transaction between two batches.
-    Pin { connection: Unpinned, reply: Sender<Result<Pinned, Fault>> },
+    Pin { connection: Unpinned, reply: Sender<Result<Snapshot, Fault>> },
     /// Open a short read transaction for a scrub.
     PinSlice { connection: Unpinned, reply: Sender<Result<Slice, Fault>> },
     /// Open a read transaction at an exact entry, or at the deadline if that comes first.
@@ -136,25 +136,12 @@ pub(super) enum Order {
     Stop,
 }
 
-/// A snapshot with the state machine's metadata at that point.
-pub(super) struct Pinned {
-    pub(super) snapshot: Snapshot,
-    pub(super) standing: Standing,
-}
-
 /// A request for a snapshot at a given index.
 pub(super) struct PinAt {
     pub(super) index: Index,
     pub(super) until: Instant,
     pub(super) connection: Unpinned,
-    pub(super) reply: Sender<Result<Pinned, Fault>>,
-}
-
-/// A copy of the leader's database that replaces the local database and log.
-pub(super) struct Install {
-    /// The copy, whole and synced; removed once it is in place.
-    pub(super) file: PathBuf,
-    pub(super) standing: Standing,
+    pub(super) reply: Sender<Result<Snapshot, Fault>>,
 }
 
 /// The writer's share of one `Ready` from the Raft core.
@@ -165,7 +152,7 @@ pub(super) struct Append {
     /// Failed writes that the core knew of.
     pub(super) failures: u64,
     pub(super) hard_state: Option<HardState>,
-    pub(super) install: Option<Install>,
+    pub(super) install: Option<Copy>,
     pub(super) entries: Vec<NewEntry>,
     pub(super) commit: Index,
     pub(super) commit_once_durable: Index,
@@ -179,14 +166,6 @@ pub(super) struct Hold {
     pub(super) done: Sender<Result<EntryId, RepairError>>,
     /// The copy, while its entry is not known to be committed here.
     pub(super) copy: Option<Copy>,
-}
-
-impl Hold {
-    pub(super) fn begun(self, applied: EntryId) -> Self {
-        // If the caller is gone, the hold ends soon.
-        self.begun.try_send(applied).ok();
-        self
-    }
 }
 
 /// An input to the scrub thread.
@@ -220,4 +199,11 @@ pub(super) struct Wires {
     pub(super) tasks: Sender<Task>,
     pub(super) board: Arc<Board>,
     pub(super) sessions: Arc<Sessions>,
+}
+
+/// Sends a message to another thread and waits for its reply. `None` if the node is stopping.
+pub(super) fn ask<M, T>(queue: &Sender<M>, message: impl FnOnce(Sender<T>) -> M) -> Option<T> {
+    let (reply, answer) = bounded(1);
+    queue.send(message(reply)).ok()?;
+    answer.recv().ok()
 }

@@ -41,8 +41,8 @@
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
 //! | `belonging/` | which cluster this node is in; takeovers and rejoins |
 //! | `scrub/` | finding and repairing corruption |
-//! | `directory/`, `assembly`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
-//! | `rescue/` | exporting a stopped node's data as one SQLite file |
+//! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
+//! | `rescue` | exporting a stopped node's data as one SQLite file |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
 //! | `page_source` | asking the peers for a damaged page |
@@ -73,7 +73,6 @@
 //! * A local failure to apply an entry is never returned as that entry's outcome.
 //! * A write that may have taken effect is never reported as not done.
 
-mod assembly;
 mod belonging;
 mod board;
 mod bodies;
@@ -113,17 +112,16 @@ pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub use copying::IncomingCopy;
-pub use directory::StartError;
-pub use directory::forget::forget;
+pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
-pub(crate) use directory::unused::{EMPTY_BYTES_MAX, may_write};
+pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
 pub(crate) use handle::backups::names_bytes;
-pub use handle::digest::Digest;
-pub use handle::liveness::{Dead, Pulse};
-pub use handle::reads::Reading;
-pub use handle::restoring::Restored;
+pub(crate) use handle::entries::Steps;
+pub use handle::report::{Dead, Pulse};
+pub use handle::writes::Restored;
+pub use handle::{reads::Reading, report::Digest};
 pub use joining::calls::Reach;
 pub use joining::finding::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
@@ -134,14 +132,13 @@ pub use requests::{
     Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,
 };
 pub use rescue::{Rescued, rescue};
-pub use scrub::{Comparison, ScrubReport, ScrubStatus};
 pub(crate) use sessions::errand::{LOST, Sender, lost};
-pub(crate) use sessions::running::{SessionError, Visit};
-pub(crate) use sessions::session::Session;
-pub(crate) use sessions::table::SessionKey;
-pub(crate) use sessions::tenure::SessionLimits;
+pub(crate) use sessions::session::{Session, SessionError, Visit};
+pub(crate) use sessions::{table::SessionKey, tenure::SessionLimits};
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub use start::Node;
 pub use status::{
-    BackupsStatus, Cluster, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults, Status,
+    BackupsStatus, Cluster, Comparison, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults,
+    ScrubReport, ScrubStatus, Status,
 };
+pub(crate) use unarchived::body_of;

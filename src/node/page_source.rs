@@ -1,4 +1,4 @@
-//! Asks the other members for a page that is damaged here. `scrub::pages` answers.
+//! Asks the other members for a page that is damaged here. `scrub::repair` answers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

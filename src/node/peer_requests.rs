@@ -14,10 +14,11 @@ use super::bodies::Claims;
 use super::cluster::membership::Membership;
 use super::consensus::EventSender;
 use super::handle::backups;
-use super::messages::{Arrival, Copy, Event, Order, Pinned};
+use super::messages::{Arrival, Copy, Event, Order};
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
+use crate::db::snapshot::Unpinned;
 use crate::raft::{Configuration, EntryId, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 use crate::transport::{
@@ -33,13 +34,8 @@ pub(super) struct Gate {
 
 impl Events for Gate {
     fn received(&self, from: &NodeId, message: Message) {
-        let from = from.clone();
-        self.events.send(Event::Message(Arrival {
-            from,
-            message,
-            entries: Vec::new(),
-            reply: None,
-        }));
+        let arrival = Arrival { from: from.clone(), message, entries: Vec::new(), reply: None };
+        self.events.send(Event::Message(arrival));
     }
 
     fn append_ended(&self, to: &NodeId) {
@@ -70,7 +66,7 @@ impl Events for Gate {
 impl Inbox for Gate {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
         self.board.consensus.with_raft(|view| {
-            let knows = view.membership.members.values().any(|one| one.node_id() == *sender);
+            let knows = view.membership.find(sender).is_some();
             // Such a node is not told of a removal: it finds its successor, and waits for a rejoin.
             let mut former = view.membership.takeover.iter().flat_map(|it| &it.former);
             if former.any(|one| one.node_id() == *sender) {
@@ -120,11 +116,11 @@ impl Inbox for Gate {
     }
 
     fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
-        self.board.copying().set_incoming(from, received, bytes);
+        self.board.copying.set_incoming(from, received, bytes);
     }
 
     fn transfer_refused(&self, why: &str) {
-        self.board.copying().set_refusal(why);
+        self.board.copying.set_refusal(why);
     }
 
     fn snapshot_received(
@@ -165,7 +161,7 @@ pub(super) struct Copies {
 impl SnapshotSource for Copies {
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
         // Register before pinning, so that no checkpoint drops the entries that follow the copy.
-        self.board.copying().begin(to, self.board.writer.disk().applied.index);
+        self.board.copying.begin(to, self.board.writer.applied());
         self.open()
     }
 
@@ -174,9 +170,11 @@ impl SnapshotSource for Copies {
             let text = format!("the database of this node is damaged: {damage}");
             return Err(io::Error::other(text));
         }
-        let pinned = backups::pin_for_member(&self.readers, &self.orders);
-        let Pinned { snapshot, standing } = pinned.map_err(io::Error::other)?;
-        let bytes = snapshot.bytes();
+        // Only a nearly full disk cancels the pin for a member.
+        let order = |it: Unpinned, reply| Order::Pin { connection: it.for_member(), reply };
+        let pinned = backups::pin_by(&self.readers, &self.orders, order);
+        let snapshot = pinned.map_err(io::Error::other)?;
+        let (bytes, standing) = (snapshot.bytes(), snapshot.standing());
         Ok(SnapshotStream {
             last: standing.applied,
             membership: standing.membership.clone(),

@@ -6,11 +6,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{SendError, Sender, unbounded};
+
 use super::board::Board;
 use super::loads::Staged;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::errand::Errand;
-use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Work, split_user};
+use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
 use crate::db::once::Key;
 use crate::db::outcome::Outcome;
 use crate::db::readers::Gone;
@@ -32,6 +34,18 @@ pub(super) struct Proposal {
 }
 
 impl Proposal {
+    /// The proposal of one caller. `payload` is what the log keeps of its request.
+    pub(super) fn new(
+        work: Work,
+        payload: &[u8],
+        reply: AnswerSender,
+        allowance: Allowance,
+    ) -> Self {
+        let command = Command { stamp: Stamp::default(), work };
+        let body = command.encode(payload);
+        Self { command, body, reply: Reply::One(reply), staged: None, allowance }
+    }
+
     /// Sends an error to the caller, if it still waits. Drops the body first, so that the caller
     /// holds the last reference and the file is not deleted on this thread.
     pub(super) fn refuse(self, error: ProposeError) {
@@ -174,11 +188,8 @@ impl Runs {
     /// Sends each caller its own outcomes, or the error.
     pub(super) fn answer(self, result: &Result<Answer, ProposeError>) {
         for Ran { request, outcomes } in self.ran {
-            let own = match result {
-                Ok(answer) => Ok(Answer { index: answer.index, outcomes }),
-                Err(error) => Err(error.clone()),
-            };
-            drop(request.reply.send(own));
+            let own = result.as_ref().map(|answer| Answer { index: answer.index, outcomes });
+            drop(request.reply.send(own.map_err(ProposeError::clone)));
         }
     }
 }
@@ -197,7 +208,7 @@ impl NewEntry {
     pub(super) fn refuse(self, board: &Board, why: &str) {
         self.end_in_flight(board);
         if let Some(waiting) = self.waiting {
-            waiting.answer(Err(if board.consensus.needs().has_others {
+            waiting.answer(Err(if board.consensus.needs.get().has_others {
                 let text = format!("{why}; other nodes may have written it, so it may be done yet");
                 ProposeError::OutcomeUnknown(text)
             } else {
@@ -263,6 +274,12 @@ impl Reply {
 /// Limit on the bytes of unapplied writes, so that a stalled disk cannot exhaust memory.
 pub(super) const BYTES_IN_FLIGHT_MAX: u64 = 512 << 20;
 
+/// Fewer callers are answered sooner by the writer itself.
+const CALLERS_MIN: usize = 8;
+
+/// With smaller changes for each caller, the cores are the limit and not the writer.
+const BYTES_PER_CALLER_MIN: usize = 512;
+
 impl Board {
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         self.admit_bytes(proposal.body.len() as u64, proposal.allowance)
@@ -286,4 +303,41 @@ impl Board {
         }
         Ok(())
     }
+}
+
+/// Gives the callers of a large entry their results, on a thread beside the writer. Waking a caller
+/// costs a system call, and often the core. For 64 callers that is a fifth of the writer's time.
+///
+/// This is the queue of the thread, which ends with it. Each caller has at most one request in it.
+pub(super) struct Answers(Option<Sender<(Runs, Answer)>>);
+
+impl Answers {
+    /// Without a thread, the writer answers all callers.
+    pub(super) fn start() -> Self {
+        let (queue, queued) = unbounded::<(Runs, Answer)>();
+        let answer = move || queued.iter().for_each(|(runs, answer)| runs.answer(&Ok(answer)));
+        let may_wait = !os::patience(Duration::MAX).is_zero();
+        Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
+    }
+
+    /// Answers the callers of an entry of so many bytes.
+    pub(super) fn give(&self, waiting: Waiting, answer: Answer, bytes: usize) {
+        match (&self.0, waiting) {
+            (Some(queue), Waiting { reply: Reply::Each(mut runs), staged: None, .. })
+                if (CALLERS_MIN..=bytes / BYTES_PER_CALLER_MIN).contains(&runs.ran.len()) =>
+            {
+                runs.under_way = None;
+                if let Err(SendError((runs, answer))) = queue.send((runs, answer)) {
+                    runs.answer(&Ok(answer));
+                }
+            }
+            (_, waiting) => waiting.answer(Ok(answer)),
+        }
+    }
+}
+
+/// A statement that the node runs by itself, and its payload. It must need no escape in JSON.
+pub(super) fn own_statement(sql: &str) -> (Batch, Vec<u8>) {
+    let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+    (batch, format!("[\"{sql}\"]").into_bytes())
 }

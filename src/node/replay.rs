@@ -157,12 +157,8 @@ impl Replay {
             Work::Pages(pages @ Pages { changes: Changes::InBody(sha256), .. }) => {
                 let file = File::open(body_of(sha256)?);
                 let changes = &mut BufReader::new(file.map_err(|error| Fault::unreadable(&error))?);
-                check(&self.machine.write_pages(&mut [PagesTask {
-                    id,
-                    stamp,
-                    pages,
-                    changes,
-                }])?)?;
+                let task = PagesTask { id, stamp, pages, changes };
+                check(&self.machine.write_pages(&mut [task])?)?;
             }
         }
         Ok(())
@@ -171,7 +167,7 @@ impl Replay {
 
 /// Decodes an entry if it holds its changed pages itself.
 fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
-    let command = (entry.kind == EntryKind::Command).then(|| Command::decode(&entry.body))?.ok()?;
+    let command = Command::decode(entry.command()?).ok()?;
     let Work::Pages(pages) = command.work else { return None };
     let Changes::Here(range) = pages.changes.clone() else { return None };
     Some((entry.id, command.stamp, pages, &entry.body[range]))

@@ -1,26 +1,38 @@
-//! Starts and stops a node's threads.
+//! Connects the parts of a node, and starts and stops its threads.
+//!
+//! [`assemble`] runs none of these and opens no socket, so tests can step whole nodes on a
+//! simulated network.
 
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 
-use super::assembly::{Ends, Parts, assemble};
-use super::belonging::desk::Outcome;
-use super::belonging::{order, starting};
+use super::belonging::desk::{Desk, Outcome};
+use super::belonging::{files, starting};
+use super::board::Board;
+use super::bodies::Claims;
+use super::cluster::identity::IdentityFile;
 use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
-use super::handle::Handle;
+use super::handle::backups::Backups;
+use super::handle::{Handle, Inner};
+use super::joining::calls::Caller;
 use super::joining::neighbours::Neighbours;
-use super::messages::{Event, Task};
-use super::settings::{Capture, Settings};
+use super::loads::Loads;
+use super::messages::{Event, Task, Wires};
+use super::peer_requests::{Copies, Gate};
+use super::settings::{Capture, ClusterSettings, Settings};
 use super::writer::Writer;
-use super::{maintenance, page_source, scrub};
+use super::{clocks, maintenance, page_source, scrub};
+use crate::db::readers::Readers;
 use crate::db::work::Interrupter;
 use crate::os;
+use crate::storage::Reader;
 use crate::storage::lock::DirectoryLock;
-use crate::transport::{Inbound, Links, Outbound};
+use crate::transport::{Inbound, Links, Outbound, Own};
 
 /// Stack size of the writer thread. SQLite compiles nested triggers recursively, up to 1000 deep at
 /// about 2 KiB each, and a logged write must never crash the process. Unused stack takes no memory.
@@ -44,6 +56,9 @@ const STATEMENT_PATIENCE: Duration = Duration::from_secs(3);
 /// checkpoint adds time.
 const INTERRUPT_PATIENCE: Duration = Duration::from_secs(60);
 
+/// Capacity of the consensus thread's event queue. Senders block when it is full.
+const EVENTS_MAX: usize = 8192;
+
 /// A running node.
 pub struct Node {
     handle: Handle,
@@ -53,11 +68,7 @@ pub struct Node {
     joining: Option<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
     maintenance: Option<os::Worker>,
-    scrub: Option<JoinHandle<()>>,
-    /// Whether to transfer leadership before stopping.
-    steps_down: bool,
-    /// Whether to leave the cluster before stopping.
-    leaves: bool,
+    scrub: JoinHandle<()>,
     /// Interrupts the writer's current statement.
     interrupter: Interrupter,
     /// Closed by the writer thread when it ends.
@@ -80,7 +91,7 @@ impl Node {
 
     /// Carries out a takeover or a rejoin that an earlier run has accepted.
     pub(crate) fn carry_out(settings: &Settings) -> Result<Option<Outcome>, StartError> {
-        order::carry_out(settings, &settings.cluster)
+        starting::carry_out(settings, &settings.cluster)
     }
 
     /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`].
@@ -129,14 +140,15 @@ impl Node {
     /// clients need not wait for an election.
     pub fn hand_over(&self) {
         let has_others = self.handle.cluster().members.len() > 1;
-        if self.leaves && has_others {
+        let flags = &self.handle.desk().settings.cluster;
+        if flags.leaves_on_stop && has_others {
             match self.neighbours.leave() {
                 Ok(()) => log::info!("this node has left its cluster"),
                 Err(why) => log::error!("this node has not left its cluster: {why}"),
             }
             return;
         }
-        if !self.steps_down || !has_others || !self.handle.inner.board.consensus.is_leading() {
+        if !flags.steps_down_on_stop || !has_others || !self.handle.is_leader() {
             return;
         }
         match self.handle.step_down(None) {
@@ -154,7 +166,7 @@ impl Node {
             maintenance.begin_stop();
         }
         // If the queue is full, the scrub thread sees the stopping flag instead.
-        self.handle.inner.scrub.tasks.try_send(Task::Stop).ok();
+        self.handle.inner.tasks.try_send(Task::Stop).ok();
         self.handle.inner.readers.stop();
         drop(self.handle.inner.events.send(Event::Stop));
         self.interrupt_late_statement();
@@ -165,7 +177,7 @@ impl Node {
         }
         // Join maintenance last: it may wait for a VACUUM until the other threads have exited.
         drop(self.maintenance.take());
-        if self.scrub.take().is_some_and(|scrub| scrub.join().is_err()) {
+        if self.scrub.join().is_err() {
             log::error!("the scrub thread panicked");
         }
     }
@@ -193,42 +205,6 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
         move || Some(board.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
-    let (threads, writer_ended) = spawn(consensus, writer)?;
-    let neighbours = Arc::new(Neighbours::new(handle.clone()));
-    let folder = settings.directory.clone();
-    let (door, others) = (handle.clone(), Arc::clone(&neighbours));
-    let scrub =
-        scrub::start(door, others, folder, scrub_tasks, settings.scrub).map_err(sentence)?;
-    Ok(Node {
-        handle,
-        inbound: Arc::new(inbound),
-        neighbours,
-        joining: None,
-        threads,
-        maintenance: None,
-        scrub: Some(scrub),
-        steps_down: settings.cluster.steps_down_on_stop,
-        leaves: settings.cluster.leaves_on_stop,
-        interrupter,
-        writer_ended,
-        _lock: lock,
-    })
-}
-
-/// Creates the outbound and inbound sides of the transport.
-fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
-    let Ends { own, log, gate, copies, claims } = ends;
-    let folder = claims.folder();
-    let told = Arc::clone(&gate);
-    let links = Links::new(Arc::clone(&own), log.clone(), copies, claims, told);
-    (Box::new(links), Inbound::new(own, log, gate, folder))
-}
-
-/// Starts the consensus and writer threads. The returned channel closes when the writer exits.
-fn spawn(
-    consensus: Turns,
-    writer: Writer,
-) -> Result<(Vec<JoinHandle<()>>, Receiver<()>), StartError> {
     let (ends, writer_ended) = bounded(0);
     let consensus = move || consensus.run();
     let writer = move || {
@@ -239,7 +215,29 @@ fn spawn(
         os::spawn_owner("consensus", CONSENSUS_STACK_BYTES, consensus).map_err(sentence)?,
         os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(sentence)?,
     ];
-    Ok((threads, writer_ended))
+    let neighbours = Arc::new(Neighbours::new(handle.clone()));
+    let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(sentence)?;
+    Ok(Node {
+        handle,
+        inbound: Arc::new(inbound),
+        neighbours,
+        joining: None,
+        threads,
+        maintenance: None,
+        scrub,
+        interrupter,
+        writer_ended,
+        _lock: lock,
+    })
+}
+
+/// Creates the outbound and inbound sides of the transport.
+fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
+    let Ends { own, log, gate, copies, claims } = ends;
+    let folder = claims.bodies.clone();
+    let told = Arc::clone(&gate);
+    let links = Links::new(Arc::clone(&own), log.clone(), copies, claims, told);
+    (Box::new(links), Inbound::new(own, log, gate, folder))
 }
 
 /// Waits until this node leads and has applied its log, including its first entries as leader.
@@ -255,4 +253,128 @@ fn await_lead(handle: &Handle) {
     if !is_ready {
         log::info!("applying the log; the node is ready when that is done");
     }
+}
+
+pub(super) struct Parts {
+    pub(super) consensus: Turns,
+    pub(super) writer: Writer,
+    pub(super) handle: Handle,
+    pub(super) scrub_tasks: Receiver<Task>,
+    pub(super) interrupter: Interrupter,
+    pub(super) lock: DirectoryLock,
+}
+
+/// The parts of a node that the transport needs.
+pub(super) struct Ends {
+    pub(super) own: Arc<Own>,
+    pub(super) log: Reader,
+    /// Receives messages from other nodes.
+    pub(super) gate: Arc<Gate>,
+    /// Provides the database copies sent to other nodes.
+    pub(super) copies: Arc<Copies>,
+    /// Provides the detached bodies sent to other nodes.
+    pub(super) claims: Arc<Claims>,
+}
+
+/// Builds the parts of a node and calls `connect` to attach the transport.
+pub(super) fn assemble<T>(
+    mut directory: Directory,
+    settings: &Settings,
+    caller: Arc<dyn Caller + Send>,
+    connect: impl FnOnce(Ends) -> (Box<dyn Outbound>, T),
+) -> Result<(Parts, T), StartError> {
+    let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
+    let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
+    let (events, event_queue) = bounded(EVENTS_MAX);
+    // `Board::admit` limits the writes in this queue, and each other caller waits for its reply.
+    let (orders, order_queue) = unbounded();
+    let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
+    let wires = Wires { events, orders, tasks, board: Arc::default(), sessions: Arc::default() };
+    let board = || Arc::clone(&wires.board);
+    wires.board.set_restoring(settings.restores);
+    if let Some(successor) = files::successor(&settings.directory).map_err(sentence)? {
+        wires.board.supersede(successor);
+    }
+
+    let machine = &mut directory.machine;
+    let (readers, interrupter) = (machine.readers(), machine.interrupter());
+    // Threads keep the last clock that they used, and that must not keep the board.
+    let clock = Arc::downgrade(&wires.board);
+    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |board| board.sql_time()));
+    let backups = Backups::new(machine.pins());
+    let writer_pragmas = machine.pragmas().map_err(sentence)?;
+    wires.board.set_start(machine.applied(), directory.log.last());
+    let loads = Loads { claims: Arc::clone(&claims), folder: settings.directory.clone() };
+
+    let copies =
+        Copies { orders: wires.orders.clone(), readers: Arc::clone(&readers), board: board() };
+    let consensus = Turns::default();
+    let events = consensus.sender(&wires.events);
+    let gate = Gate { events, board: board(), claims: Arc::clone(&claims) };
+    let (log, outbox) = (directory.log.reader(), directory.outbox.clone());
+    let (links, inbound) = connect(Ends {
+        own: Arc::clone(&own),
+        log: log.clone(),
+        gate: Arc::new(gate),
+        copies: Arc::new(copies),
+        claims,
+    });
+    let network = (Arc::clone(&own), links);
+    consensus.fill(&mut directory, settings, &wires, event_queue, network);
+    let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
+
+    let shared = (board(), Arc::clone(&readers), Arc::clone(&own));
+    let desk = Desk::new(settings.clone(), identity, caller, shared);
+    let Wires { events, orders, tasks, board, sessions } = wires;
+    publish_known_damage(&board, &readers, &settings.directory);
+    let inner = Inner {
+        consensus: consensus.sender(&events),
+        events,
+        orders,
+        board,
+        readers,
+        sessions,
+        backups,
+        loads,
+        log,
+        outbox,
+        tasks,
+        scrub: Mutex::default(),
+        desk,
+        writer_pragmas,
+        own,
+        tick: settings.tick(),
+    };
+    let handle = Handle { inner: Arc::new(inner) };
+    let parts = Parts { consensus, writer, handle, scrub_tasks, interrupter, lock };
+    Ok((parts, inbound))
+}
+
+/// Builds the identity that this node presents to its peers.
+fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: bool) -> Arc<Own> {
+    let own = Own::new(identity.node_id(), settings.secret.clone());
+    let own = own.encrypted(settings.tls.clone());
+    if let Some(cluster) = identity.cluster() {
+        own.set_cluster(cluster);
+    }
+    own.set_recovery(identity.forced().map_or(0, |forced| forced.since));
+    if keeps_voters {
+        own.waive_recovery();
+    }
+    Arc::new(own)
+}
+
+/// Publishes any damage that an earlier run recorded for this database file.
+fn publish_known_damage(board: &Board, readers: &Readers, directory: &Path) {
+    let database = readers.path();
+    let name = database.file_name().unwrap_or_default().to_string_lossy();
+    let damage = scrub::known_damage(directory, &name).or_else(|| {
+        let what = "its pages do not give the checksum in db/mark, and db/sums does not tell which \
+                    one has changed";
+        readers.is_unproven().then(|| what.to_owned())
+    });
+    if let Some(damage) = &damage {
+        log::error!("the database is known to be damaged since before the start: {damage}");
+    }
+    board.set_damage(damage);
 }

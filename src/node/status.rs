@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::cluster::membership::Member;
+use super::settings::ScrubSettings;
 use crate::db::connection::Pragmas;
+use crate::db::scrub::Finding;
 use crate::raft::{EntryId, Index, Term};
 
 /// The members and the leader of the cluster.
@@ -198,4 +200,83 @@ pub struct ReadFaults {
     pub count: u64,
     /// Time and message of the latest failure.
     pub last: Option<(Instant, String)>,
+}
+
+/// The status of scrubs and repairs.
+#[derive(Clone, Debug, Default)]
+pub struct ScrubStatus {
+    /// Pages read and total pages of the running scrub.
+    pub running: Option<(u64, u64)>,
+    /// Whether the database is being replaced with the leader's.
+    pub is_repairing: bool,
+    /// Why the last repair failed, if it did.
+    pub repair_failure: Option<String>,
+    /// Scrubs finished since the start.
+    pub finished: u64,
+    /// The report of the last finished scrub.
+    pub last: Option<ScrubReport>,
+    /// Why the last scrub did not finish, if it failed.
+    pub failure: Option<String>,
+    /// Any known damage to the database.
+    pub damage: Option<String>,
+    /// Time until the next scrub, if one is scheduled.
+    pub next: Option<Duration>,
+    /// The schedule and rate limit.
+    pub settings: ScrubSettings,
+}
+
+/// The result of one scrub.
+#[derive(Clone, Debug)]
+pub struct ScrubReport {
+    /// The end time, since the Unix epoch.
+    pub ended: Duration,
+    /// How long it took.
+    pub took: Duration,
+    /// Pages read.
+    pub pages: u64,
+    /// Bytes read.
+    pub bytes: u64,
+    /// The problems found.
+    pub findings: Vec<Finding>,
+    /// Tables that SQLite did not check, with the reason.
+    pub skipped: Vec<(String, String)>,
+    /// The result of the comparison with the other nodes.
+    pub comparison: Comparison,
+}
+
+/// What the scrub thread publishes.
+#[derive(Default)]
+pub(super) struct ScrubBoard {
+    pub(super) status: ScrubStatus,
+    pub(super) due: Option<Instant>,
+}
+
+/// How a node's database compares with those of the others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// There are no other nodes.
+    Alone,
+    /// All compared nodes have the same data.
+    Same {
+        /// The other nodes.
+        with: Vec<String>,
+        /// The log index of the comparison.
+        index: Index,
+    },
+    /// A majority agrees, and some nodes differ from it.
+    Differ {
+        /// The differing nodes, possibly including this one.
+        nodes: Vec<String>,
+        /// The log index of the comparison.
+        index: Index,
+    },
+    /// The nodes differ and no majority agrees, so the correct data is unknown.
+    Split {
+        /// The nodes that were compared.
+        nodes: Vec<String>,
+        /// The log index of the comparison.
+        index: Index,
+    },
+    /// No comparison was possible, for the given reason.
+    Unknown(String),
 }

@@ -16,7 +16,7 @@ use crate::command::Command;
 use crate::db::snapshot::Snapshot;
 use crate::memory;
 use crate::os::{self, lock};
-use crate::raft::{EntryId, EntryKind, Index};
+use crate::raft::{EntryId, Index};
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, Options, Reader, durable};
 
@@ -39,10 +39,10 @@ const LOADED_MAX: usize = 3;
 const LOADED_AGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Unarchived(Mutex<State>);
+pub(super) struct Unarchived(Mutex<Backlog>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Backlog {
     /// The last entry in the archive; `None` if there is no archive.
     archived: Option<Index>,
     /// The oldest first.
@@ -86,7 +86,7 @@ impl Unarchived {
                 None => remove(&folder),
             }
         }
-        lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
+        crate::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
     pub(super) fn set_archived(&self, index: Index) {
@@ -206,8 +206,8 @@ fn copy(
 }
 
 /// The name of an entry's detached body. The archive needs none for a load.
-fn body_of(entry: &Entry) -> Option<String> {
-    let body = (entry.kind == EntryKind::Command).then_some(&entry.body)?;
+pub(crate) fn body_of(entry: &Entry) -> Option<String> {
+    let body = entry.command()?;
     let name = Command::body_named_by(body).ok()??;
     (Command::outline(body).ok()?.kind != "load").then_some(name)
 }

@@ -12,14 +12,19 @@ const ADDRESSABLE_BYTES: u64 = if usize::BITS < 64 { 1 << 30 } else { u64::MAX }
 /// The size of a release build, for a system without `/proc`.
 const PROGRAM_BYTES: u64 = 16 << 20;
 
+/// The client's share of the program, which a node never reads. It is what `quorlited` loses if it
+/// does not call the client.
+const CLIENT_PERCENT: u64 = 18;
+
 /// What the system allows this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Machine {
     /// The least of the machine's memory and of the limits by cgroups(7) and `ulimit`.
     pub(crate) bytes: u64,
-    /// The limit of `ulimit -v` or `-d`. A thread's whole stack counts for it, used or not.
+    /// The limit of `ulimit -v` or `-d`, less the client's code. A thread's whole stack counts for
+    /// it, used or not.
     pub(crate) address_bytes: Option<u64>,
-    /// The mapped files: the program and its libraries. They count as resident once they are read.
+    /// The mapped files but for the client's code. They count as resident once they are read.
     pub(crate) program_bytes: u64,
 }
 
@@ -42,11 +47,16 @@ impl Machine {
         // In an LXC container only this file has the limit, and sysinfo(2) describes the host.
         let limits = limits.chain(total_bytes(&read("proc/meminfo")));
         let bytes = limits.chain(address_bytes).chain([ADDRESSABLE_BYTES]).fold(bytes, u64::min);
-        let mapped: u64 = read("proc/self/maps").lines().filter_map(file_bytes).sum();
+        let (maps, program) = (read("proc/self/maps"), root.join("proc/self/exe").read_link());
+        let is_own =
+            |line: &&str| program.as_ref().is_ok_and(|it| line.ends_with(&*it.to_string_lossy()));
+        let own: u64 = maps.lines().filter(is_own).filter_map(file_bytes).sum();
+        let client = own * CLIENT_PERCENT / 100;
+        let mapped: u64 = maps.lines().filter_map(file_bytes).sum();
         Self {
             bytes,
-            address_bytes,
-            program_bytes: if mapped > 0 { mapped } else { PROGRAM_BYTES },
+            address_bytes: address_bytes.map(|limit| limit.saturating_sub(client)),
+            program_bytes: if mapped > 0 { mapped - client } else { PROGRAM_BYTES },
         }
     }
 }
@@ -135,5 +145,22 @@ mod tests {
                     a000-b000 rw-p 00000000 00:00 0\n";
         assert_eq!(machine(&[("proc/self/maps", maps)], None).program_bytes, 0x2000);
         assert_eq!(machine(&[], None).program_bytes, PROGRAM_BYTES);
+    }
+
+    #[test]
+    fn the_client_takes_address_space_and_no_memory() {
+        let root = tempfile::tempdir().unwrap();
+        let own = root.path().join("proc/self");
+        fs::create_dir_all(&own).unwrap();
+        let maps = "1000-2000 r-xp 00000000 fe:00 8 /lib/libc.so.6\n\
+                    2000-8000 r-xp 00000000 fe:00 7 /usr/bin/quorlited\n";
+        fs::write(own.join("maps"), maps).unwrap();
+        std::os::unix::fs::symlink("/usr/bin/quorlited", own.join("exe")).unwrap();
+        let machine = Machine::under(root.path(), MIB, Some(MIB));
+        let client = 0x6000 * CLIENT_PERCENT / 100;
+        assert_eq!(
+            (machine.program_bytes, machine.address_bytes),
+            (0x7000 - client, Some(MIB - client))
+        );
     }
 }

@@ -7,6 +7,7 @@ mod eager;
 pub(crate) mod family;
 mod machine;
 #[cfg(test)]
+#[path = "../../tests/nodes/simulated.rs"]
 pub(crate) mod simulated;
 mod worker;
 
@@ -23,6 +24,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 
 pub(crate) use eager::Eager;
 pub(crate) use machine::Machine;
@@ -51,7 +53,7 @@ pub fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    Builder::new().name(name.to_owned()).spawn(work)
+    spawn_boxed(Builder::new(), name, Box::new(work))
 }
 
 /// Spawns a named thread with the given stack size, for threads that exist in large numbers.
@@ -60,7 +62,16 @@ pub fn spawn_with_stack<T: Send + 'static>(
     stack_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    Builder::new().name(name.to_owned()).stack_size(stack_bytes).spawn(work)
+    spawn_boxed(Builder::new().stack_size(stack_bytes), name, Box::new(work))
+}
+
+/// With the box, the code that starts a thread is compiled once per result and not per closure.
+fn spawn_boxed<T: Send + 'static>(
+    builder: Builder,
+    name: &str,
+    work: Box<dyn FnOnce() -> T + Send>,
+) -> io::Result<JoinHandle<T>> {
+    builder.name(name.to_owned()).spawn(work)
 }
 
 /// Locks a mutex, ignoring poisoning. No code panics with a locked value half updated, and a panic
@@ -69,16 +80,9 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The processor time that this thread has used, or zero if the system does not tell.
-#[expect(unsafe_code, reason = "std has no such clock (clock_gettime(2))")]
+/// The processor time that this thread has used.
 pub(crate) fn thread_time() -> Duration {
-    let mut time = MaybeUninit::<libc::timespec>::zeroed();
-    // SAFETY: the pointer is valid for the call, and zeros are a valid `timespec` if it fails.
-    let time = unsafe {
-        libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, time.as_mut_ptr());
-        time.assume_init()
-    };
-    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 /// The wall clock: time since 1970. It may go back; only stamps and reports may use it.
@@ -90,6 +94,16 @@ pub fn wall_clock() -> Duration {
     #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
     let now = SystemTime::now();
     now.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The wall clock in milliseconds.
+pub(crate) fn unix_milliseconds() -> i64 {
+    milliseconds(wall_clock())
+}
+
+/// A length of time in the unit of [`unix_milliseconds`].
+pub(crate) fn milliseconds(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The monotonic clock.
@@ -197,10 +211,8 @@ pub(crate) fn margin(path: &Path, usual: u64) -> u64 {
 
 /// Whether a write failed because of a full disk, a quota or the file size limit (`ulimit -f`).
 pub fn is_no_room(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
-    )
+    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
 /// Catches SIGXFSZ, so that a write past the file size limit fails instead of killing the process.
@@ -282,14 +294,11 @@ pub fn raise_files_max() -> usize {
 /// Total size of the files in a folder, recursively. Unreadable entries count as 0.
 pub fn folder_bytes(path: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
-    entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
-            Ok(metadata) => metadata.len(),
-            Err(_) => 0,
-        })
-        .sum()
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
+        found => found.map_or(0, |metadata| metadata.len()),
+    };
+    entries.flatten().map(bytes).sum()
 }
 
 /// Spawns a thread that owns state which other threads rely on. A panic in it ends the process,
@@ -434,12 +443,10 @@ pub fn random_name() -> String {
 /// Makes the allocator return freed memory to the system.
 pub fn return_memory() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    {
-        #[expect(unsafe_code, reason = "glibc's only way; it takes its own locks (malloc_trim(3))")]
-        // SAFETY: takes no pointer and may be called at any time from any thread.
-        unsafe {
-            libc::malloc_trim(0);
-        }
+    #[expect(unsafe_code, reason = "glibc's only way; it takes its own locks (malloc_trim(3))")]
+    // SAFETY: takes no pointer and may be called at any time from any thread.
+    unsafe {
+        libc::malloc_trim(0);
     }
 }
 

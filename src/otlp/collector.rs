@@ -3,7 +3,7 @@
 //! `-otlp-endpoint` has no scheme and no path, so a push tries each protocol, beginning with the one
 //! that worked last. It never tries another port, and never gives up TLS.
 
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use ureq::http::Uri;
 use super::grpc::{self, Socket};
 use super::message;
 use crate::tls::{self, Caller, Trust};
-use crate::{outbound, proxy};
+use crate::{outbound, proxy, streams};
 
 /// Timeout for one request: the default of OpenTelemetry's exporters.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -137,8 +137,7 @@ impl Collector {
             ureq::Error::Protocol(_) => io::Error::other("its response is not HTTP/1"),
             other => other.into_io(),
         })?;
-        let mut body = Vec::new();
-        response.body_mut().as_reader().take(RESPONSE_BYTES_MAX).read_to_end(&mut body)?;
+        let body = streams::start(response.body_mut().as_reader(), RESPONSE_BYTES_MAX)?;
         let status = response.status().as_u16();
         let why = format!("{path} answers {status} \"{}\"", quote(&body));
         match status {

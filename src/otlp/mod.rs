@@ -24,8 +24,9 @@ use serde_json::{Value, json};
 use crate::duration;
 use crate::os::{self, Worker};
 use crate::stats::Sample;
-pub(crate) use collector::Collector;
 use collector::PushError;
+
+pub(crate) use collector::Collector;
 
 /// How long a shutdown waits for the last push. A working collector needs a few round trips.
 const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
@@ -33,7 +34,7 @@ const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
 /// The running thread. Dropping this makes a last push.
 pub(crate) struct Pusher {
     _worker: Worker,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Figures>>,
 }
 
 impl Pusher {
@@ -46,18 +47,17 @@ impl Pusher {
     ) -> io::Result<Self> {
         let mut settings = collector.settings();
         settings["interval"] = json!(duration::print(interval));
-        let state = Arc::new(Mutex::new(State { settings, ..State::default() }));
+        let state = Arc::new(Mutex::new(Figures { settings, ..Figures::default() }));
         let (shared, started) = (Arc::clone(&state), os::wall_clock());
         let mut push = move || {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
             let result = collector.send(&request);
             let is_news = os::lock(&shared).note(result.clone());
+            let endpoint = &collector.endpoint;
             match result {
-                Ok(how) if is_news => log::info!("metrics reach {} ({how})", collector.endpoint),
-                Err(why) if is_news => {
-                    log::warn!("cannot push metrics to {}: {why}", collector.endpoint);
-                }
-                Ok(_) | Err(_) => {}
+                _ if !is_news => {}
+                Ok(how) => log::info!("metrics reach {endpoint} ({how})"),
+                Err(why) => log::warn!("cannot push metrics to {endpoint}: {why}"),
             }
         };
         let worker = Worker::spawn("otlp", LAST_PUSH_MAX, move |sleeper| {
@@ -78,7 +78,7 @@ impl Pusher {
 }
 
 #[derive(Default)]
-struct State {
+struct Figures {
     settings: Value,
     pushes: u64,
     failures: u64,
@@ -86,7 +86,7 @@ struct State {
     last: Option<Result<&'static str, PushError>>,
 }
 
-impl State {
+impl Figures {
     /// Records a push. Returns whether it is the first, or begins or ends an outage.
     fn note(&mut self, result: Result<&'static str, PushError>) -> bool {
         let is_ok = result.is_ok();

@@ -16,7 +16,6 @@ use super::shelf::Shelf;
 use super::store::ArchiveError;
 use super::survey::{Survey, Wish, timelines};
 use super::takeover;
-use crate::encrypt::Identities;
 use crate::stop::Stop;
 
 /// Takes a sentence about a target that is passed over or chosen.
@@ -150,7 +149,7 @@ impl Choice {
         let mut found: Vec<_> = picked.into_iter().map(|it| (it.search(moment), it)).collect();
         // An archive that ends before the moment may lack writes. One that is still being written
         // may soon have the moment.
-        found.sort_by_cached_key(|(state, archive)| {
+        crate::sorting::by_key(&mut found, |(state, archive)| {
             Reverse(match state {
                 Ok((at, is_end)) => (true, !is_end, steady(at), at.entry),
                 Err(_) => (false, false, archive.last_time().unwrap_or(0), 0),
@@ -177,16 +176,6 @@ impl Choice {
 }
 
 impl Archive {
-    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
-    /// `timeline`, it takes the one that was being written at the `moment`.
-    pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
-        let locations: Vec<_> =
-            Location::read(file, &Identities::default())?.into_iter().map(|it| it.0).collect();
-        let warn = &mut |text| log::warn!("{text}");
-        let wish = Wish { timeline: timeline.map(str::to_owned), ..Wish::default() };
-        Ok(Choice::open(&locations, wish, &Stop::default(), warn)?.pick(moment, warn)?)
-    }
-
     /// How messages name its target.
     pub(crate) fn place(&self) -> String {
         self.store.describe()
@@ -212,7 +201,7 @@ impl Archive {
         Some(self.timeline().rsplit_once('-')?.0)
     }
 
-    /// Like [`Self::rebuild`], but turns to another target that has the same state if this one
+    /// Like [`Self::build`], but turns to another target that has the same state if this one
     /// fails.
     pub(crate) fn rebuild_anywhere(
         &self,
@@ -221,7 +210,7 @@ impl Archive {
         tell: &mut dyn FnMut(Step),
         warn: Tell<'_>,
     ) -> Result<PathBuf, ArchiveError> {
-        let mut built = self.rebuild(point.entry, scratch, tell);
+        let mut built = self.build(point.entry, scratch, tell);
         for (reached, spare) in &self.spares {
             let why = match &built {
                 Ok(_) | Err(ArchiveError::Local(_)) => break,
@@ -232,9 +221,9 @@ impl Archive {
                 continue;
             }
             warn(format!("{why}; {} is tried instead", spare.place()));
-            empty(scratch).map_err(|error| ArchiveError::Local(error.to_string()))?;
+            empty(scratch)?;
             let spare = Self { reserve: self.reserve, reindexes: self.reindexes, ..spare.clone() };
-            built = spare.rebuild(point.entry, scratch, tell);
+            built = spare.build(point.entry, scratch, tell);
         }
         built
     }

@@ -4,17 +4,16 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
-
 use super::store::ArchiveError;
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{Identities, OpenError};
-use crate::hex;
 use crate::places::Reader;
-use crate::stats::{self, Stat};
+use crate::places::throttle::Metered;
+use crate::stats::Stat;
 use crate::stop::Stop;
 use crate::storage::durable;
+use crate::streams;
 
 /// Bytes that stay free on the disk while the copy is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
@@ -35,6 +34,8 @@ pub(crate) enum Fault {
     Content,
     /// The copy may be sound, but no identity opens it.
     Key,
+    /// It is encrypted in a way that no key of ours can open.
+    Foreign,
     Node,
 }
 
@@ -45,7 +46,8 @@ impl Unfit {
         match self.fault {
             Fault::Reading => ArchiveError::Target(text),
             Fault::Content => ArchiveError::Damaged(text),
-            Fault::Key => ArchiveError::Usage(text),
+            Fault::Key => ArchiveError::Locked(text),
+            Fault::Foreign => ArchiveError::Usage(text),
             Fault::Node => ArchiveError::Local(text),
         }
     }
@@ -59,15 +61,15 @@ pub(crate) fn download(
     identities: &Identities,
     stop: &Stop,
 ) -> Result<u64, Unfit> {
-    let mut counted = Counted { stream, stop: stop.clone(), digest: Sha256::new() };
+    let mut counted = Metered::new(stream, None, stop.clone());
+    counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),
         // A changed bit in the header looks like another key. The checksum tells them apart.
         Err(why @ OpenError::WrongIdentity) if sha256.is_some() => Err(why),
         Err(why) => return Err(why.into()),
     };
-    io::copy(&mut counted, &mut io::sink()).map_err(LoadError::from)?;
-    let found = hex::encode(&counted.digest.finalize());
+    let found = counted.drain().map_err(LoadError::from)?;
     if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
         let why = format!(
             "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
@@ -90,13 +92,7 @@ fn unpack(packed: impl Read, path: &Path) -> Result<u64, Unfit> {
     let mut file = File::create(path).map_err(failed)?;
     let mut buffer = vec![0; COPY_BYTES];
     let mut bytes = 0;
-    loop {
-        let count = match upload.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(LoadError::from(error).into()),
-        };
+    while let count @ 1.. = streams::read(&mut upload, &mut buffer).map_err(LoadError::from)? {
         file.write_all(&buffer[..count]).map_err(failed)?;
         bytes += count as u64;
     }
@@ -109,7 +105,8 @@ impl From<OpenError> for Unfit {
         let fault = match error {
             OpenError::Unreadable(_) => Fault::Reading,
             OpenError::Damaged => Fault::Content,
-            OpenError::NoIdentity | OpenError::WrongIdentity | OpenError::Foreign => Fault::Key,
+            OpenError::NoIdentity | OpenError::WrongIdentity => Fault::Key,
+            OpenError::Foreign => Fault::Foreign,
         };
         Self { why: format!("it {error}"), fault }
     }
@@ -126,24 +123,5 @@ impl From<LoadError> for Unfit {
             _ => Fault::Content,
         };
         Self { why: error.to_string(), fault }
-    }
-}
-
-/// A reader that counts and hashes the download, and fails on shutdown.
-struct Counted {
-    stream: Reader,
-    stop: Stop,
-    digest: Sha256,
-}
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.stop.is_set() {
-            return Err(io::Error::other("the node is stopping"));
-        }
-        let count = self.stream.read(buffer)?;
-        self.digest.update(&buffer[..count]);
-        stats::add(Stat::DownloadBytes, count as u64);
-        Ok(count)
     }
 }

@@ -47,7 +47,7 @@ impl FetchError {
     /// Whether a key or a choice is lacking. The backups may well be sound then.
     pub(crate) fn needs_user(&self) -> bool {
         match self {
-            Self::Unfit { unfit, .. } => unfit.fault == Fault::Key,
+            Self::Unfit { unfit, .. } => matches!(unfit.fault, Fault::Key | Fault::Foreign),
             Self::Key(_) | Self::Rivals(_) | Self::NoHistory(_) => true,
             Self::Archive(error) => error.is_locked(),
             _ => false,

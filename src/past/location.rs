@@ -28,13 +28,6 @@ pub(crate) struct Location {
     pub(crate) given: Identities,
 }
 
-impl std::fmt::Debug for Location {
-    /// Its settings may hold secrets.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.label)
-    }
-}
-
 /// Parses a configuration, which is one target or a list of them. `parse` gets the position too.
 pub(crate) fn parse_targets<T>(
     value: Value,
@@ -56,13 +49,8 @@ pub(crate) fn parse_targets<T>(
 
 impl Location {
     pub(crate) fn new(address: Address) -> Self {
-        Self {
-            address,
-            label: String::new(),
-            lacks_log: false,
-            identity_files: Vec::new(),
-            given: Identities::default(),
-        }
+        let (label, given) = (String::new(), Identities::default());
+        Self { address, label, lacks_log: false, identity_files: Vec::new(), given }
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -77,7 +65,7 @@ impl Location {
     ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
         let one = |number, mut fields: Fields| {
             let mut location = Self::take(number, &mut fields)?;
-            let has = |name| fields.clone().take(name).is_some();
+            let has = |name| fields.peek(name).is_some();
             location.lacks_log = (has("interval") || has("schedule")) && !has("log");
             if let Some(Ok(mut keys)) =
                 fields.take("encrypt").map(|it| Fields::new("in encrypt", it))

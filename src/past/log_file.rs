@@ -17,6 +17,7 @@ use std::io::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, HEAD_LENGTH};
+use crate::node::body_of;
 use crate::raft::{EntryId, EntryKind};
 use crate::storage::Entry;
 
@@ -138,8 +139,7 @@ pub(crate) fn push(content: &mut Vec<u8>, entry: &Entry) {
 
 /// Decodes the packed content of a log file: at least one entry, and all consecutive.
 pub(crate) fn entries(packed: impl Read) -> Option<Vec<Entry>> {
-    let mut content = Vec::new();
-    zstd::Decoder::new(packed).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
+    let content = crate::streams::start(zstd::Decoder::new(packed).ok()?, BYTES_MAX).ok()?;
     let (mut rest, mut entries) = (content.as_slice(), Vec::<Entry>::new());
     while !rest.is_empty() || entries.is_empty() {
         let id = EntryId { index: number(&mut rest)?, term: number(&mut rest)? };
@@ -158,23 +158,13 @@ fn number(rest: &mut &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(rest.split_off(..8)?.try_into().ok()?))
 }
 
-/// The encoded command of an entry. Elections and changes of members have none.
-pub(crate) fn command_of(entry: &Entry) -> Option<&[u8]> {
-    (entry.kind == EntryKind::Command).then_some(&entry.body)
-}
-
 /// The leader's time of an entry, in milliseconds since 1970.
 pub(crate) fn time_of(entry: &Entry) -> Option<i64> {
-    Some(Command::outline(command_of(entry)?).ok()?.stamp.unix_milliseconds)
+    Some(Command::outline(entry.command()?).ok()?.stamp.unix_milliseconds)
 }
 
 pub(crate) fn is_load(entry: &Entry) -> bool {
-    command_of(entry).is_some_and(|body| Command::outline(body).is_ok_and(|it| it.kind == "load"))
-}
-
-/// The SHA-256 of an entry's detached body. A load has none here, because a copy stands for it.
-pub(crate) fn body_of(entry: &Entry) -> Option<String> {
-    Command::body_named_by(command_of(entry)?).ok()?.filter(|_| !is_load(entry))
+    entry.command().is_some_and(|body| Command::outline(body).is_ok_and(|it| it.kind == "load"))
 }
 
 #[cfg(test)]

@@ -17,47 +17,41 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `catalogue`, `label`, `index`, `log_file` | the formats |
+//! | `catalogue`, `index`, `log_file` | the formats |
 //! | `location`, `store` | the targets of a configuration; the files of an archive |
-//! | `shelf`, `unindexed` | the copies and the log files at a target, whatever the lists say |
-//! | `extent`, `survey` | what a timeline holds; what all targets hold |
+//! | `shelf` | the copies at a target and their labels, whatever the lists say |
+//! | `survey` | what all targets hold |
 //! | `plan` | which state is the newest; pure |
 //! | `fetch`, `download` | getting the newest sound copy; unpacking one |
 //! | `moment`, `choice` | times as people write them; the timeline of a moment |
 //! | `takeover` | which timeline counts before and after a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
-//! | `requests` | what a revert must know of the log |
-//! | `revert` | the steps of a revert |
-//! | `inventory`, `verify` | listing and checking a target |
+//! | `revert` | the steps of a revert; what a revert must know of the log |
+//! | `inventory` | listing a target; what a timeline holds |
 //! | `error` | why no state is fetched |
 
 pub(crate) mod catalogue;
 mod choice;
 mod download;
 mod error;
-mod extent;
 mod fetch;
 pub(crate) mod index;
 mod inventory;
-pub(crate) mod label;
 mod location;
 pub(crate) mod log_file;
 mod moment;
 mod plan;
 mod reader;
 mod rebuild;
-pub(crate) mod requests;
 pub(crate) mod revert;
-mod shelf;
+pub(crate) mod shelf;
 pub(crate) mod store;
 mod survey;
 mod takeover;
-mod unindexed;
-mod verify;
 
 pub(crate) use choice::Choice;
 pub(crate) use error::FetchError;
-pub(crate) use fetch::{Copies, Fetched};
+pub(crate) use fetch::{Copies, Fetched, Verified, verify};
 pub(crate) use inventory::{inventory, pointer};
 pub(crate) use location::{Location, parse_targets};
 pub(crate) use moment::TimeError;
@@ -66,7 +60,5 @@ pub(crate) use plan::Position;
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use shelf::Shelf;
-pub use store::ArchiveError;
-pub(crate) use store::Store;
+pub(crate) use store::{ArchiveError, Store};
 pub(crate) use survey::{Wish, may_outrun, origin};
-pub(crate) use verify::{Verified, verify};

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::catalogue;
 use super::error::FetchError;
 use super::index::{Base, Index, Setback, is_name};
-use super::log_file::{Defect, command_of, time_of};
+use super::log_file::{Defect, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
 use super::takeover::Heir;
@@ -155,13 +155,8 @@ impl Archive {
     }
 
     /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
-    /// Fails for a time behind that end, because the archive may lack writes.
-    pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
-        self.locate_asking(moment, |_, _| false)
-    }
-
-    /// Like [`Self::locate`], but takes the end of the archive for a later time if the cluster can
-    /// vouch for it. `was_idle` says whether nothing was written after an entry, up to a time.
+    /// Fails for a time behind that end, because the archive may lack writes, unless the cluster
+    /// can vouch for it. `was_idle` says whether nothing was written after an entry, up to a time.
     pub(crate) fn locate_asking(
         &self,
         moment: Moment,
@@ -195,12 +190,9 @@ impl Archive {
         let repeats = |it: &&Setback| it.entry > first.entry && (it.to..it.from).contains(&at);
         for setback in self.index.setbacks.iter().filter(repeats) {
             // A clock that has jumped into the future never showed the times in between.
+            let next = || self.walk(moment, start..setback.entry).ok()?.1;
             let has_jumped = (start == 0 && is_future(first.time))
-                || (is_future(setback.from)
-                    && matches!(
-                        self.walk(moment, start..setback.entry),
-                        Ok((_, Some(Next::Future(_))))
-                    ));
+                || (is_future(setback.from) && matches!(next(), Some(Next::Future(_))));
             if !has_jumped {
                 return Err(occurred_twice(at, setback));
             }
@@ -250,10 +242,9 @@ impl Archive {
             for entry in entries {
                 let time = time_of(&entry);
                 if !is_within(entry.id.index, time) {
-                    if matches!(moment, Moment::At(_)) && time.is_some_and(is_future) {
-                        return Ok((reached, Some(Next::Future(entry.id.index))));
-                    }
-                    return Ok((reached, Some(Next::Later)));
+                    let is_wrong = matches!(moment, Moment::At(_)) && time.is_some_and(is_future);
+                    let next = if is_wrong { Next::Future(entry.id.index) } else { Next::Later };
+                    return Ok((reached, Some(next)));
                 }
                 reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
             }
@@ -277,46 +268,36 @@ impl Archive {
 
     /// Returns a cursor over the entries behind `entry`.
     pub(super) fn after(&self, entry: u64) -> Result<Cursor<'_>, ArchiveError> {
-        let (mut low, mut high) = (0, self.index.file_count());
-        while high - low > 1 {
-            let middle = low.midpoint(high);
-            match self.store.summary(&self.index, middle)? {
-                Ok(file) if file.first <= entry + 1 => low = middle,
-                // An unreadable file counts as too late. The cursor then starts earlier than it
-                // must, and skips the entries up to `entry`.
-                Ok(_) | Err(_) => high = middle,
-            }
+        // An unreadable file counts as too late. The cursor then starts earlier than it must, and
+        // skips the entries up to `entry`.
+        let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
+        Ok(Cursor { archive: self, position, last: entry, flaw: None })
+    }
+
+    /// Narrows the files down to the last that `is_early`, given its first entry if it can be read.
+    fn bisect(&self, is_early: &dyn Fn(Option<u64>) -> bool) -> Result<Range<usize>, ArchiveError> {
+        let mut files = 0..self.index.file_count();
+        while files.len() > 1 {
+            let middle = files.start.midpoint(files.end);
+            let first = self.store.summary(&self.index, middle)?.ok().map(|file| file.first);
+            files = if is_early(first) { middle..files.end } else { files.start..middle };
         }
-        Ok(Cursor { archive: self, position: low, last: entry, flaw: None })
+        Ok(files)
     }
 
-    /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
-    /// missing, `visit` gets a sentence.
-    pub fn history(
-        &self,
-        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
-    ) -> Result<(), ArchiveError> {
-        self.history_from(None, visit)
-    }
-
-    /// Like [`Self::history`], but begins at the entry `last`.
-    pub fn history_from(
+    /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
+    /// Where entries are missing, `visit` gets a sentence.
+    pub(crate) fn statements_from(
         &self,
         last: Option<u64>,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
     ) -> Result<(), ArchiveError> {
-        let (mut low, mut end) = (0, self.index.file_count());
-        while let Some(last) = last
-            && end - low > 1
-        {
-            let middle = low.midpoint(end);
-            match self.store.summary(&self.index, middle)? {
-                Ok(file) if file.first > last => end = middle,
-                // An unreadable file counts as early enough. The loop below then starts later than
-                // it must, and skips the entries after `last`.
-                Ok(_) | Err(_) => low = middle,
-            }
-        }
+        let end = match last {
+            // An unreadable file counts as early enough. The loop below then starts later than it
+            // must, and skips the entries after `last`.
+            Some(last) => self.bisect(&|first| first.is_none_or(|first| first <= last))?.end,
+            None => self.index.file_count(),
+        };
         let mut before = last.map(|last| last.saturating_add(1));
         for position in (0..end).rev() {
             let entries = match self.store.entries(&self.index, position) {
@@ -349,7 +330,7 @@ impl Archive {
                     Some(_) | None => {}
                 }
                 before = Some(index);
-                let changes = command_of(entry).map(|body| history::changes(index, body));
+                let changes = entry.command().map(|body| history::changes(index, body));
                 if !changes.into_iter().flatten().all(|change| visit(Ok(change))) {
                     return Ok(());
                 }
@@ -389,7 +370,7 @@ pub(super) fn add_later_copies<'c>(
     store: &Store,
 ) -> Result<(), ArchiveError> {
     let mut bases: Vec<_> = copies.filter_map(catalogue::Entry::base).collect();
-    bases.sort_by_key(|(_, base)| base.entry());
+    crate::sorting::by_key(&mut bases, |(_, base)| base.entry());
     for (timeline, base) in bases {
         let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
         if timeline == index.timeline && is_later && store.has(&base.name)? {
@@ -407,7 +388,7 @@ enum Next {
 }
 
 fn is_future(time: i64) -> bool {
-    time > i64::try_from(os::wall_clock().as_millis()).unwrap_or(0) + SKEW_MAX_MS
+    time > os::unix_milliseconds() + SKEW_MAX_MS
 }
 
 fn occurred_twice(at: i64, setback: &Setback) -> ArchiveError {
@@ -444,9 +425,7 @@ impl Cursor<'_> {
     pub(super) fn next(&mut self) -> Result<Option<Found<Vec<Entry>>>, ArchiveError> {
         let Archive { store, index, stop, .. } = self.archive;
         while self.position < index.file_count() {
-            if stop.is_set() {
-                return Err(ArchiveError::Local("the node is stopping".to_owned()));
-            }
+            stop.check()?;
             self.position += 1;
             let is_behind = || {
                 let file = store.summary(index, self.position - 1);

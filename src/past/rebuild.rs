@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use super::download::{Fault, download};
 use super::index::Base;
-use super::log_file::{Defect, body_of, is_load};
+use super::log_file::{Defect, is_load};
 use super::moment::{Moment, Point};
 use super::reader::Archive;
-use super::store::{ArchiveError, Flaw, Found};
+use super::store::{ArchiveError, Flaw, Lookup};
 use crate::db::load::{self, LoadError};
 use crate::db::{snapshot, start};
 use crate::encrypt::OpenError;
-use crate::node::{Replay, Unapplied};
+use crate::node::{Replay, Unapplied, body_of};
 use crate::os;
 use crate::places::throttle::Metered;
 use crate::storage::{Entry, durable};
@@ -37,7 +37,7 @@ impl Archive {
 
     /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
     /// folder `scratch`. The caller removes that folder, also after an error.
-    pub fn rebuild(
+    pub(crate) fn build(
         &self,
         entry: u64,
         scratch: &Path,
@@ -73,11 +73,11 @@ impl Archive {
     ) -> Result<(String, Point, Option<String>), ArchiveError> {
         let newest = self.index.bases.last().expect("an open archive has a copy");
         let (end, _) = self.search(Moment::Latest)?;
-        empty(scratch).map_err(local)?;
+        empty(scratch)?;
         let mut replay = self.begin(newest, scratch)?.map_err(Flaw::fatal)?;
         self.follow(&mut replay, end.entry, scratch, &mut drop)?;
         self.finish(replay)?;
-        empty(scratch).map_err(local)?;
+        empty(scratch)?;
         // The log that leads to the newest copy may still be on its way.
         let archived = self.archived()?;
         let pair = self.index.provable(archived).next();
@@ -100,7 +100,7 @@ impl Archive {
         self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
         let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;
         let snapshot = replay.machine().pin(connection).map_err(local)?;
-        if start::digest(&snapshot, &|| !self.stop.is_set()).map_err(local)? == new.start.digest {
+        if start::digest(&snapshot, &self.stop.goes_on()).map_err(local)? == new.start.digest {
             return Ok(());
         }
         let (old, new) = (&old.name, &new.name);
@@ -108,7 +108,7 @@ impl Archive {
     }
 
     /// Downloads a copy and opens it for entries.
-    fn begin(&self, base: &Base, scratch: &Path) -> Result<Found<Replay>, ArchiveError> {
+    fn begin(&self, base: &Base, scratch: &Path) -> Lookup<Replay> {
         let Some(stream) = self.store.open(&base.name)? else {
             return Ok(Err(Flaw::MissingCopy(base.name.clone())));
         };
@@ -120,12 +120,12 @@ impl Archive {
             }
             return Ok(Err(Flaw::BadCopy { name: base.name.clone(), why: unfit.why }));
         }
-        base.start.restore_header(&copy).map_err(local)?;
+        base.start.restore_header(&copy)?;
         let mut replay = Replay::open(&scratch.join("db")).map_err(local)?;
         let mut standing = base.start.standing.clone();
         standing.clock = base.time;
         replay.machine().install(&copy, standing).map_err(local)?;
-        fs::remove_file(&copy).map_err(local)?;
+        fs::remove_file(&copy)?;
         Ok(Ok(replay))
     }
 
@@ -147,16 +147,16 @@ impl Archive {
             {
                 let body = self.fetch_body(&part[part.len() - 1], scratch)?;
                 self.check_room(replay, body.as_deref().ok(), scratch)?;
-                replay.apply(part, &|_| body.clone().map_err(|flaw| flaw.to_string())).map_err(
-                    |unapplied| match unapplied {
-                        Unapplied::Disk(why) => local(why),
-                        Unapplied::Entry(why) => {
-                            let reached = reached(replay);
-                            let next = reached.entry + 1;
-                            self.stopped(&format!("entry {next} cannot be applied: {why}"), reached)
-                        }
-                    },
-                )?;
+                let applied =
+                    replay.apply(part, &|_| body.clone().map_err(|flaw| flaw.to_string()));
+                applied.map_err(|unapplied| match unapplied {
+                    Unapplied::Disk(why) => local(why),
+                    Unapplied::Entry(why) => {
+                        let reached = reached(replay);
+                        let next = reached.entry + 1;
+                        self.stopped(&format!("entry {next} cannot be applied: {why}"), reached)
+                    }
+                })?;
             }
             tell(Step::Reached(reached(replay)));
         }
@@ -175,36 +175,34 @@ impl Archive {
         // A body goes into the WAL, and from there into the database.
         let needed =
             reserve.saturating_add(2 * body + replay.machine().wal().map_err(local)?.to_copy);
-        let free = os::free_bytes(scratch).map_err(local)?;
+        let free = os::free_bytes(scratch)?;
         if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
     }
 
     /// Downloads the file that an entry needs, if it needs one.
-    fn fetch_body(&self, entry: &Entry, scratch: &Path) -> Result<Found<PathBuf>, ArchiveError> {
-        let Some(sha256) = body_of(entry) else {
-            return Ok(Err(Flaw::Load));
-        };
+    fn fetch_body(&self, entry: &Entry, scratch: &Path) -> Lookup<PathBuf> {
+        let Some(sha256) = body_of(entry) else { return Ok(Err(Flaw::Load)) };
         let name = self.store.body_path(self.timeline(), entry.id.index);
         let Some(mut stream) = self.store.open(&name)? else {
             return Ok(Err(Flaw::File(name, Defect::Missing)));
         };
         // Unpacking is a step of its own, so that a broken connection is not taken for damage.
         let (packed, path) = (scratch.join("packed"), scratch.join("body"));
-        io::copy(&mut stream, &mut File::create(&packed).map_err(local)?).map_err(|error| {
+        io::copy(&mut stream, &mut File::create(&packed)?).map_err(|error| {
             let why = format!("cannot fetch {name}: {error}");
             if os::is_no_room(&error) { local(why) } else { ArchiveError::Target(why) }
         })?;
-        let clear = match self.store.keys.identities.open(File::open(&packed).map_err(local)?) {
+        let clear = match self.store.keys.identities.open(File::open(&packed)?) {
             Ok(clear) => clear,
             Err(OpenError::Unreadable(error)) => return Err(local(error)),
             Err(OpenError::Damaged | OpenError::Foreign) => {
                 return Ok(Err(Flaw::File(name, Defect::Content)));
             }
-            Err(why) => return Err(ArchiveError::Usage(format!("{name} {why}"))),
+            Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
         };
-        let unpacked = zstd::Decoder::new(clear).map_err(local)?;
+        let unpacked = zstd::Decoder::new(clear)?;
         let mut body = Metered::new(unpacked, None, self.stop.clone());
-        match io::copy(&mut body, &mut File::create(&path).map_err(local)?) {
+        match io::copy(&mut body, &mut File::create(&path)?) {
             Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
             Ok(_) if body.finish().is_ok_and(|(_, found)| found == sha256) => Ok(Ok(path)),
             Ok(_) | Err(_) => Ok(Err(Flaw::File(name, Defect::Content))),
@@ -212,11 +210,10 @@ impl Archive {
     }
 
     fn finish(&self, replay: Replay) -> Result<PathBuf, ArchiveError> {
-        let (database, stop) = (replay.finish().map_err(local)?, self.stop.clone());
-        let goes_on = move || !stop.is_set();
-        let checked = load::examine(&database, goes_on.clone()).and_then(|verdict| {
+        let database = replay.finish().map_err(local)?;
+        let checked = load::examine(&database, self.stop.goes_on()).and_then(|verdict| {
             if self.reindexes && verdict.index_damage.is_some() {
-                return load::reindex(&database, goes_on);
+                return load::reindex(&database, self.stop.goes_on());
             }
             verdict.loadable().map(drop)
         });
@@ -224,7 +221,7 @@ impl Archive {
             LoadError::Read(_) | LoadError::Stopped => local(error),
             _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
         })?;
-        durable::sync_file(&database).map_err(local)?;
+        durable::sync_file(&database)?;
         Ok(database)
     }
 }

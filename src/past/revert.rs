@@ -1,13 +1,21 @@
 //! The steps of a revert, for the client and for the API. They differ only in their [`Site`].
+//!
+//! What a revert must know of the log: the requests of its entry, and the loads since.
 
+use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::log_file::is_load;
 use super::reader::Archive;
-use super::requests::{NodeLog, Page, Requests};
-use super::store::ArchiveError;
-use crate::db::mend::{Choices, MendError, Plan};
+use super::store::{ArchiveError, Flaw};
+use crate::command::{Command, Work, history};
+use crate::db::mend::{Choices, MendError, Plan, Shared};
+
+/// Requests that a refusal names, and characters of each. They fit on a screen.
+const NAMED_MAX: usize = 20;
+const CHARACTERS_MAX: usize = 100;
 
 /// Where a revert gets its files and the node's history. The files must last as long as it does.
 pub(crate) trait Site {
@@ -188,5 +196,200 @@ impl Revert {
             following.iter().for_each(note);
             Ok(())
         })
+    }
+}
+
+/// The requests of one entry, each with its statements as the history lists them.
+pub(crate) struct Requests(pub(super) Shared);
+
+/// A node's history from an entry backwards, the entry before that, and whether the log has it.
+pub(crate) type Page = (Vec<Value>, u64, bool);
+
+/// What a node's log says of the entries that the archive does not have yet.
+#[derive(Default)]
+pub(crate) struct NodeLog {
+    /// The newest entry that changed data, or 0.
+    pub(crate) newest: u64,
+    /// The newest of them that the node no longer has, or 0. A load cuts the log, so one may hide
+    /// there until the archive has this entry.
+    pub(crate) forgotten: u64,
+    pub(crate) load: Option<u64>,
+}
+
+impl Archive {
+    /// Reads the index again, and returns the last entry that the archive has now.
+    pub(crate) fn catch_up(&mut self) -> Result<u64, ArchiveError> {
+        let index = self.store.index(self.timeline())?.map_err(Flaw::fatal)?;
+        let mut end = index.bases.last().map_or(0, super::index::Base::entry);
+        // A deposed leader's last file may end before an earlier one, which only delays the caller.
+        if let Some(position) = index.file_count().checked_sub(1) {
+            let entries = self.store.entries(&index, position)?.unwrap_or_default();
+            end = end.max(entries.last().map_or(0, |entry| entry.id.index));
+        }
+        if !index.bases.is_empty() {
+            self.index = index;
+        }
+        Ok(end.min(self.last_shared()))
+    }
+
+    /// The first archived entry from `entry` on that replaced the whole database.
+    pub(crate) fn load_since(&self, entry: u64) -> Option<u64> {
+        let mut loads = self.index.breaks.iter().filter(|found| found.is_load);
+        loads.find(|load| (entry..=self.last_shared()).contains(&load.first)).map(|load| load.first)
+    }
+
+    /// Visits the statements after `entry`, the newest first. They come from the node's log as far
+    /// as it reaches. A part that cannot be read looks like a request that is cut.
+    pub(crate) fn visit_since<E: From<ArchiveError>>(
+        &self,
+        entry: u64,
+        mut page: impl FnMut(u64) -> Result<Page, E>,
+        mut visit: impl FnMut(&Value),
+    ) -> Result<(), E> {
+        let is_later = |change: &Value| change["entry"].as_u64().is_some_and(|at| at > entry);
+        let log = NodeLog::read(entry, entry, |last| {
+            page(last).inspect(|page| page.0.iter().filter(|it| is_later(it)).for_each(&mut visit))
+        })?;
+        if log.forgotten > 0 {
+            self.statements_from(Some(log.forgotten), &mut |change| {
+                let Ok(change) = change else {
+                    visit(&json!({ "sql": history::CUT }));
+                    return true;
+                };
+                is_later(&change).then(|| visit(&change)).is_some()
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Reads the requests of an entry. An entry that changed nothing has none.
+    pub(crate) fn requests(&self, entry: u64) -> Result<Requests, ArchiveError> {
+        let mut cursor = self.after(entry.saturating_sub(1))?;
+        let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+        let entries = entries.map_err(|why| {
+            ArchiveError::Damaged(format!("the archive lacks entry {entry}: {why}"))
+        })?;
+        let body = entries
+            .first()
+            .filter(|found| !is_load(found))
+            .and_then(crate::storage::Entry::command);
+        let Some((body, Ok(command))) = body.map(|body| (body, Command::decode(body))) else {
+            return Ok(Requests(Shared::default()));
+        };
+        let foreign_keys = matches!(command.work, Work::Pages(pages) if pages.foreign_keys);
+        let (requests, stamp) = (history::by_request(entry, body), command.stamp);
+        Ok(Requests(Shared { requests, stamp, foreign_keys }))
+    }
+}
+
+impl Requests {
+    /// Leaves out the requests that only read or were undone. One that matched no row stays: it may
+    /// be the one that the user means. A trigger can keep work of a statement that failed, so the
+    /// caller says whether the schema `may_hide_changes`.
+    pub(crate) fn changing(mut self, may_hide_changes: bool) -> Self {
+        let is_idle = |statement: &Value| {
+            let sql = statement["sql"].as_str().unwrap_or_default().trim().to_ascii_lowercase();
+            let is_undone = statement["failed"] == true && !sql.contains("fail");
+            let counts_none = !may_hide_changes && is_undone;
+            // The outcome of a text is that of its last statement.
+            let is_single = !sql.trim_end_matches(';').contains(';');
+            statement["rolled_back"] == true
+                || (is_single && (counts_none || sql.starts_with("select")))
+        };
+        self.0.requests.retain(|statements| !statements.iter().all(is_idle));
+        self
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.0.requests.len() > 1
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        self.0.requests.iter().cloned().map(Value::Array).collect()
+    }
+
+    /// The numbers of those that [`Self::lines`] shows. A request that is alone has none.
+    pub(crate) fn numbers(&self) -> Value {
+        self.0.requests.iter().take(NAMED_MAX).map(|all| all[0]["request"].clone()).collect()
+    }
+
+    /// One indented line for each request.
+    pub(crate) fn lines(&self) -> String {
+        let mut lines = String::new();
+        for statements in self.0.requests.iter().take(NAMED_MAX) {
+            let texts = statements.iter().map(|one| match &one["parameters"] {
+                Value::Array(none) if none.is_empty() => text_of(&one["sql"]).to_owned(),
+                parameters => format!("{} {parameters}", text_of(&one["sql"])),
+            });
+            let text = texts.collect::<Vec<_>>().join("; ");
+            let mut text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+            if let Some((end, _)) = text.char_indices().nth(CHARACTERS_MAX) {
+                text.replace_range(end.., "...");
+            }
+            let user = statements.first().and_then(|first| first["user"].as_str());
+            let user = user.map(|user| format!(" (by {user})")).unwrap_or_default();
+            let number = statements.first().and_then(|first| first["request"].as_u64());
+            let number = number.map(|number| format!("request {number}: ")).unwrap_or_default();
+            writeln!(lines, "  {number}{text}{user}").expect("a String takes everything");
+        }
+        if let Some(more @ 1..) = self.0.requests.len().checked_sub(NAMED_MAX) {
+            writeln!(lines, "  and {more} more").expect("a String takes everything");
+        }
+        lines
+    }
+}
+
+impl NodeLog {
+    /// Reads the log back to entry `known`, and looks for a load from `entry` on.
+    pub(crate) fn read<E>(
+        entry: u64,
+        known: u64,
+        mut page: impl FnMut(u64) -> Result<Page, E>,
+    ) -> Result<Self, E> {
+        let (mut log, mut last) = (Self::default(), u64::MAX);
+        loop {
+            let (changes, next, has_more) = page(last)?;
+            for change in changes {
+                let at = change["entry"].as_u64().unwrap_or(0);
+                log.newest = log.newest.max(at);
+                if at >= entry && change["sql"] == history::LOAD {
+                    log.load = Some(at);
+                }
+            }
+            if next <= known {
+                return Ok(log);
+            }
+            if !has_more {
+                return Ok(Self { forgotten: next, ..log });
+            }
+            last = next;
+        }
+    }
+}
+
+fn text_of(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_that_may_have_changed_data_share_an_entry() {
+        let shares = |other: Value, may_hide_changes| {
+            let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
+            Requests(Shared { requests: vec![vec![mistake], vec![other]], ..Shared::default() })
+                .changing(may_hide_changes)
+                .is_shared()
+        };
+        assert!(shares(json!({ "sql": "INSERT INTO u VALUES(1)", "rows": 1 }), false));
+        assert!(shares(json!({ "sql": "DROP TABLE u", "rows": null }), false));
+        assert!(shares(json!({ "sql": "DELETE FROM u; DELETE FROM v", "rows": 0 }), false));
+        assert!(shares(json!({ "sql": "UPDATE OR FAIL u SET a=1", "failed": true }), false));
+        assert!(shares(json!({ "sql": "DELETE FROM a_view", "rows": 0 }), true));
+        assert!(shares(json!({ "sql": "DELETE FROM u;", "rows": 0 }), false));
+        assert!(!shares(json!({ "sql": "INSERT INTO u VALUES(1)", "failed": true }), false));
+        assert!(!shares(json!({ "sql": "SELECT 1" }), true));
     }
 }

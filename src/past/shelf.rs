@@ -1,6 +1,11 @@
 //! Finds the copies at one target. The catalogue is a hint, and the files are the truth.
+//!
+//! The catalogue may be stale or lost, so a copy has a label that says what it is. It is the copy's
+//! entry of the catalogue, in the extra field of the first gzip header (RFC 1952, section 2.3.1.1),
+//! followed by its CRC-32C. Programs that unpack the copy skip it. Other formats have no label.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor, Read};
 use std::time::Duration;
 
 use jiff::civil::DateTime;
@@ -8,12 +13,10 @@ use jiff::tz::TimeZone;
 
 use super::catalogue::{Catalogue, Entry};
 use super::error::FetchError;
-use super::label;
 use super::location::Location;
 use super::plan::{Position, Stored};
 use super::reader::Archive;
-use super::store::{ArchiveError, Store};
-use crate::encrypt::Keys;
+use super::store::ArchiveError;
 use crate::fields::ConfigError;
 use crate::os;
 use crate::places::{
@@ -26,6 +29,16 @@ const TIME_DIGITS: usize = 14;
 
 /// The newest files that no list has are asked for their labels. Each costs a request.
 const LABELS_MAX: usize = 32;
+
+/// The length of a gzip header before its extra field, and the place of its flags.
+const HEADER_BYTES: usize = 10;
+const FLAGS_AT: usize = 3;
+
+/// The flag for an extra field.
+const HAS_EXTRA: u8 = 4;
+
+/// The id of our part of the field.
+const ID: [u8; 2] = *b"QL";
 
 /// A file with the time and the number in its name.
 type Dated<'f> = ((i64, u32), &'f Listed);
@@ -51,9 +64,9 @@ impl Shelf {
 
     /// Opens a target whose `command`, if it has one, stores files and must not be run.
     pub(crate) fn of(location: &Location, stop: &Stop) -> Result<Self, ArchiveError> {
-        Store::new(&location.address, Keys::default(), stop)
-            .and_then(|_| Self::new(location.clone(), SILENCE_MAX, stop))
-            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+        let readable = location.address.open(Purpose::Archive, stop);
+        let shelf = readable.and_then(|_| Self::new(location.clone(), SILENCE_MAX, stop));
+        shelf.map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
     }
 
     pub(super) fn open(&self, name: &str) -> Result<Option<Reader>, FetchError> {
@@ -104,7 +117,7 @@ impl Shelf {
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();
-        unknown.sort_by_key(|(stored_at, time, _)| (*stored_at, *time));
+        crate::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
         let mut mute = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
             match (count < LABELS_MAX).then(|| self.label(&file.name)).flatten() {
@@ -121,7 +134,7 @@ impl Shelf {
         let has_plain = !is_new(&copies, &plain);
         let mut all: Vec<Stored> =
             copies.into_iter().map(|copy| Stored::of(target, copy)).collect();
-        let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+        let now = os::unix_milliseconds();
         let guessed = by_name(target, &all, (&files, mute), (&plain, now));
         all.extend(guessed);
         if !has_plain {
@@ -153,7 +166,7 @@ impl Shelf {
     /// What a file says of itself.
     fn label(&self, name: &str) -> Option<Entry> {
         let (keys, file) = (self.location.identities().ok()?, self.place.get(name).ok()?);
-        let copy = label::read(keys.open(file).ok()?)?;
+        let copy = read_label(keys.open(file).ok()?)?;
         Some(Entry { name: name.to_owned(), is_taken: true, ..copy })
     }
 
@@ -208,7 +221,7 @@ fn by_name(
             // With copies of one name, a file with a time is one that was set aside.
             && last.is_none_or(|last| last.copy.name != plain)
     });
-    mute.sort_by_key(|(time, _)| *time);
+    crate::sorting::by_key(&mut mute, |(time, _)| *time);
     let place = |((taken_at, number), file): Dated<'_>, last: Option<&Stored>| {
         let mut state =
             Stored::of(target, Entry { name: file.name.clone(), taken_at, ..Entry::default() });
@@ -235,6 +248,34 @@ fn time_of(name: &str, plain: &str) -> Option<(i64, u32)> {
     Some((TimeZone::UTC.to_timestamp(time?).ok()?.as_millisecond(), number.parse().ok()?))
 }
 
+/// Puts the label into a gzip stream whose first header has no flags.
+pub(crate) fn attach_label<R: Read>(mut packed: R, copy: &Entry) -> io::Result<impl Read + use<R>> {
+    let mut head = vec![0; HEADER_BYTES];
+    packed.read_exact(&mut head)?;
+    // A catalogue gives the number, and the names of the tables have no limit.
+    let copy = Entry { sequence: 0, tables: BTreeMap::new(), is_verified: false, ..copy.clone() };
+    let mut text = serde_json::to_vec(&copy)?;
+    text.extend(crc32c::crc32c(&text).to_le_bytes());
+    if let Ok(length) = u16::try_from(text.len() + 4) {
+        head[FLAGS_AT] |= HAS_EXTRA;
+        head.extend([length.to_le_bytes(), ID, (length - 4).to_le_bytes()].concat());
+        head.extend(text);
+    }
+    Ok(Cursor::new(head).chain(packed))
+}
+
+/// Reads the label at the start of a copy that is not encrypted.
+pub(crate) fn read_label(mut copy: impl Read) -> Option<Entry> {
+    let mut head = [0; HEADER_BYTES + 6];
+    copy.read_exact(&mut head).ok()?;
+    let [0x1f, 0x8b, _, HAS_EXTRA, .., first, second, low, high] = head else { return None };
+    let mut field = vec![0; u16::from_le_bytes([low, high]).into()];
+    copy.read_exact(&mut field).ok()?;
+    let (text, sum) = field.split_last_chunk()?;
+    let is_sound = [first, second] == ID && *sum == crc32c::crc32c(text).to_le_bytes();
+    is_sound.then(|| serde_json::from_slice(text).ok())?
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -259,5 +300,19 @@ mod tests {
         let names: Vec<&str> = found.iter().map(|state| state.copy.name.as_str()).collect();
         assert_eq!(found[0].position, Position::default());
         assert_eq!(names, [files[0].0, files[3].0, files[2].0]);
+    }
+
+    #[test]
+    fn a_label_comes_back_and_leaves_the_content_alone() {
+        let copy = Entry { name: "a".into(), tag: "c-2-7.ab".into(), ..Entry::default() };
+        let packed = crate::db::compress::compress(&b"content"[..]).unwrap();
+        let (mut stored, mut content) = (Vec::new(), String::new());
+        attach_label(packed, &copy).unwrap().read_to_end(&mut stored).unwrap();
+        flate2::read::GzDecoder::new(&stored[..]).read_to_string(&mut content).unwrap();
+        assert_eq!((read_label(&stored[..]), content.as_str()), (Some(copy), "content"));
+        let mut changed = stored.clone();
+        changed[memchr::memmem::find(&stored, b"c-2").unwrap()] = b'd';
+        assert_eq!(read_label(&changed[..]), None);
+        (0..100).for_each(|length| assert_eq!(read_label(&stored[..length]), None));
     }
 }

@@ -1,13 +1,16 @@
 //! Reads and writes the files of an archive at a target.
+//!
+//! A late upload or a slow mirror can leave an old index, so a reader also looks for the log files
+//! that the index lacks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue::Catalogue;
-use super::index::{Index, is_name};
+use super::index::{Index, MERGED, PIECES_MAX, Proof, Run, is_name};
 use super::log_file::{self, BYTES_MAX, Defect, Sealed, Summary};
-use super::unindexed::Listing;
 use crate::encrypt::{Keys, OpenError};
 use crate::fields::ConfigError;
 use crate::places::{
@@ -16,6 +19,7 @@ use crate::places::{
 };
 use crate::stop::Stop;
 use crate::storage::Entry;
+use crate::streams;
 
 /// The file that lists the timelines. It is plain text, so that an operator can mend it.
 pub(crate) const TIMELINES: &str = "timelines";
@@ -28,7 +32,10 @@ const INDEX_ATTEMPTS: u32 = 20;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ArchiveError {
+pub(crate) enum ArchiveError {
+    /// A file is encrypted, and no identity opens it.
+    #[error("{0}")]
+    Locked(String),
     /// The configuration or the moment is wrong.
     #[error("{0}")]
     Usage(String),
@@ -64,6 +71,9 @@ pub(crate) enum Flaw {
 
 pub(crate) type Found<T> = Result<T, Flaw>;
 
+/// The outer error ends the work. The inner one concerns only what was looked for.
+pub(crate) type Lookup<T> = Result<Found<T>, ArchiveError>;
+
 /// The archive's folder at a target.
 #[derive(Clone)]
 pub(crate) struct Store {
@@ -71,7 +81,7 @@ pub(crate) struct Store {
     pub(crate) keys: Keys,
     pub(crate) is_append_only: bool,
     /// Otherwise a removal is only counted.
-    removes: bool,
+    pub(crate) removes: bool,
     removals: Arc<AtomicUsize>,
 }
 
@@ -80,14 +90,6 @@ impl Store {
         let place: Arc<dyn Place> = address.open(Purpose::Archive, stop)?.into();
         let (is_append_only, removes) = (address.is_append_only, place.can_remove());
         Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
-    }
-
-    pub(crate) fn without_removing(self) -> Self {
-        Self { removes: false, ..self }
-    }
-
-    pub(crate) const fn removes(&self) -> bool {
-        self.removes
     }
 
     /// How often [`Self::remove`] has succeeded.
@@ -121,18 +123,12 @@ impl Store {
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
-        let (path, mut bytes) = (self.path(name), Vec::new());
-        let Some(file) = self.open(&path)? else { return Ok(None) };
-        let read = file.take(BYTES_MAX).read_to_end(&mut bytes);
-        read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))?;
-        Ok(Some(bytes))
+        let path = self.path(name);
+        let read = self.open(&path)?.map(|file| streams::start(file, BYTES_MAX)).transpose();
+        read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))
     }
 
-    fn parse<T>(
-        &self,
-        name: &str,
-        parse: impl FnOnce(Sealed<'_>) -> Option<T>,
-    ) -> Result<Found<T>, ArchiveError> {
+    fn parse<T>(&self, name: &str, parse: impl FnOnce(Sealed<'_>) -> Option<T>) -> Lookup<T> {
         let bytes = self.read(name)?;
         let content =
             bytes.as_deref().map_or(Err(Defect::Missing), |it| log_file::unseal(name, it));
@@ -148,7 +144,7 @@ impl Store {
     }
 
     /// Reads an index as it is stored.
-    pub(crate) fn stored_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    pub(crate) fn stored_index(&self, timeline: &str) -> Lookup<Index> {
         self.parse(&index_name(timeline), |content| match content {
             Sealed::Clear(bytes) => Index::parse(timeline, bytes),
             Sealed::Encrypted(..) => None,
@@ -156,15 +152,11 @@ impl Store {
     }
 
     /// Reads an index, and adds the files that were written after it.
-    pub(crate) fn index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    pub(crate) fn index(&self, timeline: &str) -> Lookup<Index> {
         self.index_among(timeline, &self.listing()?)
     }
 
-    pub(super) fn index_among(
-        &self,
-        timeline: &str,
-        files: &Listing,
-    ) -> Result<Found<Index>, ArchiveError> {
+    pub(super) fn index_among(&self, timeline: &str, files: &Listing) -> Lookup<Index> {
         let mut index = self.probed_index(timeline)?;
         index.iter_mut().try_for_each(|index| files.extend(index, self))?;
         Ok(index)
@@ -172,17 +164,16 @@ impl Store {
 
     /// Lists the archive's files, if the target allows that.
     pub(crate) fn listing(&self) -> Result<Listing, ArchiveError> {
-        let mut names = Vec::new();
+        let mut listing = Listing::default();
         for folder in [self.path(""), versions::folder(&*self.place)] {
             let files = match self.place.list(&folder) {
                 Err(error @ PlaceError::Temporary(_)) => return Err(error.into()),
                 files => files.ok().flatten().unwrap_or_default(),
             };
-            names.extend(
-                files.iter().filter_map(|it| it.name.strip_prefix(&folder)).map(str::to_owned),
-            );
+            let names = files.iter().filter_map(|it| it.name.strip_prefix(&folder));
+            names.for_each(|name| listing.add(name));
         }
-        Ok(Listing::of(names.into_iter()))
+        Ok(listing)
     }
 
     /// Whether the target shows for sure that the archive has no index. A bare mount point has no
@@ -201,7 +192,7 @@ impl Store {
     }
 
     /// Finds the newest pieces by trying their names. That works at every target.
-    fn probed_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    fn probed_index(&self, timeline: &str) -> Lookup<Index> {
         let mut index = self.stored_index(timeline)?;
         for _ in 0..INDEX_ATTEMPTS {
             let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
@@ -234,11 +225,7 @@ impl Store {
 
     /// Reads the log file at this position. It has at least one entry. For a piece that has been
     /// merged since the index was read, it returns the entries around it too.
-    pub(crate) fn entries(
-        &self,
-        index: &Index,
-        position: usize,
-    ) -> Result<Found<Vec<Entry>>, ArchiveError> {
+    pub(crate) fn entries(&self, index: &Index, position: usize) -> Lookup<Vec<Entry>> {
         let (run, number) = index.find(position).expect("callers count the files");
         let found = self.entries_in(&run.file(number))?;
         if let Err(Flaw::File(_, Defect::Missing)) = found
@@ -249,32 +236,25 @@ impl Store {
         Ok(found)
     }
 
-    fn entries_in(&self, name: &str) -> Result<Found<Vec<Entry>>, ArchiveError> {
+    fn entries_in(&self, name: &str) -> Lookup<Vec<Entry>> {
         let mut locked = None;
         let entries = self.parse(name, |content| match content {
             Sealed::Clear(packed) => log_file::entries(packed),
-            Sealed::Encrypted(_, bytes) => match self.keys.identities.open(bytes) {
-                Ok(packed) => log_file::entries(packed),
-                Err(why) => {
-                    locked = Some(why);
-                    None
-                }
-            },
+            Sealed::Encrypted(_, bytes) => {
+                let packed = self.keys.identities.open(bytes).map_err(|why| locked = Some(why));
+                log_file::entries(packed.ok()?)
+            }
         })?;
         match locked {
             Some(why @ (OpenError::NoIdentity | OpenError::WrongIdentity)) => {
-                Err(ArchiveError::Usage(format!("{} {why}", self.path(name))))
+                Err(ArchiveError::Locked(format!("{} {why}", self.path(name))))
             }
             _ => Ok(entries),
         }
     }
 
     /// Describes the log file at this position. That needs no key.
-    pub(crate) fn summary(
-        &self,
-        index: &Index,
-        position: usize,
-    ) -> Result<Found<Summary>, ArchiveError> {
+    pub(crate) fn summary(&self, index: &Index, position: usize) -> Lookup<Summary> {
         let name = index.file(position).expect("callers count the files");
         self.parse(&name, |content| match content {
             Sealed::Encrypted(summary, _) => Some(summary),
@@ -296,15 +276,14 @@ impl Store {
         let Some(recipients) = &self.keys.recipients else {
             return self.put(name, &Sealed::Clear(packed));
         };
-        let mut bytes = Vec::new();
-        recipients.encrypt(packed).and_then(|mut it| it.read_to_end(&mut bytes)).map_err(local)?;
+        let bytes = streams::start(recipients.encrypt(packed)?, u64::MAX)?;
         self.put(name, &Sealed::Encrypted(summary.clone(), &bytes))
     }
 
     /// Stores a detached body, encrypted if there are recipients.
     pub(crate) fn put_body(&self, path: &str, mut packed: impl Read) -> Result<(), ArchiveError> {
         match &self.keys.recipients {
-            Some(recipients) => self.upload(path, &mut recipients.encrypt(packed).map_err(local)?),
+            Some(recipients) => self.upload(path, &mut recipients.encrypt(packed)?),
             None => self.upload(path, &mut packed),
         }
     }
@@ -347,16 +326,15 @@ fn index_name(timeline: &str) -> String {
     format!("{timeline}.index")
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn local(error: io::Error) -> ArchiveError {
-    ArchiveError::Local(error.to_string())
+impl From<io::Error> for ArchiveError {
+    fn from(error: io::Error) -> Self {
+        Self::Local(error.to_string())
+    }
 }
 
 impl ArchiveError {
-    /// Whether a file is encrypted and no identity opens it. The released enum has no such variant.
     pub(crate) fn is_locked(&self) -> bool {
-        let ends = [OpenError::NoIdentity, OpenError::WrongIdentity].map(|why| why.to_string());
-        matches!(self, Self::Usage(text) if ends.iter().any(|end| text.ends_with(end)))
+        matches!(self, Self::Locked(_))
     }
 }
 
@@ -368,9 +346,10 @@ impl From<PlaceError> for ArchiveError {
 
 impl Flaw {
     /// Whether a proof has failed because this copy is damaged. An index stores only the sentence.
-    pub(crate) fn blames(sentence: &str, copy: &str) -> bool {
-        sentence
-            .starts_with(&Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string())
+    pub(crate) fn is_blamed(index: &Index, copy: &str) -> bool {
+        let start = Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string();
+        let mut bases = index.bases.iter();
+        bases.any(|it| matches!(&it.proof, Proof::Failed(why) if why.starts_with(&start)))
     }
 
     /// The error for a caller that cannot do without the missing part.
@@ -379,8 +358,90 @@ impl Flaw {
     }
 }
 
-impl From<ArchiveError> for String {
-    fn from(error: ArchiveError) -> Self {
-        error.to_string()
+/// The files in the folder of an archive. It is empty if the target cannot be listed.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// The numbers of the files of each run.
+    runs: BTreeMap<String, BTreeSet<u32>>,
+    /// The timelines that have an index.
+    pub(super) timelines: BTreeSet<String>,
+}
+
+impl Listing {
+    /// The `name` has no folder.
+    fn add(&mut self, name: &str) {
+        if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
+            self.timelines.insert(timeline.to_owned());
+        } else if let Some((run, number)) = name.rsplit_once('-').filter(|_| is_name(name))
+            && let Ok(number) = number.parse()
+        {
+            self.runs.entry(run.to_owned()).or_default().insert(number);
+        }
     }
+
+    /// Whether it shows that a file is missing.
+    pub(super) fn lacks(&self, run: &Run, number: u32) -> bool {
+        !self.timelines.is_empty()
+            && !self.runs.get(&run.name).is_some_and(|it| it.contains(&number))
+    }
+
+    /// Adds the later files of the last run, and then the later runs of the timeline.
+    pub(super) fn extend(&self, index: &mut Index, store: &Store) -> Result<(), ArchiveError> {
+        let Some(last) = index.runs.last().map(|run| run.name.clone()) else { return Ok(()) };
+        self.extend_run(index, store)?;
+        let first = |run: &str| run.split('-').next().and_then(|it| it.parse::<u64>().ok());
+        let names = self.runs.keys().map(|name| name.strip_suffix(MERGED).unwrap_or(name));
+        for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
+            let is_known = |run: &Run| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
+            // Up to 0.3.0, the name of a run did not tell its timeline.
+            let may_be_own = !index.has_named(&last) && self.timelines.len() == 1;
+            if index.runs.iter().any(is_known) || !(index.has_named(name) || may_be_own) {
+                continue;
+            }
+            let (end, mut longer) = (last_entry(index, store)?, index.clone());
+            longer.runs.push(Run { name: name.to_owned(), files: 0..0 });
+            self.extend_run(&mut longer, store)?;
+            // The late files of a deposed leader add nothing.
+            let fits = index.has_named(name) || first(name) <= Some(end + 1);
+            if fits && last_entry(&longer, store)? > end {
+                *index = longer;
+            }
+        }
+        Ok(())
+    }
+
+    fn extend_run(&self, index: &mut Index, store: &Store) -> Result<(), ArchiveError> {
+        let last = |name: &str| self.runs.get(name).and_then(BTreeSet::last).copied();
+        let run = index.runs.last().expect("the caller has seen it");
+        let (piece, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
+        let group = |index: &Index| index.runs.last().map(|run| run.files.start / PIECES_MAX);
+        // A stray number must not make a run of millions of files.
+        let reach = group(index).unwrap_or(0).saturating_add(u16::MAX.into());
+        let newest = piece.map(|piece| piece / PIECES_MAX).max(merged).filter(|it| *it < reach);
+        while group(index) < newest {
+            index.merge_pieces();
+        }
+        if let Some((run, piece)) = index.runs.last_mut().zip(piece).filter(|_| newest.is_some()) {
+            run.files.end = run.files.end.max(piece.saturating_add(1));
+        }
+        if merged == group(index) {
+            // After a merge that failed, the pieces go further than their merged file.
+            let mut whole = index.clone();
+            whole.merge_pieces();
+            if last_entry(&whole, store)? >= last_entry(index, store)? {
+                *index = whole;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The last entry in the last file that can be read.
+fn last_entry(index: &Index, store: &Store) -> Result<u64, ArchiveError> {
+    for position in (0..index.file_count()).rev() {
+        if let Ok(file) = store.summary(index, position)? {
+            return Ok(file.last);
+        }
+    }
+    Ok(index.expired)
 }

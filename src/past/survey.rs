@@ -63,12 +63,8 @@ impl Survey {
             }
             for archive in &mut archives {
                 // Without these, the log leads to the same states or refuses.
-                add_later_copies(
-                    &mut archive.index,
-                    copies.iter().map(|it| &it.copy),
-                    &archive.store,
-                )
-                .ok();
+                let entries = copies.iter().map(|it| &it.copy);
+                add_later_copies(&mut archive.index, entries, &archive.store).ok();
                 let mut own = copies.iter().filter(|it| it.timeline() == Some(archive.timeline()));
                 let mut end = archive.end(target);
                 end.copy.is_left = own.clone().any(|it| it.copy.is_left);
@@ -109,9 +105,9 @@ impl Survey {
         let (own, mut origin) = (History::named(name, &self.states), Lineage::default());
         let is_newest = matches!(&plan::unbeaten(&self.states)[..], [only] if only.name() == name);
         let others = if is_named || is_newest { History::all(&self.states) } else { Vec::new() };
-        if let Some(later) = own
-            .as_ref()
-            .and_then(|own| others.iter().find(|it| it.head() != own.head() && it.outranks(own)))
+        if let Some(own) = &own
+            && let Some(later) =
+                others.iter().find(|it| it.head() != own.head() && it.outranks(own))
         {
             log::warn!(
                 "the history {} has taken the place of {name}, and its writes are left out. To get \

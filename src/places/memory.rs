@@ -2,10 +2,9 @@
 //!
 //! Without them, an unmounted disk or a briefly unreadable catalogue would look like a new target.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::{fs, io};
 
 use serde_json::{Map, Value, json};
 
@@ -47,7 +46,7 @@ impl Fact {
 
 /// The stored facts about one target.
 pub(crate) struct Memory {
-    file: PathBuf,
+    pub(super) file: PathBuf,
     place: String,
     known: Map<String, Value>,
 }
@@ -58,11 +57,6 @@ impl Memory {
         let mut memory = Self { file: folder.join(FILE_NAME), place, known: Map::new() };
         memory.known = memory.read().remove(&memory.place).map(facts).unwrap_or_default();
         memory
-    }
-
-    /// The file's path, for messages that tell the operator to remove it.
-    pub(crate) fn file(&self) -> &Path {
-        &self.file
     }
 
     pub(crate) fn get(&self, fact: Fact) -> Option<&str> {
@@ -86,18 +80,10 @@ impl Memory {
 
     fn read(&self) -> Map<String, Value> {
         let read = fs::read(&self.file).and_then(|text| Ok(serde_json::from_slice(&text)?));
-        match read {
-            Ok(all) => facts(all),
-            Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound {
-                    log::warn!(
-                        "{} cannot be read and will be recreated: {error}",
-                        self.file.display()
-                    );
-                }
-                Map::new()
-            }
+        if let Some(error) = read.as_ref().err().filter(|it| it.kind() != io::ErrorKind::NotFound) {
+            log::warn!("{} cannot be read and will be recreated: {error}", self.file.display());
         }
+        facts(read.unwrap_or_default())
     }
 }
 
@@ -118,7 +104,7 @@ mod tests {
         assert_eq!(memory("a").get(Fact::Mount), Some("/mnt"));
         assert_eq!(memory("a").get(Fact::ReadableCatalogue), None);
         assert_eq!(memory("b").get(Fact::Mount), None);
-        fs::write(memory("a").file(), "{\"a\": [").unwrap();
+        fs::write(memory("a").file, "{\"a\": [").unwrap();
         assert_eq!(memory("a").get(Fact::Mount), None);
         memory("a").note(Fact::Mount, "/media");
         assert_eq!(memory("a").get(Fact::Mount), Some("/media"));

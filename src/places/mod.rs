@@ -4,8 +4,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `place`, `error` | the interface; its errors |
-//! | `address` | the settings of a place |
+//! | `place` | the interface; its errors |
 //! | `versions` | lists at a place where no file may be replaced |
 //! | `folder` | a folder on a local or network disk |
 //! | `command` | an operator's commands, and running them |
@@ -13,10 +12,8 @@
 //! | `memory` | facts about a place that survive restarts |
 //! | `throttle` | counting, hashing and pacing a stream |
 
-mod address;
 mod bucket;
 pub(crate) mod command;
-mod error;
 mod folder;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -27,35 +24,60 @@ mod s3;
 pub(crate) mod throttle;
 pub(crate) mod versions;
 
-pub(crate) use address::Address;
-pub(crate) use bucket::SILENCE_MAX;
-pub(crate) use error::{PlaceError, optional};
+pub(crate) use bucket::{PART_BYTES, SILENCE_MAX};
 #[cfg(test)]
 pub(crate) use place::Metadata;
 pub(crate) use place::{
-    CATALOGUE, Content, Guarded, LOG, Listed, MayReplace, Place, PlaceKind, Purpose, Put, Reader,
+    CATALOGUE, Content, Guarded, LOG, Listed, MayReplace, Place, PlaceError, PlaceKind, Purpose,
+    Put, Reader, optional,
 };
 pub use place::{Copy, Seen};
 
+use self::versions::Versioned;
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 
-/// Builds the place that the fields `type` and `sub` name, without connecting to it.
-pub(crate) fn open(
-    kind: &str,
-    sub: Fields,
-    purpose: Purpose,
-    stop: &Stop,
-) -> Result<Box<dyn Place>, ConfigError> {
-    Ok(match kind {
-        "file" => Box::new(folder::Folder::new(sub, purpose, stop)?),
-        "exec" => Box::new(command::Commands::new(sub, purpose, stop)?),
-        "s3" => Box::new(s3::Client::new(sub, &purpose, stop)?),
-        "gcs" => Box::new(gcs::Client::new(sub, &purpose, stop)?),
-        _ => {
-            return Err(ConfigError::Rule(format!(
-                "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
-            )));
-        }
-    })
+/// Each thread opens a place for itself, so that it has connections of its own.
+#[derive(Clone)]
+pub(crate) struct Address {
+    /// The fields `type` and `sub` of a configuration.
+    pub(crate) kind: String,
+    pub(crate) sub: Fields,
+    /// Whether no file may be replaced or removed.
+    pub(crate) is_append_only: bool,
+    /// Hides the versions of lists that arrived after this time, in milliseconds since 1970.
+    pub(crate) as_of: Option<i64>,
+}
+
+impl Address {
+    pub(crate) fn new(kind: &str, sub: Fields) -> Self {
+        Self { kind: kind.to_owned(), sub, is_append_only: false, as_of: None }
+    }
+
+    /// Takes the fields `type` and `sub`.
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
+        Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
+    }
+
+    /// Builds the place, without connecting to it.
+    pub(crate) fn open(&self, why: Purpose, stop: &Stop) -> Result<Box<dyn Place>, ConfigError> {
+        let sub = self.sub.clone();
+        let place: Box<dyn Place> = match self.kind.as_str() {
+            "file" => Box::new(folder::Folder::new(sub, why, stop)?),
+            "exec" => Box::new(command::Commands::new(sub, why, stop)?),
+            "s3" => Box::new(s3::Client::new(sub, &why, stop)?),
+            "gcs" => Box::new(gcs::Client::new(sub, &why, stop)?),
+            kind => {
+                return Err(ConfigError::Rule(format!(
+                    "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
+                )));
+            }
+        };
+        Ok(Box::new(Versioned::new(place, self.is_append_only, self.as_of)))
+    }
+
+    /// Whether the place has a way to list its files.
+    pub(crate) fn can_list(&self) -> bool {
+        self.kind != "exec" || self.sub.peek("list").is_some()
+    }
 }

@@ -1,10 +1,8 @@
-//! The interface of all places.
+//! The interface of all places, and its errors.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Duration;
-
-use super::error::PlaceError;
 
 /// Appended to the configured name of copies to form the name of their catalogue.
 pub(crate) const CATALOGUE: &str = ".catalogue.json";
@@ -38,11 +36,6 @@ pub(crate) trait Place: Send + Sync {
         None
     }
 
-    /// The memory that an upload holds at once.
-    fn part_bytes(&self) -> u64 {
-        0
-    }
-
     /// Creates and checks the place at startup. A service that is down must not delay it.
     fn probe(&self) -> Result<(), PlaceError> {
         Ok(())
@@ -70,9 +63,7 @@ pub(crate) trait Place: Send + Sync {
 
     /// Reads a small file whole, as for a catalogue.
     fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
-        let mut bytes = Vec::new();
-        self.get(name)?.read_to_end(&mut bytes)?;
-        Ok(bytes)
+        Ok(crate::streams::start(self.get(name)?, u64::MAX)?)
     }
 
     /// Lists the files whose names begin with `prefix` and have no `/` behind it, in any order.
@@ -166,6 +157,17 @@ pub(crate) enum Content<'a> {
     Appended,
 }
 
+impl<'a> Content<'a> {
+    /// What the name must still hold when the file takes it.
+    pub(super) fn seen(self) -> &'a Seen {
+        match self {
+            Self::Copy(_, seen) => seen,
+            Self::Appended => &Seen::Absent,
+            Self::Catalogue | Self::Log => &Seen::Unknown,
+        }
+    }
+}
+
 /// Describes a copy to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
@@ -207,5 +209,43 @@ impl Read for Guarded<'_> {
             (self.may_replace)().map_err(io::Error::other)?;
         }
         Ok(count)
+    }
+}
+
+/// Why an operation at a place has failed.
+///
+/// Each variant holds a sentence for the log and `/status`, without a final period. It names the
+/// operation, its object and the remote error, and never contains a password or key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PlaceError {
+    /// The place answers, and has no such file.
+    #[error("{0}")]
+    Missing(String),
+    /// The credentials do not allow it. The file may or may not exist.
+    #[error("{0}")]
+    Denied(String),
+    /// The condition of a write no longer holds. Look again before the next attempt.
+    #[error("{0}")]
+    Changed(String),
+    /// A later attempt may succeed. A bucket has already used up its quick retries.
+    #[error("{0}")]
+    Temporary(String),
+    /// The same attempt would fail again.
+    #[error("{0}")]
+    Final(String),
+}
+
+/// Never `Missing`: a file that is not found may be on a disk that is not mounted.
+impl From<io::Error> for PlaceError {
+    fn from(error: io::Error) -> Self {
+        Self::Temporary(error.to_string())
+    }
+}
+
+/// Turns a missing file into `None`.
+pub(crate) fn optional<T>(result: Result<T, PlaceError>) -> Result<Option<T>, PlaceError> {
+    match result {
+        Err(PlaceError::Missing(_)) => Ok(None),
+        result => result.map(Some),
     }
 }

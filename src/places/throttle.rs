@@ -1,13 +1,13 @@
-//! Counts, hashes and rate-limits an upload stream, and aborts it on shutdown.
+//! Counts, hashes and rate-limits a stream, and aborts it on shutdown.
 
-use std::fs::File;
-use std::io::{self, Read, Seek as _};
+use std::io::{self, BufReader, Read};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
 use crate::hex;
+use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
 /// Maximum interval between checks for shutdown.
@@ -21,6 +21,8 @@ pub(crate) struct Metered<R> {
     stop: Stop,
     /// Limit in bytes per second.
     rate: Option<u64>,
+    /// Counts the bytes as they pass.
+    pub(crate) counter: Option<Stat>,
     began: Instant,
     bytes: u64,
     digest: Sha256,
@@ -30,7 +32,13 @@ pub(crate) struct Metered<R> {
 impl<R: Read> Metered<R> {
     pub(crate) fn new(source: R, rate: Option<u64>, stop: Stop) -> Self {
         let (began, digest) = (Instant::now(), Sha256::new());
-        Self { source, stop, rate, began, bytes: 0, digest, is_over: false }
+        Self { source, stop, rate, counter: None, began, bytes: 0, digest, is_over: false }
+    }
+
+    /// Reads the rest, and returns the SHA-256 of all.
+    pub(crate) fn drain(mut self) -> io::Result<String> {
+        io::copy(&mut BufReader::with_capacity(READ_BYTES, &mut self), &mut io::sink())?;
+        Ok(self.finish()?.1)
     }
 
     /// Returns the byte count and SHA-256. Fails if the stream was not read to its end.
@@ -44,11 +52,9 @@ impl<R: Read> Metered<R> {
     /// Sleeps as long as the stream is ahead of its rate.
     fn keep_pace(&self) -> io::Result<()> {
         loop {
-            if self.stop.is_set() {
-                return Err(io::Error::other("the node is stopping"));
-            }
+            self.stop.check()?;
             let Some(rate) = self.rate else { return Ok(()) };
-            let due = Duration::from_secs_f64(to_float(self.bytes) / to_float(rate));
+            let due = Duration::from_secs_f64(self.bytes as f64 / rate as f64);
             let ahead = due.saturating_sub(self.began.elapsed());
             if ahead.is_zero() {
                 return Ok(());
@@ -67,32 +73,15 @@ impl<R: Read> Read for Metered<R> {
         let count = self.source.read(&mut buffer[..length])?;
         self.digest.update(&buffer[..count]);
         self.bytes += count as u64;
+        self.counter.into_iter().for_each(|counter| stats::add(counter, count as u64));
         self.is_over = count == 0 && !buffer.is_empty();
         Ok(count)
     }
 }
 
-/// Computes the file's SHA-256 and rewinds it.
-pub(crate) fn digest(file: &mut File, stop: &Stop) -> io::Result<String> {
-    let mut digest = Sha256::new();
-    let mut buffer = vec![0; READ_BYTES];
-    loop {
-        let count = file.read(&mut buffer)?;
-        if count == 0 {
-            break;
-        }
-        if stop.is_set() {
-            return Err(io::Error::other("the node is stopping"));
-        }
-        digest.update(&buffer[..count]);
-    }
-    file.rewind()?;
-    Ok(hex::encode(&digest.finalize()))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "for a pace, and far below 2^53")]
-fn to_float(bytes: u64) -> f64 {
-    bytes as f64
+/// Computes the SHA-256 of a stream.
+pub(crate) fn digest(source: &mut dyn Read, stop: &Stop) -> io::Result<String> {
+    Metered::new(source, None, stop.clone()).drain()
 }
 
 #[cfg(test)]

@@ -14,9 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::error::PlaceError;
 use super::place::{
-    CATALOGUE, Content, LOG, Listed, Metadata, Place, PlaceKind, Put, Reader, VERSIONS,
+    CATALOGUE, Content, LOG, Listed, Metadata, Place, PlaceError, PlaceKind, Put, Reader, VERSIONS,
 };
 
 pub(super) struct Versioned {
@@ -157,10 +156,6 @@ impl Place for Versioned {
 
     fn free_bytes(&self) -> Option<u64> {
         self.place.free_bytes()
-    }
-
-    fn part_bytes(&self) -> u64 {
-        self.place.part_bytes()
     }
 
     fn probe(&self) -> Result<(), PlaceError> {

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use self::raft_db::Effect;
 use crate::backup::Restore;
-use crate::config::Config;
+use crate::config::{self, Config};
 use crate::db::{load, mark};
 use crate::extensions;
 use crate::storage::durable;
@@ -137,27 +137,14 @@ pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
 #[must_use]
 pub fn adopt(arguments: &[OsString]) -> (u8, String) {
     let directory = match arguments {
-        [word] if matches!(word.to_str(), Some("-h" | "-help" | "--help")) => {
-            return (0, USAGE.to_owned());
-        }
-        [word] if !word.is_empty() && !word.as_encoded_bytes().starts_with(b"-") => Path::new(word),
+        [word] if config::is_help(word) => return (0, USAGE.to_owned()),
+        [word] if config::is_path(word) => Path::new(word),
         _ => return (2, USAGE.to_owned()),
     };
-    match take_over(directory) {
-        Ok(copy) => (if copy.doubts.is_empty() { 0 } else { DOUBTFUL }, report(directory, &copy)),
-        Err(error) => (1, format!("{error}\n")),
-    }
+    take_over(directory).unwrap_or_else(|error| (1, format!("{error}\n")))
 }
 
-/// What is known about an adopted database.
-struct Adopted {
-    bytes: u64,
-    /// Why it may lack writes.
-    doubts: Vec<String>,
-    warnings: Vec<String>,
-}
-
-fn take_over(directory: &Path) -> Result<Adopted, AdoptError> {
+fn take_over(directory: &Path) -> Result<(u8, String), AdoptError> {
     let log = lock_log(directory)?;
     let _lock = DirectoryLock::take(directory)?;
     if is_used(directory) {
@@ -179,7 +166,7 @@ fn take_over(directory: &Path) -> Result<Adopted, AdoptError> {
     adopted
 }
 
-fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<Adopted, AdoptError> {
+fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), AdoptError> {
     let copy_file = |name: &str| {
         let (from, to) = (directory.join(name), scratch.join(name));
         let mut source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
@@ -208,11 +195,10 @@ fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<Adopted, AdoptEr
         return Err(AdoptError::Behind(directory.to_owned()));
     }
     Restore::adopt(directory, &database, &state_of_log(directory)?.unwrap_or_default())?;
-    let doubts = own_doubt(had_wal, is_snapshot, effect)
-        .map(|why| format!("{why}. To be sure, {WAY_OUT}."))
-        .into_iter()
-        .chain(cluster_doubt(snapshot));
-    Ok(Adopted { bytes, doubts: doubts.collect(), warnings })
+    let doubt = own_doubt(had_wal, is_snapshot, effect);
+    let mut doubts = Vec::from_iter(doubt.map(|why| format!("{why}. To be sure, {WAY_OUT}.")));
+    doubts.extend(cluster_doubt(snapshot));
+    Ok((if doubts.is_empty() { 0 } else { DOUBTFUL }, report(directory, bytes, &warnings, &doubts)))
 }
 
 /// Whether `database` has the checksum that rqlite noted: CRC-32C, or CRC-32 before version 10.
@@ -311,18 +297,15 @@ fn cluster_doubt(snapshot: Option<(u64, usize)>) -> Option<String> {
     }
 }
 
-fn report(directory: &Path, adopted: &Adopted) -> String {
-    let mut lines = vec![format!(
-        "A copy of rqlite's database ({} bytes) is ready in {}. rqlite's files are as they were.",
-        adopted.bytes,
+/// `doubts` say why the copy may lack writes.
+fn report(directory: &Path, bytes: u64, warnings: &[String], doubts: &[String]) -> String {
+    let mut text = format!(
+        "A copy of rqlite's database ({bytes} bytes) is ready in {}. rqlite's files are as they \
+         were.\n",
         directory.display()
-    )];
-    lines.extend(adopted.warnings.iter().map(|it| format!("The database is sound, but: {it}.")));
-    lines.extend_from_slice(&adopted.doubts);
-    lines.push(
-        "Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
-         When it is ready, let any other nodes join with empty directories."
-            .to_owned(),
     );
-    lines.join("\n") + "\n"
+    text.extend(warnings.iter().map(|it| format!("The database is sound, but: {it}.\n")));
+    text.extend(doubts.iter().map(|doubt| format!("{doubt}\n")));
+    text + "Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
+            When it is ready, let any other nodes join with empty directories.\n"
 }

@@ -5,8 +5,13 @@ use std::fmt::Display;
 /// A message that explains why the server failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct ServerError(pub(super) String);
+pub struct ServerError(pub(crate) String);
 
 pub(super) fn sentence(error: impl Display) -> ServerError {
     ServerError(error.to_string())
+}
+
+/// Says which step of the start has failed.
+pub(super) fn failed_to<E: Display>(step: impl Display) -> impl Fn(E) -> ServerError {
+    move |why| ServerError(format!("failed to {step}: {why}"))
 }

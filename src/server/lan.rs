@@ -8,7 +8,7 @@ use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::ServerError;
-use super::files::Watched;
+use super::services::Look;
 use super::setup::{self, Setup};
 use crate::config::{Address, Config, DiscoveryConfig, DiscoveryMode};
 use crate::{discovery, os, outbound};
@@ -97,18 +97,17 @@ pub(super) fn watched(
     given: &Config,
     settled: &Config,
     restart: impl Fn() + Send + Sync + 'static,
-) -> Option<Watched> {
+) -> Option<Look> {
     Setup::of(&given.folder).filter(|_| is_open(&given.raft_advertised))?;
     let (chosen, given) = (settled.raft_advertised.host.parse::<IpAddr>().ok()?, given.clone());
-    let look = move || {
+    Some(Box::new(move || {
         if if_addrs::get_if_addrs().is_ok_and(|all| all.iter().all(|one| one.ip() != chosen))
             && let Some(new) = own_address(&given)
         {
             log::warn!("this box has the address {new} in place of {chosen}: restarting");
             restart();
         }
-    };
-    Some(Watched { look: Box::new(look), read_again: Box::new(|| {}) })
+    }))
 }
 
 /// Debian gives a machine's own name the address 127.0.1.1. Listening elsewhere instead would open

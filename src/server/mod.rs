@@ -3,13 +3,11 @@
 //! This file holds no policy, only the order of startup and shutdown.
 
 mod adopt;
-mod budget;
-mod encryption;
 mod error;
-mod files;
 mod lan;
 mod nodes;
 mod parts;
+mod program;
 mod restart;
 mod restore;
 mod services;
@@ -18,7 +16,6 @@ mod setup;
 mod socket;
 mod supervisor;
 
-use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -31,47 +28,30 @@ use rustix::process::umask;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::api;
-use crate::backup;
-use crate::config::Config;
 use crate::config::extras::Extras;
-use crate::db;
-use crate::extensions;
-use crate::http;
+use crate::config::{Address, Config, Values};
 use crate::node::{Node, SessionLimits, StartError};
-use crate::os;
 use crate::tls::Doorkeeper;
-use crate::transport;
-use error::sentence;
-use files::Files;
-use nodes::{Backups, Marked, Nodes, Others};
+use crate::{api, backup, db, extensions, http, os};
+use error::{failed_to, sentence};
+use nodes::Others;
 use parts::Parts;
 use services::Services;
 use setup::{Desk, Setup};
 use socket::Socket;
-use supervisor::Supervisor;
 
+pub use crate::released::server::{run, run_with_flags};
 pub use adopt::adopt;
 pub use error::ServerError;
-pub use restart::arguments;
-pub use setup::set_up;
+pub use program::run_program;
 
 /// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
-pub fn run(config: &Config) -> Result<(), ServerError> {
-    serve(config, &extras(std::iter::empty())?, None).map(drop)
-}
-
-/// Like [`run`], and obeys the flags for which `Config` has no field. It is for `quorlited` alone.
-#[doc(hidden)]
-pub fn run_with_flags(
-    config: &Config,
-    arguments: impl Iterator<Item = OsString>,
-) -> Result<(), ServerError> {
+/// Runs a node until SIGTERM or SIGINT, and starts the program again if the node asks for that.
+pub(crate) fn serve_and_restart(config: &Config, flags: &Values) -> Result<(), ServerError> {
     let mut queued = restart::inherited().map_err(sentence)?;
-    match serve(config, &extras(arguments)?, Some(&mut queued))? {
+    match serve(config, flags, Some(&mut queued))? {
         End::Restart => Err(restart::again(&queued)),
         End::Stop if queued.is_empty() => Ok(()),
         End::Stop => Err(sentence("a signal has ended the restart: the queued writes are lost")),
@@ -80,25 +60,26 @@ pub fn run_with_flags(
 
 /// What follows the node's stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+pub(crate) enum End {
     Stop,
     /// A start has work to do: a takeover, a rejoin, or joining another cluster.
     Restart,
 }
 
-fn extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerError> {
-    let extras = Extras::from_arguments(arguments).map_err(|failure| ServerError(failure.text))?;
+fn extras(flags: &Values) -> Result<Extras, ServerError> {
+    let extras = Extras::new(flags).map_err(|failure| ServerError(failure.text))?;
     db::connection::set_recursive_triggers(extras.recursive_triggers);
     db::redact::set_keeps_parameters(extras.keeps_parameters);
     Ok(extras)
 }
 
 /// A process that may restart has `queued`: the writes that it has got, and those that it hands on.
-fn serve(
+pub(crate) fn serve(
     given: &Config,
-    extras: &Extras,
+    flags: &Values,
     queued: Option<&mut Vec<api::Waiting>>,
 ) -> Result<End, ServerError> {
+    let extras = &extras(flags)?;
     let (may_restart, mut none) = (queued.is_some(), Vec::new());
     let queued = queued.unwrap_or(&mut none);
     let mut signals = catch_signals()?;
@@ -108,10 +89,11 @@ fn serve(
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     // SQLite takes its allocator only before its first use.
-    budget::install(config, extras, &parts)?;
+    settings::install_budget(config, extras, &parts)?;
     check_sqlite();
     let limits = settings::clients(config, extras, os::raise_files_max());
-    let (listener, nodes_listener) = bind_both(config, limits.clone(), &parts)?;
+    let listener = bind(&config.http_address, limits.clone(), parts.api_tls.clone())?;
+    let nodes_listener = bind(&config.raft_address, settings::nodes(), parts.node_tls.clone())?;
     let ordered = prepare_directory(config, &parts)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
@@ -124,16 +106,17 @@ fn serve(
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
     obey_extras(&node, extras);
     if may_restart {
-        node.handle().take_orders(restart::process(config, restart.clone(), ordered));
+        node.handle().desk().take_orders(restart::process(config, restart.clone(), ordered));
     }
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
     queue.inherit(std::mem::take(queued));
-    let api = limit_connections(api, extras, limits.connections_max);
+    api.share_connections(limits.connections_max, !extras.names_connections);
+    let api = Arc::new(api);
     let socket = Socket::serve(extras, limits, parts.users.as_ref(), &api)?;
-    let desk = Desk::of(config, node.handle(), &api);
-    let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api, desk.clone())?;
+    let desk = Desk::of(config, node.handle(), &api).map(Arc::new);
+    let nodes_server = nodes::serve(nodes_listener, config, &parts, &node, &api, desk.clone())?;
     backup::prepare_log(parts.backups.as_ref(), &node.handle());
     let others = Arc::new(Others { node: node.handle(), api: Arc::clone(&api) });
     let services = Services::start(config, &mut parts, &node.handle(), &api).map_err(sentence)?;
@@ -146,27 +129,26 @@ fn serve(
     let restore = restore.map(|restore| restore.install(node.handle(), backup::Stop::default()));
     let restore = restore.transpose().map_err(sentence)?;
     announce(config);
-    let supervisor = Supervisor::report(&node.handle(), config).map_err(sentence)?;
-    let more = desk.map(Desk::watched).into_iter().chain(lan::watched(given, config, restart));
-    let files =
-        Files::watch(parts.watched().into_iter().chain(more).collect()).map_err(sentence)?;
+    let watchdog = supervisor::report(&node.handle(), config).map_err(sentence)?;
+    let looks = [parts.watched(), desk.map(Desk::watched), lan::watched(given, config, restart)];
+    let files = services::poll(looks.into_iter().flatten().collect()).map_err(sentence)?;
 
-    let mut end = wait_for_end(&mut signals, &files, &node, || may_restart && has_new_flags());
+    let mut end = wait_for_end(&mut signals, &parts, &node, || may_restart && has_new_flags());
     // systemd would end a service that says that it stops.
     if end == End::Stop {
-        supervisor.stopping();
+        supervisor::stopping(watchdog);
     }
-    files.stop();
+    services::end_polling(files);
     let restored = restore::end(restore);
     // The next leader may be stopping too, so this one completes the archive first.
     settle(backups.as_mut(), &mut signals, &mut end);
     if end == End::Stop {
         node.hand_over();
     }
-    node.handle().end_watches();
+    node.handle().changes().end();
     drop(socket);
     server.shutdown(GRACE);
-    *queued = restart::end_queue(queue, end == End::Restart);
+    *queued = queue.end(end == End::Restart);
     settle(backups.as_mut(), &mut signals, &mut end);
     drop((backups, services, healing));
     node.stop();
@@ -178,14 +160,6 @@ fn obey_extras(node: &Node, extras: &Extras) {
     node.handle().set_priority(extras.priority);
     let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
-}
-
-fn limit_connections(api: api::Api, extras: &Extras, connections_max: usize) -> Arc<api::Api> {
-    if !extras.names_connections {
-        api.spare_connections_of(connections_max);
-    }
-    api.limit_waiters_by(connections_max);
-    Arc::new(api)
 }
 
 /// Returns the configuration with its final addresses, or `None` if a signal ends the wait for them.
@@ -224,8 +198,7 @@ fn prepare_directory(
     config: &Config,
     parts: &Parts,
 ) -> Result<Option<Result<(), StartError>>, ServerError> {
-    extensions::load(&config.extensions, &config.folder)
-        .map_err(|why| ServerError(format!("failed to load extensions: {why}")))?;
+    extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))?;
     restore::check_command(config)?;
     let ordered = supervisor::patiently(|| Node::carry_out(&settings::node(config, parts, false)));
     let ordered = ordered.map_err(sentence)?;
@@ -251,21 +224,23 @@ fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup:
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
 fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut End) {
-    if let Some(backups) = backups {
-        backups.drain(&mut || {
-            let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
-            if is_signalled {
-                *end = End::Stop;
-            }
-            is_signalled
-        });
-    }
+    let Some(backups) = backups else { return };
+    let mut asked = None;
+    // The archive ends its own wait when nothing moves.
+    backups.drain(&mut || {
+        supervisor::ask_for_time(&mut asked);
+        let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
+        if is_signalled {
+            *end = End::Stop;
+        }
+        is_signalled
+    });
 }
 
 /// Blocks until SIGINT or SIGTERM, or until the node closes `signals`. Reloads files on SIGHUP.
 fn wait_for_end(
     signals: &mut Signals,
-    files: &Files,
+    parts: &Parts,
     node: &Node,
     has_new_flags: impl Fn() -> bool,
 ) -> End {
@@ -276,7 +251,7 @@ fn wait_for_end(
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");
-            files.read_again();
+            parts.read_again();
             if has_new_flags() {
                 node.hand_over();
                 return End::Restart;
@@ -290,60 +265,17 @@ fn wait_for_end(
     End::Restart
 }
 
-/// Binds the listeners for clients and for nodes.
-fn bind_both(
-    config: &Config,
-    limits: http::Limits,
-    parts: &Parts,
-) -> Result<(http::Listener, http::Listener), ServerError> {
-    let encryption = &parts.encryption;
-    let clients = bind(&config.http_address.to_string(), limits, encryption.api.as_ref())?;
-    let address = config.raft_address.to_string();
-    let nodes = bind(&address, settings::nodes(), encryption.nodes.as_ref())?;
-    Ok((clients, nodes))
-}
-
 fn bind(
-    address: &str,
+    address: &Address,
     limits: http::Limits,
-    doorkeeper: Option<&Arc<Doorkeeper>>,
+    doorkeeper: Option<Arc<Doorkeeper>>,
 ) -> Result<http::Listener, ServerError> {
-    let listener = http::Listener::bind(address, limits);
-    let listener =
-        listener.map_err(|error| ServerError(format!("failed to listen on {address}: {error}")))?;
+    let listener = http::Listener::bind(&address.to_string(), limits);
+    let listener = listener.map_err(failed_to(format!("listen on {address}")))?;
     Ok(match doorkeeper {
-        Some(doorkeeper) => listener.encrypted(Arc::clone(doorkeeper)),
+        Some(doorkeeper) => listener.encrypted(doorkeeper),
         None => listener,
     })
-}
-
-/// Starts serving other nodes: their own requests and those they forward for clients.
-fn serve_nodes(
-    listener: http::Listener,
-    config: &Config,
-    parts: &Parts,
-    node: &Node,
-    api: &Arc<api::Api>,
-    desk: Option<Arc<Desk>>,
-) -> Result<http::Server, ServerError> {
-    api.count_nodes(listener.tally());
-    let keeper = backup::Keeper::new(&config.folder);
-    let nodes = Nodes {
-        inbound: node.inbound(),
-        neighbours: node.neighbours(),
-        api: Arc::clone(api),
-        users: parts.users.clone(),
-        backups: Backups { board: parts.backup_board(), keeper },
-        outbox: node.handle().outbox(),
-        desk,
-    };
-    let neighbours = node.neighbours();
-    let admits = move |request: &http::Request<'_>| {
-        neighbours.admits(request.header(transport::SECRET_HEADER))
-    };
-    let gate = api::forward::Gate::new(Arc::clone(api), Arc::new(admits), Arc::new(nodes));
-    let marked = Marked { inner: gate, hosts: settings::hosts_of_nodes(config) };
-    listener.start("node", Arc::new(marked)).map_err(sentence)
 }
 
 /// Makes new files private to this user, and warns if others can access the data directory.

@@ -5,21 +5,24 @@
 //! set. If this node has users, a membership change also needs a permission. Adding a voter or
 //! replica needs the matching join permission. Removing one needs that permission or `remove`.
 
-use std::io::Read as _;
+use std::error::Error;
 use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::error::{ServerError, sentence};
+use super::parts::Parts;
+use super::settings;
 use super::setup::Desk;
-use crate::api;
-use crate::auth::{Credentials, Needed, Permission, Users, Verdict};
-use crate::backup;
-use crate::cdc;
-use crate::http;
-use crate::node::{self, Reach};
+use crate::api::forward::Gate;
+use crate::auth::{CLOSED, Credentials, Needed, Permission, Users, Verdict};
+use crate::config::Config;
+use crate::http::{Content, Handler, Listener, Method, Reply, Request, Server};
+use crate::node::{self, Node, Reach};
 use crate::stats::{self, Stat};
 use crate::storage::outbox::Outbox;
-use crate::transport::{self, Inbound};
+use crate::transport::{self, Inbound, SECRET_HEADER};
+use crate::{api, backup, cdc, streams};
 
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
@@ -31,21 +34,44 @@ const LEAVING_VOTER: &[Permission] = &[Permission::Join, Permission::Remove];
 const LEAVING_REPLICA: &[Permission] =
     &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica, Permission::Remove];
 
-/// The handler for all requests on the Raft address except forwarded ones.
-pub(super) struct Nodes {
-    pub(super) inbound: Arc<Inbound>,
-    pub(super) neighbours: Arc<node::Neighbours>,
-    pub(super) api: Arc<api::Api>,
-    pub(super) users: Option<Arc<Users>>,
-    pub(super) backups: Backups,
-    pub(super) outbox: Option<Arc<Outbox>>,
-    pub(super) desk: Option<Arc<Desk>>,
+/// Serves other nodes: their own requests and those they forward for clients.
+pub(super) fn serve(
+    listener: Listener,
+    config: &Config,
+    parts: &Parts,
+    node: &Node,
+    api: &Arc<api::Api>,
+    desk: Option<Arc<Desk>>,
+) -> Result<Server, ServerError> {
+    api.count_nodes(listener.tally());
+    let nodes = Nodes {
+        inbound: node.inbound(),
+        neighbours: node.neighbours(),
+        api: Arc::clone(api),
+        users: parts.users.clone(),
+        board: parts.backup_board(),
+        keeper: backup::Keeper::new(&config.folder),
+        outbox: node.handle().outbox(),
+        desk,
+    };
+    let neighbours = node.neighbours();
+    let admits = move |request: &Request<'_>| neighbours.admits(request.header(SECRET_HEADER));
+    let inner = Gate::new(Arc::clone(api), Arc::new(admits), Arc::new(nodes));
+    let marked = Marked { inner, hosts: settings::hosts_of_nodes(config) };
+    listener.start("node", Arc::new(marked)).map_err(sentence)
 }
 
-/// This node's backup status and catalogue.
-pub(super) struct Backups {
-    pub(super) board: Option<backup::Board>,
-    pub(super) keeper: backup::Keeper,
+/// The handler for all requests on the Raft address except forwarded ones.
+struct Nodes {
+    inbound: Arc<Inbound>,
+    neighbours: Arc<node::Neighbours>,
+    api: Arc<api::Api>,
+    users: Option<Arc<Users>>,
+    /// The status of backups, and their catalogue.
+    board: Option<backup::Board>,
+    keeper: backup::Keeper,
+    outbox: Option<Arc<Outbox>>,
+    desk: Option<Arc<Desk>>,
 }
 
 /// Lets the backup thread reach the other nodes.
@@ -62,7 +88,7 @@ impl backup::Peers for Others {
     }
 
     fn ask(&self, address: &str, question: &Value) -> Result<Value, String> {
-        self.api.ask_node(address, "backups", question)
+        self.api.ask(address, "backups", question).map_err(|why| why.to_string())
     }
 }
 
@@ -71,17 +97,17 @@ const OF_BROWSERS: [&str; 2] = ["Origin", "Sec-Fetch-Site"];
 
 /// Marks each response as coming from the Raft address. Also rejects browsers, because a web site
 /// could make a local browser pose as a node.
-pub(super) struct Marked<H> {
-    pub(super) inner: H,
+struct Marked {
+    inner: Gate,
     /// Allowed host names. Checked only for GET and HEAD, where browsers may not identify
     /// themselves. Other methods are exempt, because a node may be configured to join under any
     /// name.
-    pub(super) hosts: api::Hosts,
+    hosts: api::Hosts,
 }
 
-impl<H: http::Handler> http::Handler for Marked<H> {
-    fn answer(&self, request: &mut http::Request<'_>) -> http::Reply {
-        let fetches = matches!(request.method, http::Method::Get | http::Method::Head);
+impl Handler for Marked {
+    fn answer(&self, request: &mut Request<'_>) -> Reply {
+        let fetches = matches!(request.method, Method::Get | Method::Head);
         let is_browser = OF_BROWSERS.iter().any(|name| request.header(name).is_some());
         if fetches && !self.hosts.admit(request) {
             return transport::marked(text(403, api::REFUSAL_OF_HOST));
@@ -94,8 +120,8 @@ impl<H: http::Handler> http::Handler for Marked<H> {
     }
 }
 
-impl http::Handler for Nodes {
-    fn answer(&self, request: &mut http::Request<'_>) -> http::Reply {
+impl Handler for Nodes {
+    fn answer(&self, request: &mut Request<'_>) -> Reply {
         match request.path.strip_prefix("/node/").map(str::to_owned) {
             Some(name) => self.answer_question(&name, request),
             None => self.inbound.answer(request),
@@ -104,60 +130,44 @@ impl http::Handler for Nodes {
 }
 
 impl Nodes {
-    fn answer_question(&self, name: &str, request: &mut http::Request<'_>) -> http::Reply {
-        if !self.neighbours.admits(request.header(transport::SECRET_HEADER)) {
+    fn answer_question(&self, name: &str, request: &mut Request<'_>) -> Reply {
+        if !self.neighbours.admits(request.header(SECRET_HEADER)) {
             return text(403, "the secret of this cluster (-cluster-secret) does not match");
         }
-        let mut body = Vec::new();
-        let read = request.body.by_ref().take(QUESTION_BYTES_MAX + 1).read_to_end(&mut body);
-        let question = serde_json::from_slice(&body);
-        match (read, question) {
-            (Ok(count), Ok(question)) if count as u64 <= QUESTION_BYTES_MAX => {
-                count_question(name);
-                if let Some(refusal) = self.refusal(name, &question, request) {
-                    return refusal;
-                }
-                let answer = match name {
-                    "backups" => {
-                        let Backups { board, keeper } = &self.backups;
-                        Ok(backup::answer(board.as_ref(), keeper, &question))
-                    }
-                    "cdc" => cdc::answer(self.outbox.as_deref(), &question)
-                        .map_err(|error| error.to_string()),
-                    "token" if let Some(desk) = &self.desk => {
-                        desk.exchange(&question).map_err(|error| error.to_string())
-                    }
-                    "overview" => Ok(self.api.own_report()),
-                    _ => self.neighbours.answer(name, &question),
-                };
-                match answer {
-                    Ok(mut answer) => {
-                        if let (Some(all), "info") = (answer.as_object_mut(), name)
-                            && let Value::Object(more) = self.api.node_info()
-                        {
-                            all.extend(more);
-                            stats::add(Stat::InfoResponses, 1);
-                        }
-                        let headers = vec![("Content-Type", "application/json".into())];
-                        let content = http::Content::Bytes(answer.to_string().into_bytes());
-                        http::Reply { status: 200, headers, content }
-                    }
-                    Err(why) => text(409, &why),
-                }
-            }
-            _ => text(400, "the request body is too large or not JSON"),
+        let body = streams::start(&mut request.body, QUESTION_BYTES_MAX + 1).ok();
+        let body = body.filter(|body| body.len() as u64 <= QUESTION_BYTES_MAX);
+        let Some(question) = body.and_then(|body| serde_json::from_slice(&body).ok()) else {
+            return text(400, "the request body is too large or not JSON");
+        };
+        count_question(name);
+        if let Some(refusal) = self.refusal(name, &question, request) {
+            return refusal;
+        }
+        match self.answer_to(name, &question) {
+            Ok(answer) => reply(200, "application/json", answer.to_string()),
+            Err(why) => text(409, &why.to_string()),
         }
     }
-}
 
-impl Nodes {
+    fn answer_to(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
+        let mut answer = match name {
+            "backups" => backup::answer(self.board.as_ref(), &self.keeper, question),
+            "cdc" => cdc::answer(self.outbox.as_deref(), question)?,
+            "token" if let Some(desk) = &self.desk => desk.exchange(question)?,
+            "overview" => api::own_report(&self.api),
+            _ => self.neighbours.answer(name, question)?,
+        };
+        if let (Some(all), "info") = (answer.as_object_mut(), name)
+            && let Value::Object(more) = self.api.node_info()
+        {
+            all.extend(more);
+            stats::add(Stat::InfoResponses, 1);
+        }
+        Ok(answer)
+    }
+
     /// Returns an error response unless the caller is authorised for this request.
-    fn refusal(
-        &self,
-        name: &str,
-        question: &Value,
-        request: &http::Request<'_>,
-    ) -> Option<http::Reply> {
+    fn refusal(&self, name: &str, question: &Value, request: &Request<'_>) -> Option<Reply> {
         let users = self.users.as_ref()?;
         let (needed, words) = match self.neighbours.reach(name, question) {
             Reach::Nobody => return None,
@@ -167,21 +177,16 @@ impl Nodes {
             Reach::LeavingVoter => (LEAVING_VOTER, "join (or remove)"),
         };
         let caller = Credentials::read(request.headers_named("Authorization"));
-        match users.check(&caller, request.peer.ip(), Needed::OneOf(needed)) {
-            Verdict::Allowed => None,
-            Verdict::Refused => Some(text(
-                401,
-                &format!(
-                    "not authorized: this takes a user with the permission {words} in the file of \
-                     users here; -join-as names one"
-                ),
-            )),
-            Verdict::Busy(why) => Some(text(503, why)),
-            Verdict::Closed(_) => Some(text(
-                429,
-                "too many wrong passwords have come from this address: try again later",
-            )),
-        }
+        let refusal = match users.check(&caller, request.peer.ip(), Needed::OneOf(needed)) {
+            Verdict::Allowed => return None,
+            Verdict::Refused => format!(
+                "not authorized: this takes a user with the permission {words} in the file of \
+                 users here; -join-as names one"
+            ),
+            Verdict::Busy(why) => return Some(text(503, why)),
+            Verdict::Closed(_) => return Some(text(429, CLOSED)),
+        };
+        Some(text(401, &refusal))
     }
 }
 
@@ -197,8 +202,11 @@ fn count_question(question: &str) {
     stats::add(stat, 1);
 }
 
-pub(super) fn text(status: u16, text: &str) -> http::Reply {
-    let content = http::Content::Bytes(format!("{text}\n").into_bytes());
-    let headers = vec![("Content-Type", "text/plain; charset=utf-8".into())];
-    http::Reply { status, headers, content }
+pub(super) fn text(status: u16, text: &str) -> Reply {
+    reply(status, "text/plain; charset=utf-8", format!("{text}\n"))
+}
+
+fn reply(status: u16, content_type: &'static str, body: String) -> Reply {
+    let headers = vec![("Content-Type", content_type.into())];
+    Reply { status, headers, content: Content::Bytes(body.into_bytes()) }
 }

@@ -1,21 +1,28 @@
 //! Loads the files that the configuration names before startup: certificates, users, backups.
+//!
+//! Builds the TLS setup of both listeners and of outgoing connections.
 
 use std::sync::Arc;
 
-use super::encryption::{self, Encryption};
-use super::error::ServerError;
-use super::files::Watched;
+use super::error::{ServerError, failed_to, sentence};
+use super::services::Look;
 use crate::auth::{Credentials, Users};
-use crate::backup;
+use crate::backup::{Board, Configured};
 use crate::cdc;
-use crate::config::{Config, DiscoveryMode};
+use crate::config::{Config, DiscoveryMode, Tls};
 use crate::discovery::Service;
 use crate::node::JoinAs;
 use crate::otlp::Collector;
+use crate::tls::{Caller, Demands, Doorkeeper, Trust};
 
 /// The loaded files.
 pub(super) struct Parts {
-    pub(super) encryption: Arc<Encryption>,
+    /// Accepts TLS on the HTTP address.
+    pub(super) api_tls: Option<Arc<Doorkeeper>>,
+    /// Accepts TLS on the Raft address.
+    pub(super) node_tls: Option<Arc<Doorkeeper>>,
+    /// A node uses TLS to call others if its own Raft listener does.
+    pub(super) caller: Option<Arc<Caller>>,
     /// `None` disables authentication.
     pub(super) users: Option<Arc<Users>>,
     /// The client of the discovery service.
@@ -23,7 +30,7 @@ pub(super) struct Parts {
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
     /// Automatic backups, until they are started.
-    pub(super) backups: Option<backup::Configured>,
+    pub(super) backups: Option<Configured>,
     /// Change data capture, until it is started.
     pub(super) cdc: Option<cdc::Config>,
     /// The receiver of metrics, until the push is started.
@@ -32,59 +39,48 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn read(config: &Config) -> Result<Self, ServerError> {
-        let backups = backups(config)?;
-        let encryption = Arc::new(Encryption::new(config)?);
-        let users = users(config)?;
+        let backups = config.auto_backup.as_ref().map(|it| Configured::read(it, &config.folder));
+        let backups = backups.transpose().map_err(failed_to("start auto-backups"))?;
+        let api_tls = doorkeeper(&config.http_tls, false)?;
+        let node_tls = doorkeeper(&config.node_tls, true)?;
+        let caller = node_tls.as_ref().map(|_| Caller::new(trust(&config.node_tls)));
+        let caller = caller.transpose().map_err(sentence)?.map(Arc::new);
+        let users = config.users.file.as_deref().map(Users::load).transpose();
+        let users = users.map_err(failed_to("get credential store"))?.map(Arc::new);
         let join_as = join_as(config, users.as_ref())?;
         let cdc = config.cdc.as_deref().map(cdc::Config::read).transpose();
-        let cdc = cdc.map_err(|why| ServerError(format!("failed to create CDC service: {why}")))?;
-        let collector = encryption::collector(config)?;
-        let discovery = discovery(config)?;
-        Ok(Self { encryption, users, discovery, join_as, backups, cdc, collector })
+        let cdc = cdc.map_err(failed_to("create CDC service"))?;
+        let collector = collector(config)?;
+        let discovery = config.cluster.discovery.as_ref().map(|it| Service::new(it, config));
+        let discovery = discovery.transpose().map_err(failed_to("start discovery"))?;
+        Ok(Self { api_tls, node_tls, caller, users, discovery, join_as, backups, cdc, collector })
+    }
+
+    /// Follows the users file. Certificates need no polling: handshakes check for changed files.
+    pub(super) fn watched(&self) -> Option<Look> {
+        let users = self.users.clone()?;
+        Some(Box::new(move || users.reload_if_changed()))
+    }
+
+    /// Reads the users, certificates and keys again, changed or not.
+    pub(super) fn read_again(&self) {
+        self.users.iter().for_each(|users| users.read_again());
+        self.caller.iter().for_each(|caller| caller.reload());
+        self.api_tls.iter().chain(&self.node_tls).for_each(|doorkeeper| doorkeeper.reload());
     }
 
     /// Fails as a start would.
-    pub(super) fn check(mut config: Config) -> Result<(), ServerError> {
+    pub(super) fn check(mut config: Config) -> Result<Self, ServerError> {
         // That one would begin to answer on the network.
         config.cluster.discovery.take_if(|wanted| wanted.mode == DiscoveryMode::Lan);
-        Self::read(&config)?;
-        super::restore::check_command(&config)
+        let parts = Self::read(&config)?;
+        super::restore::check_command(&config).map(|()| parts)
     }
 
     /// The backup status. Available only until `backups` is taken to start them.
-    pub(super) fn backup_board(&self) -> Option<backup::Board> {
-        self.backups.as_ref().map(backup::Configured::board)
+    pub(super) fn backup_board(&self) -> Option<Board> {
+        self.backups.as_ref().map(Configured::board)
     }
-
-    /// The files to reload while the server runs.
-    pub(super) fn watched(&self) -> Vec<Watched> {
-        let encryption = Arc::clone(&self.encryption);
-        // No polling is needed: TLS handshakes check for changed files.
-        let certificates = Watched {
-            look: Box::new(|| {}),
-            read_again: Box::new(move || encryption.look_again()),
-        };
-        self.users.iter().map(watched).chain([certificates]).collect()
-    }
-}
-
-fn backups(config: &Config) -> Result<Option<backup::Configured>, ServerError> {
-    let Some(file) = &config.auto_backup else { return Ok(None) };
-    let read = backup::Configured::read(file, &config.folder);
-    read.map(Some).map_err(|why| ServerError(format!("failed to start auto-backups: {why}")))
-}
-
-fn discovery(config: &Config) -> Result<Option<Service>, ServerError> {
-    let service = config.cluster.discovery.as_ref().map(|wanted| Service::new(wanted, config));
-    service.transpose().map_err(|why| ServerError(format!("failed to start discovery: {why}")))
-}
-
-fn users(config: &Config) -> Result<Option<Arc<Users>>, ServerError> {
-    let Some(path) = &config.users.file else { return Ok(None) };
-    let loaded = Users::load(path);
-    let users =
-        loaded.map_err(|why| ServerError(format!("failed to get credential store: {why}")))?;
-    Ok(Some(Arc::new(users)))
 }
 
 /// Builds the `-join-as` credentials, and tries them once so that a mistake fails at startup.
@@ -100,10 +96,31 @@ fn join_as(config: &Config, users: Option<&Arc<Users>>) -> Result<Option<JoinAs>
     Ok(Some(JoinAs(Arc::new(header))))
 }
 
-fn watched(users: &Arc<Users>) -> Watched {
-    let (one, other) = (Arc::clone(users), Arc::clone(users));
-    Watched {
-        look: Box::new(move || one.reload_if_changed()),
-        read_again: Box::new(move || other.read_again()),
+/// Loads the files for calling the collector of metrics, if there is one.
+fn collector(config: &Config) -> Result<Option<Collector>, ServerError> {
+    let Some(otlp) = &config.otlp else { return Ok(None) };
+    let collector = Collector::new(&otlp.endpoint.to_string(), otlp.tls.as_ref().map(trust));
+    collector.map(Some).map_err(|why| ServerError(format!("cannot push metrics: {why}")))
+}
+
+fn trust(tls: &Tls) -> Trust {
+    Trust {
+        trusts_any: tls.trusts_any_server,
+        authorities: tls.authorities.clone(),
+        identity: tls.identity.clone().map(|identity| (identity.certificate, identity.key)),
+        server_name: tls.server_name.clone(),
     }
+}
+
+fn doorkeeper(tls: &Tls, warns: bool) -> Result<Option<Arc<Doorkeeper>>, ServerError> {
+    let Some(identity) = tls.identity.clone() else { return Ok(None) };
+    let demands = Demands {
+        certificate: identity.certificate,
+        key: identity.key,
+        authorities: tls.authorities.clone(),
+        verifies_callers: tls.verifies_clients,
+        common_name: tls.client_common_name.clone(),
+        warns,
+    };
+    Doorkeeper::new(demands).map(|keeper| Some(Arc::new(keeper))).map_err(sentence)
 }

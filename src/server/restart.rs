@@ -1,6 +1,5 @@
 //! Starts the program again in the same process, so that a supervisor sees no end.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -9,9 +8,10 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::parts::Parts;
 use super::setup::Setup;
-use super::{ServerError, supervisor};
-use crate::api::{QueueThread, Waiting};
-use crate::config::{Config, Failure, Parsed, remembered};
+use super::{ServerError, socket, supervisor};
+use crate::api::Waiting;
+use crate::config::extras::Extras;
+use crate::config::{self, Config, Failure, Parsed, Values, remembered};
 use crate::node::{Process, StartError};
 use crate::os;
 
@@ -22,10 +22,9 @@ const RUNNING: &str = "/proc/self/exe";
 /// because the writes come with their passwords.
 const QUEUE: &str = "quorlite-queue";
 
-/// The command line, with the flags that its data directory remembers. It is for `quorlited` alone.
-#[doc(hidden)]
-pub fn arguments() -> Result<Vec<OsString>, Failure> {
-    remembered::expand(std::env::args_os().skip(1).collect())
+/// Parses the command line, with the flags that its data directory remembers.
+pub(super) fn command_line() -> Result<(Parsed, Values), Failure> {
+    config::parse(&remembered::expand(std::env::args_os().skip(1).collect())?)
 }
 
 /// Returns a test of whether the remembered flags have changed, and allow a start.
@@ -53,31 +52,19 @@ pub(super) fn process(
     let flags =
         [("-auto-backup", config.auto_backup.is_some()), ("-cdc-config", config.cdc.is_some())];
     let lacking_flags = flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect();
-    Process {
-        restart: Box::new(stop),
-        report: supervisor::tell_status,
-        obstacle,
-        lacking_flags,
-        outcome,
-    }
+    let (restart, report) = (Box::new(stop), supervisor::tell_status);
+    Process { restart, report, obstacle, lacking_flags, outcome }
 }
 
 /// Reads the files that a start reads. The running node may have outlived a mistake in them.
 fn obstacle() -> Option<String> {
-    match arguments().and_then(Config::from_arguments) {
-        Ok(Parsed::Start(config)) => Parts::check(*config).err().map(|why| why.0),
-        Ok(_) => None,
-        Err(failure) => Some(failure.text),
-    }
-}
-
-/// Stops the queue, and returns the writes that are left for the next process.
-pub(super) fn end_queue(queue: QueueThread, restarts: bool) -> Vec<Waiting> {
-    if restarts {
-        return queue.hand_on();
-    }
-    queue.stop();
-    Vec::new()
+    let read = command_line().and_then(|(parsed, flags)| Ok((parsed, Extras::new(&flags)?)));
+    let (config, extras) = match read {
+        Ok((Parsed::Start(config), extras)) => (config, extras),
+        other => return other.err().map(|failure| failure.text),
+    };
+    let checked = Parts::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
+    checked.err().map(|why| why.0)
 }
 
 /// Returns the queued writes that the process before has handed on.

@@ -1,7 +1,6 @@
 //! Fetches the `-auto-restore` copy before the node starts.
 
 use std::fmt::Display;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
@@ -20,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(super) fn check_command(config: &Config) -> Result<(), ServerError> {
     let Some(file) = &config.auto_restore else { return Ok(()) };
     let checked = Restore::check_command(file, config.auto_backup.as_deref(), &config.folder);
-    checked.map_err(|why| ServerError(format!("failed to start auto-restore: {why}")))
+    checked.map_err(failed)
 }
 
 /// Fetches the copy if `-auto-restore` asks for one. SIGINT or SIGTERM sets `stop`, which cancels
@@ -31,8 +30,7 @@ pub(super) fn begin(
     stop: &Stop,
 ) -> Result<Option<Restore>, ServerError> {
     let joins = joins(config);
-    let (file, folder): (Option<PathBuf>, PathBuf) =
-        (config.auto_restore.clone(), config.folder.clone());
+    let (file, folder) = (config.auto_restore.clone(), config.folder.clone());
     let seen = stop.clone();
     let (send, outcome) = bounded(1);
     let work = move || drop(send.send(Restore::begin_as(joins, file.as_deref(), &folder, &seen)));
@@ -41,16 +39,14 @@ pub(super) fn begin(
         match outcome.recv_timeout(LOOK_EVERY) {
             Ok(outcome) => {
                 thread.join().map_err(|_| failed("its thread panicked"))?;
-                return outcome.map_err(|why| {
-                    match why.points_to_backups().then_some(&config.auto_restore) {
-                        Some(Some(file)) => failed(format!("{why}\n{}", past::pointer(file))),
-                        _ => failed(why),
+                return outcome.map_err(|why| match &config.auto_restore {
+                    Some(file) if why.points_to_backups() => {
+                        failed(format!("{why}\n{}", past::pointer(file)))
                     }
+                    _ => failed(why),
                 });
             }
-            Err(RecvTimeoutError::Disconnected) => {
-                return Err(failed("its thread ended"));
-            }
+            Err(RecvTimeoutError::Disconnected) => return Err(failed("its thread ended")),
             Err(RecvTimeoutError::Timeout) => {}
         }
         if signals.pending().any(|signal| signal != SIGHUP) {

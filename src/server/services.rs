@@ -1,22 +1,31 @@
 //! Starts the threads beside the node, and adds their sections to `/status`.
+//!
+//! One thread polls files with `stat` only, so an idle server writes nothing. The callbacks handle
+//! invalid files themselves.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::parts::Parts;
-use crate::api::Api;
+use crate::api::{self, Api};
 use crate::config::Config;
+use crate::extensions::{self, Members};
 use crate::node::Handle;
+use crate::os::{self, Worker};
 use crate::otlp::{Collector, Pusher};
-use crate::{cdc, db, extensions, os};
+use crate::{cdc, db};
+
+/// The polling interval.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Dropping this stops the threads.
 pub(super) struct Services {
-    _activity: os::Worker,
+    _activity: Worker,
     _cdc: Option<cdc::Thread>,
-    _extensions: Option<extensions::Members>,
+    _extensions: Option<Members>,
     /// It stops last, so that its last push counts the work of the others.
     _metrics: Option<Pusher>,
 }
@@ -32,12 +41,13 @@ impl Services {
             let status = Arc::clone(&service.status);
             api.show("disco", move || os::lock(&status).clone());
         }
+        let pushed = parts.collector.take().zip(config.otlp.as_ref().map(|otlp| otlp.interval));
         let has_extensions = !config.extensions.is_empty();
         Ok(Self {
-            _activity: api.record_activity()?,
+            _activity: api::record_activity(api)?,
             _cdc: parts.cdc.take().map(|cdc| deliver_changes(cdc, node, api)).transpose()?,
             _extensions: has_extensions.then(|| watch_extensions(config, node, api)).transpose()?,
-            _metrics: push_metrics(parts.collector.take(), config, node, api)?,
+            _metrics: pushed.map(|(to, every)| push_metrics(to, every, node, api)).transpose()?,
         })
     }
 }
@@ -52,14 +62,10 @@ fn deliver_changes(config: cdc::Config, node: &Handle, api: &Arc<Api>) -> io::Re
     Ok(thread)
 }
 
-fn watch_extensions(
-    config: &Config,
-    node: &Handle,
-    api: &Arc<Api>,
-) -> io::Result<extensions::Members> {
+fn watch_extensions(config: &Config, node: &Handle, api: &Arc<Api>) -> io::Result<Members> {
     let caller = Arc::clone(api);
-    let info = move |address: &str| caller.ask_node(address, "info", &json!({})).ok();
-    let members = extensions::Members::watch(node.clone(), info)?;
+    let info = move |address: &str| caller.ask(address, "info", &json!({})).ok();
+    let members = Members::watch(node.clone(), info)?;
     let differing = Arc::clone(&members.differing);
     let folder = config.folder.join(extensions::FOLDER).display().to_string();
     api.show("extensions", move || {
@@ -69,14 +75,31 @@ fn watch_extensions(
 }
 
 fn push_metrics(
-    collector: Option<Collector>,
-    config: &Config,
+    to: Collector,
+    every: Duration,
     node: &Handle,
     api: &Arc<Api>,
-) -> io::Result<Option<Pusher>> {
-    let (Some(collector), Some(otlp)) = (collector, &config.otlp) else { return Ok(None) };
+) -> io::Result<Pusher> {
     let (id, source) = (node.cluster().id, Arc::clone(api));
-    let pusher = Pusher::start(collector, otlp.interval, id, move || source.samples())?;
+    let pusher = Pusher::start(to, every, id, move || api::samples(&source))?;
     api.show("otlp_metrics", pusher.status());
-    Ok(Some(pusher))
+    Ok(pusher)
+}
+
+/// Looks whether something has changed, and acts on it.
+pub(super) type Look = Box<dyn Fn() + Send>;
+
+/// Starts the thread that polls.
+pub(super) fn poll(all: Vec<Look>) -> io::Result<Worker> {
+    Worker::spawn("files", Duration::MAX, move |sleeper| {
+        while sleeper.sleep(LOOK_EVERY) {
+            all.iter().for_each(|look| look());
+        }
+    })
+}
+
+pub(super) fn end_polling(mut worker: Worker) {
+    if let Some(Err(_)) = worker.stop() {
+        log::error!("the file watcher thread has panicked");
+    }
 }

@@ -1,25 +1,38 @@
 //! Derives each component's settings from the configuration.
+//!
+//! Sets the memory budget before the node opens its database.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::ServerError;
 use super::parts::Parts;
-use crate::api;
+use crate::backup::Configured;
 use crate::config::extras::Extras;
-use crate::config::{Also, Config, Secret};
-use crate::db;
-use crate::duration;
-use crate::http;
-use crate::memory;
-use crate::node;
-use crate::os;
-use crate::transport;
+use crate::config::{Also, Config, DiskLimits, Queue, Secret};
+use crate::memory::{self, Needs, Shares};
+use crate::{api, db, duration, http, node, os, transport};
+
+const MIB: u64 = 1 << 20;
+
+/// The pages in the largest cache, which is that of the write connection.
+const CACHE_PAGES: usize = 1024;
+
+/// Fewer pages would not hold the upper levels of a few tables.
+const CACHE_PAGES_MIN: usize = 32;
+
+/// The outbox's recent events, and a batch both as events and as a message.
+const CDC_BYTES: u64 = 2 * MIB;
+
+/// The archive adds entries by rewriting its last file. It then holds that file three times: the
+/// old content, the new content and the compressed result. The compressor needs memory too.
+const ARCHIVE_BYTES: u64 = 4 * MIB;
 
 pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Settings {
-    let disk = config.disk.on_disk_of(os::disk_bytes(&config.folder));
+    let DiskLimits { free_bytes_min, reserve_bytes } =
+        config.disk.on_disk_of(os::disk_bytes(&config.folder));
     node::Settings {
         directory: config.folder.clone(),
         id: config.node_id.clone(),
@@ -42,10 +55,7 @@ pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Sett
             free_bytes_min: config.backup.free_bytes_min,
         },
         scrub: node::ScrubSettings { interval: config.scrub.interval, rate: config.scrub.rate },
-        disk: node::DiskLimits {
-            free_bytes_min: disk.free_bytes_min,
-            reserve_bytes: disk.reserve_bytes,
-        },
+        disk: node::DiskLimits { free_bytes_min, reserve_bytes },
         cluster: cluster(config, parts),
     }
 }
@@ -84,12 +94,8 @@ pub(super) fn clients(config: &Config, extras: &Extras, files_max: usize) -> htt
 
 /// Limits of the listener for other nodes. They are few and known, and may share an address.
 pub(super) fn nodes() -> http::Limits {
-    let connections_max = memory::shares().node_connections();
-    http::Limits {
-        connections_max,
-        connections_per_address_max: connections_max,
-        ..http::Limits::default()
-    }
+    let (max, usual) = (memory::shares().node_connections(), http::Limits::default());
+    http::Limits { connections_max: max, connections_per_address_max: max, ..usual }
 }
 
 fn cluster(config: &Config, parts: &Parts) -> node::ClusterSettings {
@@ -117,7 +123,7 @@ fn cluster(config: &Config, parts: &Parts) -> node::ClusterSettings {
         reap_replicas_after: config.reap_replicas_after,
         connect_timeout: config.connect_timeout,
         secret: config.secret.as_ref().map(secret),
-        tls: parts.encryption.caller.clone(),
+        tls: parts.caller.clone(),
         join_as: parts.join_as.clone(),
     }
 }
@@ -132,30 +138,28 @@ fn secret(secret: &Secret) -> transport::Secret {
 }
 
 pub(super) fn api(config: &Config, parts: &Parts) -> api::Settings {
+    let Queue { capacity, batch_size, timeout, transaction } = config.queue;
+    let tls = &config.http_tls;
+    let is_guarded = config.users.file.is_some() || tls.identity.is_some();
     api::Settings {
         http_address: config.http_advertised.to_string(),
         http_bind_address: config.http_address.to_string(),
-        tls: config.http_tls.identity.as_ref().map(|identity| api::TlsShown {
+        tls: tls.identity.as_ref().map(|identity| api::TlsShown {
             certificate: identity.certificate.display().to_string(),
             key: identity.key.display().to_string(),
-            authorities: shown(config.http_tls.authorities.as_deref()),
-            verifies_clients: config.http_tls.verifies_clients,
-            common_name: config.http_tls.client_common_name.clone().unwrap_or_default(),
+            authorities: tls.authorities.clone().unwrap_or_default().display().to_string(),
+            verifies_clients: tls.verifies_clients,
+            common_name: tls.client_common_name.clone().unwrap_or_default(),
         }),
         allow_origin: config.allow_origin.clone(),
         apply_timeout: config.raft.apply.unwrap_or(Duration::MAX),
-        queue: api::QueueSettings {
-            capacity: config.queue.capacity,
-            batch_size: config.queue.batch_size,
-            timeout: config.queue.timeout,
-            transaction: config.queue.transaction,
-        },
+        queue: api::QueueSettings { capacity, batch_size, timeout, transaction },
         secret: config.cluster.secret.as_ref().map(|secret| {
             let secret = transport::Secret::new(secret.bytes());
             let value = secret.header().to_owned();
             api::forward::SecretHeader { name: transport::SECRET_HEADER, value }
         }),
-        hosts: hosts(config),
+        hosts: if is_guarded { api::Hosts::all() } else { names(config) },
         limits: api::Limits {
             body_bytes_max: config.limits.body_bytes_max,
             held_bytes_max: config.limits.held_bytes_max.unwrap_or(u64::MAX),
@@ -164,19 +168,11 @@ pub(super) fn api(config: &Config, parts: &Parts) -> api::Settings {
             write_time_max: config.limits.write_time_max,
             result_bytes_max: config.limits.result_bytes_max.unwrap_or(0),
         },
-        caller: parts.encryption.caller.clone(),
+        caller: parts.caller.clone(),
         users: parts.users.clone(),
         store: store(config),
         backups: parts.backup_board(),
     }
-}
-
-/// The host names accepted on the HTTP address.
-pub(super) fn hosts(config: &Config) -> api::Hosts {
-    if config.users.file.is_some() || config.http_tls.identity.is_some() {
-        return api::Hosts::all();
-    }
-    names(config)
 }
 
 /// The host names accepted on the Raft address.
@@ -185,12 +181,8 @@ pub(super) fn hosts_of_nodes(config: &Config) -> api::Hosts {
 }
 
 fn names(config: &Config) -> api::Hosts {
-    let own = [
-        &config.http_address,
-        &config.http_advertised,
-        &config.raft_address,
-        &config.raft_advertised,
-    ];
+    let Config { http_address, http_advertised, raft_address, raft_advertised, .. } = config;
+    let own = [http_address, http_advertised, raft_address, raft_advertised];
     let given = own.into_iter().chain(&config.cluster.join).map(|address| address.host.clone());
     let page = config.allow_origin.iter().filter_map(|origin| match origin.as_str() {
         "*" => Some("*"),
@@ -199,10 +191,6 @@ fn names(config: &Config) -> api::Hosts {
     let page = page.map(|authority| authority.split(':').next().unwrap_or_default().to_owned());
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     api::Hosts::new(given.chain(page).chain(config.allowed_hosts.iter().cloned()).chain([machine]))
-}
-
-fn shown(path: Option<&Path>) -> String {
-    path.map(|path| path.display().to_string()).unwrap_or_default()
 }
 
 /// The settings that `/status` shows, under rqlite's keys.
@@ -217,4 +205,64 @@ fn store(config: &Config) -> BTreeMap<&'static str, Value> {
         ("snapshot_threshold", json!(config.checkpoint.entries_max)),
     ]
     .into()
+}
+
+/// Installs the budget. Fails if the node cannot keep the one that was asked for.
+pub(super) fn install_budget(
+    config: &Config,
+    extras: &Extras,
+    parts: &Parts,
+) -> Result<(), ServerError> {
+    let (machine, needs) = (os::Machine::read(), needs(config, extras, parts));
+    let shares = Shares::of(&machine, needs);
+    if let Some(asked) = extras.memory_bytes_max.filter(|asked| *asked < shares.bytes_min) {
+        let least = shares.bytes_min / MIB;
+        let reason = if needs.standing_bytes + needs.block_bytes > 0 {
+            "; it needs less without passwords in argon2id (use bcrypt), a bucket, an archive or CDC"
+        } else {
+            ""
+        };
+        return Err(ServerError(format!(
+            "-memory-max is {asked} bytes, and this node needs at least {least}M{reason}"
+        )));
+    }
+    log::info!("the memory budget is {} MiB (-memory-max)", shares.bytes / MIB);
+    let bytes_max = Shares::bytes_max(&machine);
+    if shares.bytes > bytes_max {
+        log::warn!(
+            "this process may have only {} MiB, so it can be killed before it reaches its budget",
+            bytes_max / MIB
+        );
+    }
+    let (asked, kept) = (config.limits.connections_max, shares.connections);
+    if extras.names_connections && shares.is_small() && asked > kept {
+        log::warn!(
+            "the memory budget covers {kept} connections, not the {asked} of -http-max-conns: \
+             leave that flag out, or raise -memory-max"
+        );
+    }
+    os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3), &machine);
+    http::limit_threads(shares.stacks);
+    memory::install(shares);
+    db::heap::keep_temporary_files_in(&config.folder);
+    if shares.is_small() {
+        let pages = memory::scaled(CACHE_PAGES).max(CACHE_PAGES_MIN);
+        db::heap::limit_caches(i32::try_from(pages).unwrap_or(i32::MAX));
+    }
+    if db::heap::draw_from_budget().is_none() {
+        log::warn!("SQLite was in use before the node started, so its heap has no limit");
+    }
+    Ok(())
+}
+
+fn needs(config: &Config, extras: &Extras, parts: &Parts) -> Needs {
+    let backups = parts.backups.as_ref();
+    let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
+    let hash = parts.users.as_ref().map_or(0, |users| users.hash_bytes());
+    Needs {
+        bytes: extras.memory_bytes_max,
+        is_encrypted: config.http_tls.identity.is_some(),
+        standing_bytes: archive + parts.cdc.as_ref().map_or(0, |_| CDC_BYTES),
+        block_bytes: hash.max(backups.map_or(0, Configured::part_bytes)),
+    }
 }

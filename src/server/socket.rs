@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::error::{failed_to, sentence};
 use super::{GRACE, ServerError};
 use crate::api::Api;
 use crate::auth::{Credentials, Users};
@@ -19,9 +20,12 @@ pub(super) struct Socket {
     server: Option<http::Server>,
 }
 
+/// The user of clients that do not log in.
+type User = (Arc<Users>, String);
+
 struct Local {
     api: Arc<Api>,
-    user: Option<(Arc<Users>, String)>,
+    user: Option<User>,
 }
 
 impl Handler for Local {
@@ -50,14 +54,8 @@ impl Socket {
         api: &Arc<Api>,
     ) -> Result<Option<Self>, ServerError> {
         let Some(SocketFlags { path, mode, user }) = &extras.socket else { return Ok(None) };
-        let user = user.as_ref().map(|name| match users {
-            Some(users) if users.voucher(name).is_some() => Ok((Arc::clone(users), name.clone())),
-            Some(_) => Err(format!("-http-socket-user: the file of -auth has no user {name:?}")),
-            None => Err("-http-socket-user needs -auth".to_owned()),
-        });
-        let user = user.transpose().map_err(ServerError)?;
-        let failed =
-            |error| ServerError(format!("failed to listen on {}: {error}", path.display()));
+        let user = user.as_ref().map(|name| find_user(name, users)).transpose()?;
+        let failed = &failed_to(format!("listen on {}", path.display()));
         remove_stale(path).map_err(failed)?;
         // The umask keeps everybody out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;
@@ -77,11 +75,31 @@ impl Drop for Socket {
     }
 }
 
+/// Fails as a start would, but leaves the socket alone: this node may be listening there.
+pub(super) fn check(extras: &Extras, users: Option<&Arc<Users>>) -> Result<(), ServerError> {
+    let Some(SocketFlags { path, user, .. }) = &extras.socket else { return Ok(()) };
+    user.as_ref().map(|name| find_user(name, users)).transpose()?;
+    let checked = fs::metadata(path.with_file_name(".")).and_then(|_| exists(path));
+    checked.map(drop).map_err(failed_to(format!("listen on {}", path.display())))
+}
+
+fn find_user(name: &str, users: Option<&Arc<Users>>) -> Result<User, ServerError> {
+    let users = users.ok_or_else(|| sentence("-http-socket-user needs -auth"))?;
+    let unknown = || sentence(format!("-http-socket-user: the file of -auth has no user {name:?}"));
+    users.voucher(name).map(|_| (Arc::clone(users), name.to_owned())).ok_or_else(unknown)
+}
+
+/// Whether there is a socket. Fails if there is something else.
+fn exists(path: &Path) -> io::Result<bool> {
+    let Ok(found) = fs::symlink_metadata(path) else { return Ok(false) };
+    let other = || io::Error::other("it exists and is no socket: name another path");
+    if found.file_type().is_socket() { Ok(true) } else { Err(other()) }
+}
+
 /// Removes the socket of a node that was killed, and nothing else.
 fn remove_stale(path: &Path) -> io::Result<()> {
-    let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
-    if !found.file_type().is_socket() {
-        return Err(io::Error::other("it exists and is no socket: name another path"));
+    if !exists(path)? {
+        return Ok(());
     }
     match UnixStream::connect(path) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path),

@@ -1,11 +1,11 @@
-//! Sends systemd notifications: ready, watchdog and stopping.
+//! Sends systemd notifications: ready, watchdog, stopping, and the need for more time.
 //!
 //! Does nothing unless the environment names a notification socket.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -20,42 +20,44 @@ const LOOKS_PER_DEADLINE: u32 = 4;
 /// The check interval divided by this is the time that each thread has to respond.
 const WAITS_PER_LOOK: u32 = 3;
 
-/// Owns the watchdog thread, which ends when this is dropped.
-pub(super) struct Supervisor {
-    _watchdog: Option<Worker>,
+/// The time that a waiting node asks for. It covers the rest of a stop, as the unit's timeout does.
+const MORE_MICROSECONDS: u32 = 90_000_000;
+
+/// A waiting node asks again after this long.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// Reports readiness, and starts the watchdog thread if the supervisor asks for it.
+pub(super) fn report(node: &Handle, config: &Config) -> io::Result<Option<Worker>> {
+    let status = format!("serving at {}://{}", config.http_tls.scheme(), config.http_advertised);
+    tell(&[NotifyState::Ready, NotifyState::Status(&status)]);
+    node.superseded().inspect(|why| tell_status(why));
+    let (mut pulse, mut is_well) = (Pulse::of(node), true);
+    watchdog(move |every| {
+        let felt = pulse.feel(every / WAITS_PER_LOOK);
+        match felt {
+            Ok(()) => tell(&[NotifyState::Watchdog]),
+            Err(dead) if is_well => complain(dead, &status),
+            Err(_) => {}
+        }
+        is_well = felt.is_ok();
+    })
 }
 
-impl Supervisor {
-    /// Reports readiness, and starts the watchdog thread if the supervisor asks for it.
-    pub(super) fn report(node: &Handle, config: &Config) -> io::Result<Self> {
-        let address = &config.http_advertised;
-        let status = format!("serving at {}://{address}", config.http_tls.scheme());
-        tell(&[NotifyState::Ready, NotifyState::Status(&status)]);
-        node.superseded().inspect(|why| tell_status(why));
-        let Some(deadline) = sd_notify::watchdog_enabled().filter(|time| !time.is_zero()) else {
-            return Ok(Self { _watchdog: None });
-        };
-        let mut pulse = Pulse::of(node);
-        let watchdog = Worker::spawn("watchdog", Duration::ZERO, move |sleeper| {
-            let every = deadline / LOOKS_PER_DEADLINE;
-            let mut is_well = true;
-            while sleeper.sleep(every) {
-                let felt = pulse.feel(every / WAITS_PER_LOOK);
-                match felt {
-                    Ok(()) => tell(&[NotifyState::Watchdog]),
-                    Err(dead) if is_well => complain(dead, &status),
-                    Err(_) => {}
-                }
-                is_well = felt.is_ok();
-            }
-        })?;
-        Ok(Self { _watchdog: Some(watchdog) })
-    }
+/// Calls `look` at the interval that the supervisor asks for, until the result is dropped.
+fn watchdog(mut look: impl FnMut(Duration) + Send + 'static) -> io::Result<Option<Worker>> {
+    let deadline = sd_notify::watchdog_enabled().filter(|time| !time.is_zero());
+    let Some(every) = deadline.map(|time| time / LOOKS_PER_DEADLINE) else { return Ok(None) };
+    let worker = Worker::spawn("watchdog", Duration::ZERO, move |sleeper| {
+        while sleeper.sleep(every) {
+            look(every);
+        }
+    });
+    worker.map(Some)
+}
 
-    /// Reports shutdown. From then on only the supervisor's stop timeout applies.
-    pub(super) fn stopping(self) {
-        tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
-    }
+/// Reports shutdown and ends the watchdog. From then on only the supervisor's stop timeout applies.
+pub(super) fn stopping(_watchdog: Option<Worker>) {
+    tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
 }
 
 /// Sets the line that `systemctl status` shows.
@@ -63,16 +65,17 @@ pub(super) fn tell_status(line: &str) {
     tell(&[NotifyState::Status(line)]);
 }
 
+/// Puts off the supervisor's stop timeout, unless it was `asked` a moment ago.
+pub(super) fn ask_for_time(asked: &mut Option<Instant>) {
+    if asked.is_none_or(|then| then.elapsed() >= ASK_EVERY) {
+        *asked = Some(Instant::now());
+        tell(&[NotifyState::ExtendTimeoutUsec(MORE_MICROSECONDS)]);
+    }
+}
+
 /// Runs long work before the node starts. After a restart in place, the watchdog is armed already.
 pub(super) fn patiently<T>(work: impl FnOnce() -> T) -> T {
-    let deadline = sd_notify::watchdog_enabled().filter(|time| !time.is_zero());
-    let _reassuring = deadline.map(|deadline| {
-        Worker::spawn("watchdog", Duration::ZERO, move |sleeper| {
-            while sleeper.sleep(deadline / LOOKS_PER_DEADLINE) {
-                tell(&[NotifyState::Watchdog]);
-            }
-        })
-    });
+    let _reassuring = watchdog(|_| tell(&[NotifyState::Watchdog]));
     work()
 }
 

@@ -4,7 +4,7 @@
 //! its name only when it is complete and synced. The caller tracks which bodies are needed.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,9 +13,8 @@ use std::thread::JoinHandle;
 use sha2::{Digest as _, Sha256};
 
 use super::durable;
-use crate::hex;
-use crate::os;
 use crate::stats::{self, Stat};
+use crate::{hex, os};
 
 /// The buffer size for verifying a body.
 const READ_BYTES: usize = 256 << 10;
@@ -56,22 +55,13 @@ impl Bodies {
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let path = self.folder.join(format!("incoming-{number}.{}", durable::TEMPORARY));
-            match OpenOptions::new().write(true).create_new(true).open(&path) {
-                Ok(file) => {
-                    let hash = Sha256::new();
-                    return Ok(Staging {
-                        file,
-                        path,
-                        hash,
-                        bytes: 0,
-                        is_named: false,
-                        syncing: None,
-                    });
-                }
+            let file = match OpenOptions::new().write(true).create_new(true).open(&path) {
                 // Left by a crash, and not swept away yet.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(durable::at(&path, &error)),
-            }
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+                created => created.map_err(|error| durable::at(&path, &error))?,
+            };
+            let hash = Sha256::new();
+            return Ok(Staging { file, path, hash, bytes: 0, is_named: false, syncing: None });
         }
     }
 
@@ -84,19 +74,7 @@ impl Bodies {
     /// Reads a whole body and returns whether it can be read and still matches its name.
     pub fn is_whole(&self, sha256: &str) -> io::Result<bool> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
-        let hash = || -> io::Result<String> {
-            let mut file = File::open(&path)?;
-            let mut hash = Sha256::new();
-            let mut piece = vec![0; READ_BYTES];
-            loop {
-                let count = file.read(&mut piece)?;
-                if count == 0 {
-                    return Ok(hex::encode(&hash.finalize()));
-                }
-                hash.update(&piece[..count]);
-            }
-        };
-        match hash() {
+        match File::open(&path).and_then(|mut file| sha256_of(&mut file)) {
             Err(error) if durable::is_bad_block(&error) => Ok(false),
             found => found.map(|found| found == sha256).map_err(|error| durable::at(&path, &error)),
         }
@@ -143,6 +121,15 @@ impl Bodies {
     fn place_of(&self, sha256: &str) -> Option<PathBuf> {
         is_name(sha256).then(|| self.folder.join(sha256))
     }
+}
+
+/// Reads `source` to its end, and returns its SHA-256 in hexadecimal digits.
+pub(crate) fn sha256_of(source: &mut dyn Read) -> io::Result<String> {
+    let (mut hash, mut piece) = (Sha256::new(), vec![0; READ_BYTES]);
+    while let count @ 1.. = source.read(&mut piece)? {
+        hash.update(&piece[..count]);
+    }
+    Ok(hex::encode(&hash.finalize()))
 }
 
 /// Whether `name` is a hash. Names come from clients and peers, so no other may become a path.
@@ -208,9 +195,7 @@ impl Staging {
         self.is_named = true;
         Ok(Body { sha256, bytes: self.bytes, path })
     }
-}
 
-impl Staging {
     /// Syncs the body under its temporary name, so the caller owns the file even if another body
     /// has the same contents. An error removes the file. After a crash, the next start does.
     pub fn finish_apart(mut self) -> io::Result<Body> {

@@ -79,6 +79,24 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Reads a whole file. Returns `None` if it does not exist.
+pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    optional(path, fs::read(path))
+}
+
+/// Takes the result of an access to `path`. Returns `None` if it does not exist.
+pub(crate) fn optional<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(|error| at(path, &error)),
+    }
+}
+
+/// Removes a folder with all that it holds, if it exists. Syncs nothing.
+pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
+    optional(folder, fs::remove_dir_all(folder)).map(drop)
+}
+
 /// Renames a file, replacing `to`, and syncs the directory of `to` only.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to).map_err(|error| at(to, &error))?;
@@ -92,11 +110,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 
 /// Removes a file without a sync. Returns whether it existed.
 pub(crate) fn unlink(path: &Path) -> io::Result<bool> {
-    match fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(at(path, &error)),
-    }
+    Ok(optional(path, fs::remove_file(path))?.is_some())
 }
 
 /// Creates a directory with its parents, and syncs the parent of each new directory.
@@ -145,7 +159,7 @@ pub fn sync_folder_of(path: &Path) -> io::Result<()> {
 
 /// Syncs a directory's entries, but not the contents of its files.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder).and_then(|file| file.sync_all()).map_err(|error| at(folder, &error))
+    sync_file(folder)
 }
 
 /// Removes the temporary files that a crash left in a directory.

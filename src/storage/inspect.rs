@@ -134,14 +134,12 @@ impl Open {
             Err(Flaw::Blank) if !is_head && self.window.is_blank(offset)? => return Ok(None),
             Err(flaw) => (None, Some(flaw)),
         };
-        let record = match &header {
-            Some(header) => Some(self.record(header)?),
-            None => None,
-        };
+        let record = header.map(|header| self.record(&header)).transpose()?;
         let condition = self.judge(flaw)?;
         *chain = header.map(|header| header.checksum);
         self.offset = self.end_of(header.as_ref())?;
-        Ok(Some(self.piece(offset, condition, record)))
+        let bytes = self.offset.min(self.length) - offset;
+        Ok(Some(Piece { path: self.path.clone(), offset, bytes, condition, record }))
     }
 
     /// The end of the current piece. A piece without a header ends at the next valid header.
@@ -155,11 +153,6 @@ impl Open {
         Ok(found.map_or(self.length.max(1), |(at, _)| at))
     }
 
-    fn piece(&self, offset: u64, condition: Condition, record: Option<Record>) -> Piece {
-        let bytes = self.offset.min(self.length) - offset;
-        Piece { path: self.path.clone(), offset, bytes, condition, record }
-    }
-
     /// Checks the chain and the body of the current record, whose header is valid.
     fn flaw_of(&mut self, header: &Header, chain: Option<u32>) -> io::Result<Option<Flaw>> {
         if chain.is_some_and(|chain| chain != header.chain) {
@@ -169,13 +162,9 @@ impl Open {
     }
 
     fn record(&mut self, header: &Header) -> io::Result<Record> {
-        Ok(Record {
-            kind: header.kind,
-            id: header.id,
-            synced: header.synced,
-            body_bytes: header.body_bytes,
-            body: self.window.body(self.offset, header)?.ok(),
-        })
+        let Header { kind, id, synced, body_bytes, .. } = *header;
+        let body = self.window.body(self.offset, header)?.ok();
+        Ok(Record { kind, id, synced, body_bytes, body })
     }
 
     fn judge(&mut self, flaw: Option<Flaw>) -> io::Result<Condition> {

@@ -4,7 +4,7 @@
 //! process ID. The lock does not guard against another machine on a network file system.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::io::{self, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -55,14 +55,7 @@ impl DirectoryLock {
             .truncate(false)
             .open(&path)
             .map_err(at)?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => {
-                let folder = folder.to_owned();
-                return Err(LockError::Held { folder, process: holder(&mut file) });
-            }
-            Err(error) => return Err(at(error.into())),
-        }
+        lock(&mut file, FlockOperation::NonBlockingLockExclusive, folder)?;
         write_holder(&mut file).map_err(at)?;
         Ok(Self { _file: file })
     }
@@ -72,28 +65,26 @@ impl DirectoryLock {
         let path = folder.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));
         let mut file = match File::open(&path) {
-            Ok(file) => file,
             // An unused or copied directory may have no lock file. Lock the directory itself.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 File::open(folder).map_err(at)?
             }
-            Err(error) => return Err(at(error)),
+            opened => opened.map_err(at)?,
         };
-        match flock(&file, FlockOperation::NonBlockingLockShared) {
-            Ok(()) => Ok(Self { _file: file }),
-            Err(Errno::WOULDBLOCK) => {
-                let folder = folder.to_owned();
-                Err(LockError::Held { folder, process: holder(&mut file) })
-            }
-            Err(error) => Err(at(error.into())),
-        }
+        lock(&mut file, FlockOperation::NonBlockingLockShared, folder)?;
+        Ok(Self { _file: file })
     }
 }
 
+fn lock(file: &mut File, how: FlockOperation, folder: &Path) -> Result<(), LockError> {
+    flock(&*file, how).map_err(|error| match error {
+        Errno::WOULDBLOCK => LockError::Held { folder: folder.to_owned(), process: holder(file) },
+        error => LockError::Io(durable::at(&folder.join(FILE_NAME), &error.into())),
+    })
+}
+
 fn holder(file: &mut File) -> Option<u32> {
-    let mut text = String::new();
-    file.read_to_string(&mut text).ok()?;
-    text.trim().parse().ok()
+    io::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 fn write_holder(file: &mut File) -> io::Result<()> {

@@ -119,20 +119,20 @@ impl Log {
             return Ok(None);
         }
         let restored = recovery::restore(folder, checkpoint.unwrap_or(0))?;
-        let fits = checkpoint.is_none_or(|index| restored.view.start().index <= index);
+        let fits = checkpoint.is_none_or(|index| restored.view.start.index <= index);
         Ok(fits.then(|| Self::of(folder, Options::default(), restored)))
     }
 
     fn of(folder: &Path, options: Options, restored: Restored) -> (Self, Recovered) {
         let recovered = Recovered {
             hard_state: restored.hard_state.clone(),
-            start: restored.view.start(),
-            last: restored.view.last(),
-            terms: restored.view.terms().iter().copied().collect(),
+            start: restored.view.start,
+            last: restored.view.last,
+            terms: restored.view.terms.iter().copied().collect(),
             memberships: restored.memberships,
             cut: restored.cut,
         };
-        let segment = restored.view.segments().back().expect("a restored log has a segment");
+        let segment = restored.view.segments.back().expect("a restored log has a segment");
         let log = Self {
             folder: folder.to_owned(),
             options,
@@ -162,7 +162,7 @@ impl Log {
     /// When its index is not the one after the last, or its body exceeds `BODY_BYTES_MAX`.
     pub fn append(&mut self, entry: &Entry) {
         let offset = self.end + self.batch.bytes();
-        self.buffer_shared(Kind::Entry(entry.kind), entry.id, &entry.body);
+        self.batch.push_shared(Kind::Entry(entry.kind), entry.id, &entry.body, self.place());
         let mut view = self.reader.lock();
         view.push(entry.id, offset);
         view.keep_recent(entry.clone());
@@ -323,7 +323,7 @@ impl Log {
     fn sealed_bytes(&self, first: u64) -> u64 {
         let view = self.reader.lock();
         let numbers = first..self.segment.sequence;
-        let sealed = view.segments().iter().filter(|segment| numbers.contains(&segment.sequence));
+        let sealed = view.segments.iter().filter(|segment| numbers.contains(&segment.sequence));
         sealed.map(|segment| segment.file.metadata().map_or(0, |found| found.len())).sum()
     }
 
@@ -335,13 +335,7 @@ impl Log {
     }
 
     fn buffer(&mut self, kind: Kind, id: EntryId, body: &[u8]) {
-        let place = self.place();
-        self.batch.push(kind, id, body, place);
-    }
-
-    fn buffer_shared(&mut self, kind: Kind, id: EntryId, body: &Arc<[u8]>) {
-        let place = self.place();
-        self.batch.push_shared(kind, id, body, place);
+        self.batch.push(kind, id, body, self.place());
     }
 
     fn place(&self) -> Place {
@@ -391,7 +385,7 @@ impl Log {
     }
 
     fn adopt(&mut self, restored: Restored) {
-        let segment = restored.view.segments().back().expect("a restored log has a segment");
+        let segment = restored.view.segments.back().expect("a restored log has a segment");
         self.segment = Arc::clone(segment);
         self.end = restored.end;
         self.blank_end = restored.blank_end;

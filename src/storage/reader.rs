@@ -80,10 +80,10 @@ impl Reader {
         while !batch.is_full() {
             let span = {
                 let view = self.lock();
-                if batch.next <= view.start().index {
+                if batch.next <= view.start.index {
                     // The log may be compacted between two spans. Keep the entries read so far.
                     if batch.entries.is_empty() {
-                        return Err(ReadError::Compacted { start: view.start() });
+                        return Err(ReadError::Compacted { start: view.start });
                     }
                     break;
                 }
@@ -91,27 +91,24 @@ impl Reader {
                     batch.take_recent(recent);
                     break;
                 }
-                if batch.next > view.last().index {
+                if batch.next > view.last.index {
                     break;
                 }
                 view.span(batch.next).expect("every live entry is behind an anchor")
             };
-            if let Err(error) = batch.take_span(&span) {
-                self.note_unreadable(batch.next..=span.last);
-                return Err(error);
-            }
+            batch.take_span(&span).inspect_err(|_| self.note_unreadable(batch.next..=span.last))?;
         }
         Ok(batch.entries)
     }
 
     /// The last compacted entry.
     pub fn start(&self) -> EntryId {
-        self.lock().start()
+        self.lock().start
     }
 
     /// The last entry, synced or not; `start` when there is none.
     pub fn last(&self) -> EntryId {
-        self.lock().last()
+        self.lock().last
     }
 
     /// The term of an entry in the log, or of the last compacted entry.
@@ -127,14 +124,14 @@ impl Reader {
     /// The entries that could last not be read, while the log still holds the first of them.
     pub(crate) fn unreadable(&self) -> Option<RangeInclusive<Index>> {
         let mut view = self.lock();
-        let held = view.start().index + 1..=view.last().index;
+        let held = view.start.index + 1..=view.last.index;
         view.unreadable.take_if(|entries| !held.contains(entries.start()));
         view.unreadable.clone()
     }
 
     /// Bytes of entries in memory.
     pub fn recent_bytes(&self) -> usize {
-        self.lock().recent_bytes()
+        self.lock().recent_bytes
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, View> {
@@ -154,21 +151,22 @@ impl Batch {
         !self.entries.is_empty() && self.bytes_left == 0
     }
 
-    /// Adds an entry if it fits or is the first. Otherwise marks the batch as full.
-    fn add(&mut self, entry: Entry) {
-        let bytes = bytes_in_memory(entry.body.len());
-        if bytes > self.bytes_left && !self.entries.is_empty() {
-            self.bytes_left = 0;
-            return;
-        }
-        self.next = entry.id.index + 1;
+    /// Charges for an entry, and returns whether it fits. The first one always does.
+    fn make_room(&mut self, body_bytes: usize) -> bool {
+        let bytes = bytes_in_memory(body_bytes);
+        let fits = bytes <= self.bytes_left || self.entries.is_empty();
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        fits
+    }
+
+    fn add(&mut self, entry: Entry) {
+        self.next = entry.id.index + 1;
         self.entries.push(entry);
     }
 
     fn take_recent<'a>(&mut self, recent: impl Iterator<Item = &'a Entry>) {
         for entry in recent {
-            if self.is_full() {
+            if !self.make_room(entry.body.len()) {
                 break;
             }
             self.add(entry.clone());
@@ -190,9 +188,7 @@ impl Batch {
                     return Err(damaged(Flaw::Order));
                 }
                 if index >= self.next {
-                    let bytes = bytes_in_memory(header.body_bytes);
-                    if bytes > self.bytes_left && !self.entries.is_empty() {
-                        self.bytes_left = 0;
+                    if !self.make_room(header.body_bytes) {
                         return Ok(());
                     }
                     let body = window.body(offset, &header).map_err(io)?.map_err(damaged)?;

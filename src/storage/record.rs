@@ -133,17 +133,10 @@ impl Header {
     pub(super) fn new(kind: Kind, id: EntryId, body: &[u8], place: Place) -> Self {
         assert!(body.len() <= BODY_BYTES_MAX, "a body of {} bytes is too long", body.len());
         let body_checksum = body_checksum(body);
-        let mut header = Self {
-            kind,
-            id,
-            body_bytes: body.len(),
-            synced: place.synced,
-            chain: place.chain,
-            body_checksum,
-            checksum: 0,
-        };
+        let (Place { salt, synced, chain }, body_bytes) = (place, body.len());
+        let mut header = Self { kind, id, body_bytes, synced, chain, body_checksum, checksum: 0 };
         let bytes = header.encode();
-        header.checksum = crc32c::crc32c_append(place.salt, &bytes[..HEADER_BYTES - 4]);
+        header.checksum = crc32c::crc32c_append(salt, &bytes[..HEADER_BYTES - 4]);
         header
     }
 
@@ -227,13 +220,11 @@ pub(super) fn push(bytes: &mut Vec<u8>, header: &Header, body: &[u8]) {
 }
 
 pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    let bytes: [u8; 4] = bytes[offset..offset + 4].try_into().expect("the slice has four bytes");
-    u32::from_le_bytes(bytes)
+    u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the field is within the bytes"))
 }
 
 fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    let bytes: [u8; 8] = bytes[offset..offset + 8].try_into().expect("the slice has eight bytes");
-    u64::from_le_bytes(bytes)
+    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the field is within the bytes"))
 }
 
 #[cfg(test)]

@@ -4,14 +4,14 @@
 //! torn tail, which a power cut explains, and refuses any other damage. It changes only the end of
 //! the last segment and removes temporary files.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::durable;
 use super::record::{Flaw, Header, Kind};
-use super::segment::{self, Opening, Segment, VERSION, Window};
+use super::segment::{self, Checked, Opening, Segment, VERSION, Window};
 use super::view::{Entry, View};
 use crate::raft::{EntryId, EntryKind, HardState, Index};
 
@@ -108,7 +108,7 @@ pub(super) struct Restored {
 /// `checkpoint` is damaged.
 pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, OpenError> {
     durable::create_folder(folder)?;
-    remove_temporaries(folder)?;
+    durable::sweep(folder)?;
     // A crash may have happened between a rename and its directory sync.
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
@@ -123,41 +123,19 @@ pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, Open
             return Err(OpenError::Damaged { path, offset: 0, flaw: Flaw::Gap });
         }
         expected = sequence.checked_add(1);
-        let place = if position + 1 == count { Position::Last } else { Position::Sealed };
-        restored.replay(sequence, path, place)?;
+        restored.replay(sequence, path, position + 1 == count)?;
     }
-    let start = restored.view.start().index;
+    let start = restored.view.start.index;
     restored.memberships.retain(|entry| entry.id.index > start);
     Ok(restored)
 }
 
-fn remove_temporaries(folder: &Path) -> io::Result<()> {
-    for found in fs::read_dir(folder).map_err(|error| durable::at(folder, &error))? {
-        let path = found.map_err(|error| durable::at(folder, &error))?.path();
-        if path.extension().is_some_and(|ending| ending == durable::TEMPORARY) {
-            durable::remove(&path)?;
-        }
-    }
-    Ok(())
-}
-
-/// A segment's position in the log. Only the last one can have a torn tail.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Position {
-    Sealed,
-    Last,
-}
-
 impl Restored {
     fn begin(&mut self, folder: &Path) -> io::Result<()> {
-        let opening = Opening {
-            sequence: 1,
-            previous: EntryId::default(),
-            chain: 0,
-            hard_state: &self.hard_state,
-        };
+        let (previous, hard_state) = (EntryId::default(), &self.hard_state);
+        let opening = Opening { sequence: 1, previous, chain: 0, hard_state };
         let (segment, length, chain) = Segment::create(folder, opening)?;
-        self.view.reset(EntryId::default());
+        self.view.reset(previous);
         self.view.add_segment(Arc::new(segment));
         self.end = length;
         self.blank_end = length;
@@ -165,12 +143,7 @@ impl Restored {
         Ok(())
     }
 
-    fn replay(
-        &mut self,
-        sequence: u64,
-        path: PathBuf,
-        position: Position,
-    ) -> Result<(), OpenError> {
+    fn replay(&mut self, sequence: u64, path: PathBuf, is_last: bool) -> Result<(), OpenError> {
         let at = |error| OpenError::Io(durable::at(&path, &error));
         let damaged = |offset, flaw| OpenError::Damaged { path: path.clone(), offset, flaw };
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(at)?;
@@ -180,9 +153,9 @@ impl Restored {
         if head.version > VERSION {
             return Err(OpenError::Version { path, version: head.version });
         }
-        if self.view.segments().is_empty() {
+        if self.view.segments.is_empty() {
             self.view.reset(head.header.id);
-        } else if head.header.chain != self.chain || head.header.id != self.view.last() {
+        } else if head.header.chain != self.chain || head.header.id != self.view.last {
             return Err(damaged(0, Flaw::Chain));
         }
         let segment = Arc::new(Segment { sequence, path: path.clone(), file, salt: head.salt });
@@ -194,19 +167,20 @@ impl Restored {
         let flaw = self.walk(&mut window, head.salt).map_err(at)?;
         let is_blank = flaw == Flaw::Blank && window.is_blank(self.end).map_err(at)?;
         // The first hard state cannot be torn: it was synced before the file got its name.
-        let is_damaged = match position {
-            _ if self.end == head.header.record_bytes() => true,
-            Position::Sealed => !is_blank,
-            Position::Last if self.view.last().index < self.checkpoint => true,
-            Position::Last if is_blank => false,
-            Position::Last => {
-                flaw == Flaw::Order || window.was_synced(self.end, head.salt).map_err(at)?
-            }
+        let is_damaged = if self.end == head.header.record_bytes() {
+            true
+        } else if is_last {
+            // Only the last segment can have a torn tail.
+            let mut was_synced = || window.was_synced(self.end, head.salt).map_err(at);
+            self.view.last.index < self.checkpoint
+                || (!is_blank && (flaw == Flaw::Order || was_synced()?))
+        } else {
+            !is_blank
         };
         if is_damaged {
             return Err(damaged(self.end, flaw));
         }
-        if position == Position::Last {
+        if is_last {
             self.is_garbled = !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
             self.settle(&segment, length, is_blank).map_err(at)?;
         }
@@ -244,30 +218,21 @@ impl Restored {
     }
 
     /// Replays the record at `self.end` if it is intact and valid at this position.
-    fn take(
-        &mut self,
-        window: &mut Window<&File>,
-        header: &Header,
-    ) -> io::Result<Result<(), Flaw>> {
+    fn take(&mut self, window: &mut Window<&File>, header: &Header) -> Checked<()> {
         let id = header.id;
         if let Err(flaw) = window.check_body(self.end, header)? {
             return Ok(Err(flaw));
         }
-        let last = self.view.last().index;
+        let last = self.view.last.index;
         match header.kind {
             Kind::HardState => {
-                let body = match window.body(self.end, header)? {
-                    Ok(body) => body,
-                    Err(flaw) => return Ok(Err(flaw)),
-                };
-                let Some(hard_state) = segment::hard_state_from(id, &body) else {
-                    return Ok(Err(Flaw::Order));
-                };
-                self.hard_state = hard_state;
+                let read = |body: Arc<[u8]>| segment::hard_state_from(id, &body).ok_or(Flaw::Order);
+                let hard_state = window.body(self.end, header)?.and_then(read);
+                return Ok(hard_state.map(|found| self.hard_state = found));
             }
             Kind::Truncate if id.index <= last => {
                 self.view.truncate(id);
-                self.drop_memberships(id.index);
+                self.memberships.retain(|entry| entry.id.index <= id.index);
             }
             Kind::Compact if id.index <= last => self.view.compact(id),
             Kind::Reset => {
@@ -277,10 +242,8 @@ impl Restored {
             Kind::Entry(kind) if id.index.checked_sub(1) == Some(last) => {
                 self.view.push(id, self.end);
                 if kind == EntryKind::Membership {
-                    match window.body(self.end, header)? {
-                        Ok(body) => self.memberships.push(Entry { id, kind, body }),
-                        Err(flaw) => return Ok(Err(flaw)),
-                    }
+                    let body = window.body(self.end, header)?;
+                    return Ok(body.map(|body| self.memberships.push(Entry { id, kind, body })));
                 }
             }
             Kind::Head | Kind::Truncate | Kind::Compact | Kind::Entry(_) => {
@@ -288,9 +251,5 @@ impl Restored {
             }
         }
         Ok(Ok(()))
-    }
-
-    fn drop_memberships(&mut self, last: Index) {
-        self.memberships.retain(|entry| entry.id.index <= last);
     }
 }

@@ -37,14 +37,10 @@ impl Reserve {
     /// or that a crash left partly allocated.
     pub fn open(folder: &Path, bytes: u64) -> io::Result<Self> {
         let path = folder.join(NAME);
-        let is_held = match fs::metadata(&path) {
-            Ok(found) => {
-                let taken = found.blocks().saturating_mul(BLOCK_BYTES);
-                bytes > 0 && found.len() == bytes && taken >= bytes
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(durable::at(&path, &error)),
-        };
+        let is_held = durable::optional(&path, fs::metadata(&path))?.is_some_and(|found| {
+            let taken = found.blocks().saturating_mul(BLOCK_BYTES);
+            bytes > 0 && found.len() == bytes && taken >= bytes
+        });
         let mut reserve = Self { path, bytes, is_held };
         if !is_held {
             reserve.give_up()?;
@@ -67,16 +63,12 @@ impl Reserve {
         if self.is_held || self.bytes == 0 {
             return Ok(());
         }
-        match take_up(&self.path, self.bytes) {
-            Ok(()) => {
-                self.is_held = true;
-                Ok(())
-            }
-            Err(error) => {
-                fs::remove_file(&self.path).ok();
-                Err(durable::at(&self.path, &error))
-            }
+        if let Err(error) = take_up(&self.path, self.bytes) {
+            fs::remove_file(&self.path).ok();
+            return Err(durable::at(&self.path, &error));
         }
+        self.is_held = true;
+        Ok(())
     }
 
     /// Frees the space. It needs no sync, because `open` checks a file that a crash brings back.

@@ -20,8 +20,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use super::durable;
 use super::record::{self, Flaw, HEADER_BYTES, Header, Kind, Place};
@@ -53,6 +52,9 @@ pub(super) static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 64 << 10])
 
 /// The file name suffix of a segment.
 const ENDING: &str = ".log";
+
+/// The outer error is a failed read. The inner one is a flaw in the bytes that were read.
+pub(super) type Checked<T> = io::Result<Result<T, Flaw>>;
 
 /// An open segment. It is append-only, so reading needs no lock.
 #[derive(Debug)]
@@ -93,13 +95,10 @@ impl Segment {
         let (bytes, chain) = opening_bytes(opening, salt);
         let named = write_new(&temporary, &bytes)
             .and_then(|file| fs::rename(&temporary, &path).map(|()| file));
-        let file = match named {
-            Ok(file) => file,
-            Err(error) => {
-                fs::remove_file(&temporary).ok();
-                return Err(durable::at(&temporary, &error));
-            }
-        };
+        let file = named.map_err(|error| {
+            fs::remove_file(&temporary).ok();
+            durable::at(&temporary, &error)
+        })?;
         // Use kind `Other` even for a full disk: the segment exists, so the caller must not go on.
         durable::sync_folder(folder).map_err(io::Error::other)?;
         let segment = Self { sequence: opening.sequence, path, file, salt };
@@ -259,7 +258,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// The header at `offset`, if it is valid and its body lies inside the file.
-    pub(super) fn header(&mut self, offset: u64, salt: u32) -> io::Result<Result<Header, Flaw>> {
+    pub(super) fn header(&mut self, offset: u64, salt: u32) -> Checked<Header> {
         let rest = self.end.saturating_sub(offset);
         let header = self.bare_header(offset, salt)?;
         Ok(header.and_then(|header| {
@@ -268,23 +267,19 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// The header at `offset`, even if its body extends past the end of the file.
-    fn bare_header(&mut self, offset: u64, salt: u32) -> io::Result<Result<Header, Flaw>> {
+    fn bare_header(&mut self, offset: u64, salt: u32) -> Checked<Header> {
         let bytes = self.slice(offset, HEADER_BYTES)?;
         if bytes.iter().all(|&byte| byte == 0) {
             return Ok(Err(Flaw::Blank));
         }
-        let Ok(bytes) = <&[u8; HEADER_BYTES]>::try_from(bytes) else {
+        let Some(bytes) = bytes.first_chunk() else {
             return Ok(Err(Flaw::Short));
         };
         Ok(Header::decode(bytes, salt).ok_or(Flaw::Header))
     }
 
     /// Verifies a body and its padding, one window at a time.
-    pub(super) fn check_body(
-        &mut self,
-        offset: u64,
-        header: &Header,
-    ) -> io::Result<Result<(), Flaw>> {
+    pub(super) fn check_body(&mut self, offset: u64, header: &Header) -> Checked<()> {
         let end = offset + header.record_bytes();
         let mut at = offset + HEADER_BYTES as u64;
         let mut checksum = 0;
@@ -302,11 +297,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// Reads a body into a new allocation and verifies it.
-    pub(super) fn body(
-        &mut self,
-        offset: u64,
-        header: &Header,
-    ) -> io::Result<Result<Arc<[u8]>, Flaw>> {
+    pub(super) fn body(&mut self, offset: u64, header: &Header) -> Checked<Arc<[u8]>> {
         let at = offset + HEADER_BYTES as u64;
         let body: Arc<[u8]> = if header.body_bytes <= self.capacity {
             self.slice(at, header.body_bytes)?.into()
@@ -324,7 +315,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// Reads the head, which holds the salt for all later records.
-    pub(super) fn head(&mut self) -> io::Result<Result<Head, Flaw>> {
+    pub(super) fn head(&mut self) -> Checked<Head> {
         let header = match self.header(0, 0)? {
             Ok(header) => header,
             Err(flaw) => return Ok(Err(flaw)),

@@ -33,6 +33,11 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The body, if it is a command for the database.
+    pub(crate) fn command(&self) -> Option<&[u8]> {
+        (self.kind == EntryKind::Command).then_some(&self.body)
+    }
+
     fn bytes(&self) -> usize {
         bytes_in_memory(self.body.len())
     }
@@ -61,19 +66,19 @@ pub(super) struct Span {
 #[derive(Debug, Default)]
 pub(super) struct View {
     /// The last compacted entry.
-    start: EntryId,
+    pub(super) start: EntryId,
     /// The last entry; `start` if the log is empty.
-    last: EntryId,
+    pub(super) last: EntryId,
     /// The first entry of each term.
-    terms: VecDeque<EntryId>,
+    pub(super) terms: VecDeque<EntryId>,
     anchors: VecDeque<Anchor>,
     /// Whether the next entry cannot be reached from the last anchor.
     is_anchor_due: bool,
     /// In order of sequence; the last one is written to.
-    segments: VecDeque<Arc<Segment>>,
+    pub(super) segments: VecDeque<Arc<Segment>>,
     /// A cache of the newest entries, ending at `last`.
     recent: VecDeque<Entry>,
-    recent_bytes: usize,
+    pub(super) recent_bytes: usize,
     /// The entries that a reader has last failed to read.
     pub(super) unreadable: Option<RangeInclusive<Index>>,
 }
@@ -174,26 +179,6 @@ impl View {
             None => self.segments.back()?.sequence,
         };
         if oldest < needed { self.segments.pop_front() } else { None }
-    }
-
-    pub(super) const fn start(&self) -> EntryId {
-        self.start
-    }
-
-    pub(super) const fn last(&self) -> EntryId {
-        self.last
-    }
-
-    pub(super) const fn segments(&self) -> &VecDeque<Arc<Segment>> {
-        &self.segments
-    }
-
-    pub(super) const fn terms(&self) -> &VecDeque<EntryId> {
-        &self.terms
-    }
-
-    pub(super) const fn recent_bytes(&self) -> usize {
-        self.recent_bytes
     }
 
     /// The term of an entry in the log, or of the last compacted entry.

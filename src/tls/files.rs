@@ -1,17 +1,27 @@
 //! Loads certificates and keys from PEM files and checks that they match.
+//!
+//! A value built from files and rebuilt when they change.
+//!
+//! The files are checked on access, at most once a second, so no thread is needed. If rebuilding
+//! fails, the error is logged and the previous value stays in use.
 
-use std::fs;
-use std::io;
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::flaws;
+
+/// Minimum time between checks. Each check costs one system call per file.
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The error for an unreadable or invalid certificate or key file.
 #[derive(Debug, thiserror::Error)]
@@ -29,27 +39,22 @@ impl Unusable {
         Self { what: format!("cannot use {}", path.display()), why: io::Error::other(why) }
     }
 
-    fn unread(path: &Path, why: io::Error) -> Self {
-        Self { what: format!("cannot read {}", path.display()), why }
+    pub(super) fn unread(what: impl Display, why: io::Error) -> Self {
+        Self { what: format!("cannot read {what}"), why }
     }
 }
 
 /// Detects file changes by mtime, ctime, size, inode and device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp([i64; 4], [u64; 3]);
+type Stamp = ([i64; 4], [u64; 3]);
 
-pub(super) fn stamp(path: &Path) -> Option<Stamp> {
+fn stamp(path: &Path) -> Option<Stamp> {
     let found = path.metadata().ok()?;
     let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
-    Some(Stamp(times, [found.len(), found.ino(), found.dev()]))
+    Some((times, [found.len(), found.ino(), found.dev()]))
 }
 
 /// Builds a root store from `named`. `path` is used only in errors.
-pub(super) fn roots(
-    named: &[CertificateDer<'static>],
-    path: Option<&Path>,
-) -> Result<RootCertStore, Unusable> {
-    let path = path.unwrap_or(Path::new("-"));
+pub(super) fn roots(named: &[CertificateDer<'_>], path: &Path) -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     for certificate in named {
         roots.add(certificate.clone()).map_err(|error| Unusable::new(path, &error.to_string()))?;
@@ -60,7 +65,7 @@ pub(super) fn roots(
 /// Reads a PEM file and drops non-ASCII and NUL bytes. This handles byte order marks, and the
 /// UTF-16 that PowerShell writes.
 fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
-    let mut text = fs::read(path).map_err(|error| Unusable::unread(path, error))?;
+    let mut text = fs::read(path).map_err(|error| Unusable::unread(path.display(), error))?;
     text.retain(|byte| byte.is_ascii() && *byte != 0);
     Ok(text)
 }
@@ -95,6 +100,65 @@ pub(super) fn identity(
         }
         error => Unusable::new(key, &error.to_string()),
     })
+}
+
+type Make<T> = Box<dyn Fn() -> Result<T, Unusable> + Send + Sync>;
+
+/// A value built from the files in `paths`.
+pub(super) struct Watched<T> {
+    paths: Vec<PathBuf>,
+    make: Make<T>,
+    state: Mutex<Loaded<T>>,
+}
+
+struct Loaded<T> {
+    looked: Instant,
+    stamps: Vec<Option<Stamp>>,
+    value: Arc<T>,
+}
+
+impl<T> Watched<T> {
+    pub(super) fn new(paths: Vec<PathBuf>, make: Make<T>) -> Result<Self, Unusable> {
+        // Take the stamps first, so that a change during the read triggers a reload.
+        let stamps = stamps(&paths);
+        let value = Arc::new(make()?);
+        let state = Mutex::new(Loaded { looked: Instant::now(), stamps, value });
+        Ok(Self { paths, make, state })
+    }
+
+    /// Returns the value, rebuilding it first if the files have changed.
+    pub(super) fn get(&self) -> Arc<T> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.looked.elapsed() >= POLL_EVERY {
+            state.looked = Instant::now();
+            if stamps(&self.paths) != state.stamps {
+                self.remake(&mut state);
+            }
+        }
+        Arc::clone(&state.value)
+    }
+
+    /// Rebuilds the value even if the files appear unchanged.
+    pub(super) fn renew(&self) {
+        self.remake(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    fn remake(&self, state: &mut Loaded<T>) {
+        (state.looked, state.stamps) = (Instant::now(), stamps(&self.paths));
+        match (self.make)() {
+            Ok(value) => {
+                state.value = Arc::new(value);
+                if let Some(first) = self.paths.first() {
+                    log::info!("{} and its related files were read again", first.display());
+                }
+            }
+            Err(error) => log::warn!("{error}: the previous version stays in force"),
+        }
+    }
+}
+
+fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
+    paths.iter().map(|path| stamp(path)).collect()
 }
 
 #[cfg(test)]

@@ -50,10 +50,8 @@ pub(super) fn explain(certificate: &[u8], error: Error) -> Error {
         CertificateError::BadEncoding | CertificateError::Other(_) => of(certificate),
         _ => None,
     };
-    match words {
-        Some(words) => CertificateError::Other(OtherError(Arc::new(Words(words)))).into(),
-        None => error,
-    }
+    let explained = |words| CertificateError::Other(OtherError(Arc::new(Words(words)))).into();
+    words.map_or(error, explained)
 }
 
 #[cfg(test)]

@@ -2,30 +2,41 @@
 //!
 //! Files are reloaded when they change and on request. A client whose ALPN list lacks HTTP/1.x
 //! fails the handshake.
+//!
+//! Verifies client certificates: issuer, validity period and common name.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::ring;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{RootCertStore, ServerConfig, ServerConnection};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    ServerConnection, SignatureScheme,
+};
+use x509_cert::Certificate;
+use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
-use super::callers::Callers;
-use super::files::{self, Unusable};
+use super::files::{self, Unusable, Watched};
+use super::flaws;
 use super::session::Session;
-use super::watched::Watched;
 
 /// The ALPN protocols offered.
 const PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
 
 /// Minimum time between warnings about failed handshakes. The others are logged at DEBUG.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+
+/// The OID of the common name attribute (X.520).
+const COMMON_NAME: &str = "2.5.4.3";
 
 /// A listener's TLS settings.
 #[derive(Clone, Debug)]
@@ -63,25 +74,20 @@ impl Doorkeeper {
         warn_of_mode(&demands.key);
         let mut paths = vec![demands.certificate.clone(), demands.key.clone()];
         paths.extend(demands.authorities.clone());
-        let config = Watched::new(paths, || config(&demands))?;
+        let wanted = demands.clone();
+        let config = Watched::new(paths, Box::new(move || config(&wanted)))?;
         Ok(Self { demands, config, complained: Mutex::default() })
     }
 
     /// Creates the session for a new connection.
     pub fn welcome(&self) -> io::Result<Session> {
-        let config = self.config.get(|| config(&self.demands));
-        let connection = ServerConnection::new(config).map_err(io::Error::other)?;
+        let connection = ServerConnection::new(self.config.get()).map_err(io::Error::other)?;
         Ok(Session::new(connection.into()))
     }
 
     /// Reloads the files even if they appear unchanged.
     pub(crate) fn reload(&self) {
-        self.config.renew(|| config(&self.demands));
-    }
-
-    #[doc(hidden)]
-    pub fn look_again(&self) {
-        self.reload();
+        self.config.renew();
     }
 
     /// Logs a failed handshake. Warnings are rate-limited.
@@ -107,13 +113,15 @@ fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions");
     let builder = if demands.verifies_callers {
-        let roots = match &named {
-            Some(named) => files::roots(named, demands.authorities.as_deref())?,
+        let roots = match named.as_ref().zip(demands.authorities.as_ref()) {
+            Some((named, path)) => files::roots(named, path)?,
             None => system_roots()?,
         };
-        let checks = verifier(roots, provider)?;
-        let callers = Callers::new(checks, named.unwrap_or_default(), demands.common_name.clone());
-        builder.with_client_cert_verifier(Arc::new(callers))
+        let checks = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let what = "cannot check the certificates of callers".to_owned();
+        let checks = checks.map_err(|error| Unusable { what, why: io::Error::other(error) })?;
+        let (named, common_name) = (named.unwrap_or_default(), demands.common_name.clone());
+        builder.with_client_cert_verifier(Arc::new(Callers { checks, named, common_name }))
     } else {
         builder.with_no_client_auth()
     };
@@ -122,28 +130,14 @@ fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
     Ok(config)
 }
 
-fn verifier(
-    roots: RootCertStore,
-    provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, Unusable> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    builder.build().map_err(|error| Unusable {
-        what: "cannot check the certificates of callers".to_owned(),
-        why: io::Error::other(error),
-    })
-}
-
 fn system_roots() -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        let why = match found.errors.into_iter().next() {
-            Some(error) => io::Error::other(error),
-            None => io::Error::from(io::ErrorKind::NotFound),
-        };
-        let what = "cannot read the system's certificates".to_owned();
-        return Err(Unusable { what, why });
+        let why = found.errors.into_iter().next().map(io::Error::other);
+        let why = why.unwrap_or_else(|| io::ErrorKind::NotFound.into());
+        return Err(Unusable::unread("the system's certificates", why));
     }
     Ok(roots)
 }
@@ -152,5 +146,111 @@ fn system_roots() -> Result<RootCertStore, Unusable> {
 fn warn_of_mode(key: &Path) {
     if key.metadata().is_ok_and(|found| found.mode() & 0o004 != 0) {
         log::warn!("everybody on this machine may read {}: chmod o-r it", key.display());
+    }
+}
+
+/// The client certificate verifier.
+#[derive(Debug)]
+struct Callers {
+    checks: Arc<dyn ClientCertVerifier>,
+    /// The CA file's certificates, which are also accepted as client certificates.
+    named: Vec<CertificateDer<'static>>,
+    common_name: Option<String>,
+}
+
+impl ClientCertVerifier for Callers {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.checks.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = match self.checks.verify_client_cert(certificate, chain, now) {
+            // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
+            Err(Error::InvalidCertificate(CertificateError::Other(_)))
+                if self.named.contains(certificate) =>
+            {
+                ClientCertVerified::assertion()
+            }
+            checked => checked.map_err(|error| flaws::explain(certificate, error))?,
+        };
+        match &self.common_name {
+            Some(wanted) if common_name(certificate).as_ref() != Some(wanted) => {
+                Err(CertificateError::ApplicationVerificationFailure.into())
+            }
+            Some(_) | None => Ok(verified),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.checks.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.checks.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.checks.supported_verify_schemes()
+    }
+}
+
+/// Returns the subject's common name if it is valid UTF-8. As in Go, the last of several wins.
+fn common_name(certificate: &[u8]) -> Option<String> {
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let subject = certificate.tbs_certificate().subject();
+    let parts = subject.iter().filter(|part| part.oid.to_string() == COMMON_NAME);
+    let value = &parts.last()?.value;
+    let is_text = matches!(
+        value.tag(),
+        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::TeletexString
+    );
+    let text = is_text.then(|| value.value().to_vec())?;
+    String::from_utf8(text).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
+
+    use super::*;
+
+    fn name_of(change: impl FnOnce(&mut CertificateParams)) -> Option<String> {
+        let mut params = CertificateParams::new(["other.example".to_owned()]).unwrap();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        common_name(params.self_signed(&key).unwrap().der())
+    }
+
+    #[test]
+    fn the_common_name_is_the_owners_and_nothing_else() {
+        let name = &mut |params: &mut CertificateParams, value: DnValue| {
+            params.distinguished_name.push(DnType::OrganizationName, "node1");
+            params.distinguished_name.push(DnType::CommonName, value);
+        };
+        let utf8 = DnValue::Utf8String("node1".to_owned());
+        let printable = DnValue::PrintableString("node1".try_into().unwrap());
+        for value in [utf8, printable] {
+            assert_eq!(name_of(|params| name(params, value)).as_deref(), Some("node1"));
+        }
+        let wide = DnValue::BmpString("node1".try_into().unwrap());
+        assert_eq!(name_of(|params| name(params, wide)), None);
+        assert_eq!(name_of(|_| {}), None);
+        assert_eq!(common_name(b"junk"), None);
     }
 }

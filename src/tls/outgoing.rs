@@ -2,10 +2,16 @@
 //!
 //! Configured files are loaded at once and reloaded when they change. Without any, the
 //! configuration is built on first use, so plain HTTP costs nothing.
+//!
+//! A TLS connector for ureq.
+//!
+//! ureq's own connector panics if a key does not match its certificate, and rejects a self-signed
+//! server certificate even if it is in the CA file. Enabling it would also affect every other use
+//! of ureq.
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::WebPkiServerVerifier;
@@ -13,16 +19,20 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::sign::CertifiedKey;
+use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme,
     StreamOwned,
 };
+use ureq::Error;
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, Transport,
+    TransportAdapter,
+};
 
-use super::files::{self, Unusable};
+use super::files::{self, Unusable, Watched};
 use super::flaws;
-use super::session::Session;
-use super::watched::Watched;
+use super::session::{self, Session};
 
 /// TLS settings for outgoing connections.
 #[derive(Clone, Debug, Default)]
@@ -64,23 +74,14 @@ impl Caller {
     /// Creates a session for a host name or IP address. Fails if the name is invalid or the
     /// system's CAs cannot be loaded.
     pub fn session(&self, host: &str) -> io::Result<Session> {
-        self.connection(host).map(|connection| Session::new(connection.into()))
+        self.offering(host, Vec::new()).map(|connection| Session::new(connection.into()))
     }
 
     /// Reloads the files even if they appear unchanged.
     pub(crate) fn reload(&self) {
         if let Some(config) = self.config.get() {
-            config.renew(|| config_of(&self.trust));
+            config.renew();
         }
-    }
-
-    #[doc(hidden)]
-    pub fn look_again(&self) {
-        self.reload();
-    }
-
-    pub(super) fn connection(&self, host: &str) -> io::Result<ClientConnection> {
-        self.offering(host, Vec::new())
     }
 
     /// Encrypts a blocking socket and offers HTTP/2. The first write makes the handshake.
@@ -102,15 +103,16 @@ impl Caller {
 
     fn config(&self) -> Result<Arc<ClientConfig>, Unusable> {
         if let Some(config) = self.config.get() {
-            return Ok(config.get(|| config_of(&self.trust)));
+            return Ok(config.get());
         }
         let mut paths = Vec::new();
         if let Some((certificate, key)) = &self.trust.identity {
             paths.extend([certificate.clone(), key.clone()]);
         }
         paths.extend(self.trust.authorities.clone());
-        let config = Watched::new(paths, || config_of(&self.trust))?;
-        Ok(self.config.get_or_init(|| config).get(|| config_of(&self.trust)))
+        let trust = self.trust.clone();
+        let config = Watched::new(paths, Box::new(move || config_of(&trust)))?;
+        Ok(self.config.get_or_init(|| config).get())
     }
 }
 
@@ -123,71 +125,40 @@ pub(crate) fn is_bad_certificate(error: &io::Error) -> bool {
 fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
     let provider = Arc::new(ring::default_provider());
     let named = trust.authorities.as_deref().map(files::certificates).transpose()?;
-    let checks = match named {
-        _ if trust.trusts_any => Checks::Nothing,
-        None => Checks::System(system(&provider).map_err(|error| {
-            let what = "cannot read the system's certificates".to_owned();
-            Unusable { what, why: io::Error::other(error) }
-        })?),
-        Some(named) => named_roots(named, &provider, trust.authorities.as_deref())?,
+    let named = named.unwrap_or_default();
+    let checks: Option<Arc<dyn ServerCertVerifier>> = match &trust.authorities {
+        _ if trust.trusts_any => None,
+        None => {
+            let system = rustls_platform_verifier::Verifier::new(Arc::clone(&provider));
+            let unread = |why| Unusable::unread("the system's certificates", io::Error::other(why));
+            Some(Arc::new(system.map_err(unread)?))
+        }
+        Some(path) => {
+            let roots = Arc::new(files::roots(&named, path)?);
+            let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
+            Some(builder.build().map_err(|error| Unusable::new(path, &error.to_string()))?)
+        }
     };
-    let identity = match &trust.identity {
-        Some((certificate, key)) => Some(files::identity(certificate, key, &provider)?),
-        None => None,
-    };
-    Ok(config(provider, checks, identity))
-}
-
-fn config(
-    provider: Arc<CryptoProvider>,
-    checks: Checks,
-    identity: Option<CertifiedKey>,
-) -> ClientConfig {
-    let verifier = Verifier { provider: Arc::clone(&provider), checks };
-    let builder = ClientConfig::builder_with_provider(provider)
+    let verifier = Verifier { provider: Arc::clone(&provider), checks, named };
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    match identity {
-        Some(identity) => builder
-            .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(identity))),
-        None => builder.with_no_client_auth(),
-    }
-}
-
-fn system(provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, rustls::Error> {
-    Ok(Arc::new(rustls_platform_verifier::Verifier::new(Arc::clone(provider))?))
-}
-
-fn named_roots(
-    named: Vec<CertificateDer<'static>>,
-    provider: &Arc<CryptoProvider>,
-    path: Option<&Path>,
-) -> Result<Checks, Unusable> {
-    let roots = files::roots(&named, path)?;
-    let path = path.unwrap_or(Path::new("-"));
-    let builder =
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-    let verifier = builder.build().map_err(|error| Unusable::new(path, &error.to_string()))?;
-    Ok(Checks::Named { verifier, named })
-}
-
-/// How a server is checked.
-#[derive(Debug)]
-enum Checks {
-    /// No verification.
-    Nothing,
-    /// Against the system's CAs.
-    System(Arc<dyn ServerCertVerifier>),
-    /// Against the CA file.
-    Named { verifier: Arc<WebPkiServerVerifier>, named: Vec<CertificateDer<'static>> },
+    let Some((certificate, key)) = &trust.identity else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let identity = SingleCertAndKey::from(files::identity(certificate, key, &provider)?);
+    Ok(builder.with_client_cert_resolver(Arc::new(identity)))
 }
 
 #[derive(Debug)]
 struct Verifier {
     provider: Arc<CryptoProvider>,
-    checks: Checks,
+    /// Against the CA file or the system's CAs. `None` trusts any server.
+    checks: Option<Arc<dyn ServerCertVerifier>>,
+    /// The certificates of the CA file, if there is one.
+    named: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -199,26 +170,18 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match &self.checks {
-            Checks::Nothing => Ok(ServerCertVerified::assertion()),
-            Checks::System(verifier) => {
-                let checked = verifier.verify_server_cert(certificate, chain, name, ocsp, now);
-                checked.map_err(|error| flaws::explain(certificate, error))
+        let Some(checks) = &self.checks else { return Ok(ServerCertVerified::assertion()) };
+        match checks.verify_server_cert(certificate, chain, name, ocsp, now) {
+            // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
+                if self.named.contains(certificate) =>
+            {
+                let parsed = ParsedCertificate::try_from(certificate)
+                    .map_err(|error| flaws::explain(certificate, error))?;
+                rustls::client::verify_server_name(&parsed, name)?;
+                Ok(ServerCertVerified::assertion())
             }
-            Checks::Named { verifier, named } => {
-                match verifier.verify_server_cert(certificate, chain, name, ocsp, now) {
-                    // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
-                    Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
-                        if named.contains(certificate) =>
-                    {
-                        let parsed = ParsedCertificate::try_from(certificate)
-                            .map_err(|error| flaws::explain(certificate, error))?;
-                        rustls::client::verify_server_name(&parsed, name)?;
-                        Ok(ServerCertVerified::assertion())
-                    }
-                    checked => checked.map_err(|error| flaws::explain(certificate, error)),
-                }
-            }
+            checked => checked.map_err(|error| flaws::explain(certificate, error)),
         }
     }
 
@@ -244,5 +207,100 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// A ureq connector that adds TLS for https URLs.
+pub struct Layer {
+    caller: Arc<Caller>,
+    /// The host name to verify, for URLs that hold only an IP address.
+    host: Option<String>,
+}
+
+impl Layer {
+    /// Loads the files in `trust`. Fails if one is unreadable or invalid, or the key does not
+    /// match.
+    pub fn new(trust: &Trust) -> Result<Layer, Unusable> {
+        let caller = Arc::new(Caller::new(trust.clone())?);
+        Ok(Layer { caller, host: None })
+    }
+
+    /// Creates a connector that verifies `host` instead of the URL's host. Its handshake errors are
+    /// recognized by [`super::is_not_begun`].
+    pub fn to(caller: Arc<Caller>, host: &str) -> Layer {
+        Layer { caller, host: Some(host.to_owned()) }
+    }
+}
+
+impl fmt::Debug for Layer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Layer")
+    }
+}
+
+impl<In: Transport> Connector<In> for Layer {
+    type Out = Either<In, Encrypted>;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        chained: Option<In>,
+    ) -> Result<Option<Self::Out>, Error> {
+        let Some(plain) = chained else { return Ok(None) };
+        if !details.needs_tls() {
+            return Ok(Some(Either::A(plain)));
+        }
+        let named = self.host.as_deref().or(details.uri.host()).unwrap_or_default();
+        let connection = self.caller.offering(named, Vec::new())?;
+        let mut adapter = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
+        adapter.set_timeout(details.timeout);
+        let mut stream = StreamOwned::new(connection, adapter);
+        let shaken = stream.conn.complete_io(&mut stream.sock);
+        shaken.map_err(|error| match self.host {
+            Some(_) => session::not_begun(&error),
+            None => error,
+        })?;
+        let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
+        let buffers = LazyBuffers::new(sizes.0, sizes.1);
+        Ok(Some(Either::B(Encrypted { buffers, stream })))
+    }
+}
+
+/// An encrypted connection.
+pub struct Encrypted {
+    buffers: LazyBuffers,
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+}
+
+impl fmt::Debug for Encrypted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Encrypted").field("below", &self.stream.sock.inner()).finish()
+    }
+}
+
+impl Transport for Encrypted {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
+        self.stream.sock.set_timeout(timeout);
+        self.stream.write_all(&self.buffers.output()[..amount])?;
+        Ok(self.stream.flush()?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
+        self.stream.sock.set_timeout(timeout);
+        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(amount);
+        Ok(amount > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.stream.sock.get_mut().is_open()
+    }
+
+    fn is_tls(&self) -> bool {
+        true
     }
 }

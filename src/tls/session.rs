@@ -93,10 +93,8 @@ pub fn is_not_begun(error: &io::Error) -> Option<String> {
     if let Some(NotBegun(words)) = inner.downcast_ref() {
         return Some(words.clone());
     }
-    match inner.downcast_ref() {
-        Some(Error::AlertReceived(alert)) if is_of_handshake(*alert) => Some(of_alert(*alert)),
-        Some(_) | None => None,
-    }
+    let Some(Error::AlertReceived(alert)) = inner.downcast_ref() else { return None };
+    is_of_handshake(*alert).then(|| of_alert(*alert))
 }
 
 /// Whether an alert rejects the handshake, so the peer accepted no data (RFC 8446, section 6.2).

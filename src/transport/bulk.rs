@@ -13,22 +13,18 @@ use sha2::{Digest as _, Sha256};
 
 use super::contents::{Contents, Digest};
 use super::exchange::{Connection, Reply, Trouble};
-use super::handing::{Handing, Step};
 use super::limits::{
     APPEND_BYTES_MAX, BULK_PAUSE, BULK_PAUSE_MAX, ENTRY_BYTES_WHOLE, LOG_WAIT_MAX, LOG_WAIT_STEP,
 };
-use super::pace::Pace;
+use super::links::MESSAGE_PATH;
 use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
-use super::sending::{Progress, Sending};
-use super::urgent::MESSAGE_PATH;
+use super::sending::{Handing, Pace, Progress, Sending, Step};
 use crate::command::Command;
-use crate::hex;
-use crate::memory;
-use crate::os;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, ReadError, Reader};
+use crate::{hex, memory, os};
 
 /// The approximate size of an entry without its body. The log's reader uses the same value.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
@@ -74,11 +70,9 @@ impl Sender {
         }
     }
 
-    fn append(&mut self, order: AppendOrder) {
-        let reply = match self.gather(order) {
-            Some((order, contents)) => self.deliver_somehow(&order, &contents),
-            None => Err(Trouble::Lost),
-        };
+    fn append(&mut self, mut order: AppendOrder) {
+        let contents = self.gather(&mut order).ok_or(Trouble::Lost);
+        let reply = contents.and_then(|contents| self.deliver_somehow(&order, &contents));
         match &reply {
             Ok(_) => self.failures = 0,
             Err(_) => self.rest(),
@@ -95,15 +89,14 @@ impl Sender {
     }
 
     /// Builds an append's contents; `None` if its entries are unavailable or it was withdrawn.
-    fn gather(&self, order: AppendOrder) -> Option<(AppendOrder, Contents<'static>)> {
+    fn gather(&self, order: &mut AppendOrder) -> Option<Contents<'static>> {
         let shared = &self.connection.shared;
-        let (mut order, recent) = (order, Vec::new());
-        let recent = std::mem::replace(&mut order.recent, recent);
+        let recent = std::mem::take(&mut order.recent);
         let Append { prev, commit, round, .. } = order.append;
         let entries = gather(&shared.log, &order.append, recent, self.pace.bytes())?;
         // Check the epoch after reading. If it is unchanged, no truncation affected the read.
         let is_current = order.epoch == shared.epoch();
-        is_current.then_some((order, Contents::Append { prev, commit, round, entries }))
+        is_current.then_some(Contents::Append { prev, commit, round, entries })
     }
 
     /// Sends an append in one request, or in pieces if its large entry was lost before.
@@ -152,11 +145,7 @@ impl Sender {
             stats::add(Stat::TransportAppendsSent, 1);
             let began = Instant::now();
             let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents);
-            match reply {
-                Ok(_) => self.pace.took(contents.entry_bytes(), began.elapsed()),
-                Err(Trouble::Lost) => self.pace.lost(),
-                Err(Trouble::Refused(_)) => {}
-            }
+            self.pace.note(&reply, contents.entry_bytes(), began);
             match reply? {
                 Reply::BodyNeeded(sha256) if handed.as_ref() != Some(&sha256) => {
                     self.hand_over(&sha256, order.epoch, contents)?;
@@ -252,20 +241,14 @@ impl Sender {
     fn send_state(&mut self, order: SnapshotOrder) {
         // No body is queued, and an open one would keep the space of a deleted file.
         self.handing = None;
-        let mut sending = match self.sending.take() {
-            Some(sending) => sending,
-            None => {
-                match Sending::open(&*self.connection.shared.source, &self.connection.peer.id) {
-                    Ok(sending) => sending,
-                    Err(error) => {
-                        log::warn!(
-                            "cannot open a snapshot for {}: {error}",
-                            self.connection.peer.id
-                        );
-                        self.rest();
-                        return self.state_ended(order, Err(()));
-                    }
-                }
+        let Connection { shared, peer, .. } = &self.connection;
+        let open = || Sending::open(&*shared.source, &peer.id);
+        let mut sending = match self.sending.take().map_or_else(open, Ok) {
+            Ok(sending) => sending,
+            Err(error) => {
+                log::warn!("cannot open a snapshot for {}: {error}", peer.id);
+                self.rest();
+                return self.state_ended(order, None);
             }
         };
         match sending.step(&mut self.connection, order) {
@@ -280,24 +263,24 @@ impl Sender {
             Progress::Failed => {
                 drop(sending);
                 self.rest();
-                self.state_ended(order, Err(()));
+                self.state_ended(order, None);
             }
             Progress::Sent(last, reply) => {
                 drop(sending);
                 self.failures = 0;
                 stats::add(Stat::TransportSnapshotsSent, 1);
-                self.state_ended(order, Ok((last, reply)));
+                self.state_ended(order, Some((last, reply)));
             }
         }
     }
 
-    fn state_ended(&self, order: SnapshotOrder, sent: Result<(EntryId, Reply), ()>) {
+    fn state_ended(&self, order: SnapshotOrder, sent: Option<(EntryId, Reply)>) {
         let Connection { shared, peer, .. } = &self.connection;
         if !peer.snapshot_ended(order) || peer.is_stopping() {
             return;
         }
-        shared.events.snapshot_ended(&peer.id, sent.as_ref().ok().map(|(last, _)| *last));
-        if let Ok((_, Reply::Message(answer))) = sent {
+        shared.events.snapshot_ended(&peer.id, sent.as_ref().map(|(last, _)| *last));
+        if let Some((_, Reply::Message(answer))) = sent {
             shared.events.received(&peer.id, answer);
         }
     }
@@ -319,49 +302,43 @@ pub(crate) fn gather(
     bytes_max: usize,
 ) -> Option<Vec<Entry>> {
     let first = append.prev.index + 1;
-    let (last, entries) = (append.prev, Vec::new());
-    let mut chain = Chain { last, term: append.term, entries, bytes: 0, bytes_max };
-    for entry in recent {
-        if entry.id.index > append.last || !chain.add(entry)? {
-            break;
-        }
-    }
+    let mut chain = Chain { append, last: append.prev, entries: Vec::new(), bytes: 0, bytes_max };
+    chain.extend(recent)?;
     let next = chain.last.index + 1;
     if next <= append.last && chain.bytes < bytes_max {
-        for entry in read(log, next, bytes_max - chain.bytes)? {
-            if entry.id.index > append.last || !chain.add(entry)? {
-                break;
-            }
-        }
+        chain.extend(read(log, next, bytes_max - chain.bytes)?)?;
     }
     let is_empty = chain.entries.is_empty() && first <= append.last;
     (!is_empty).then_some(chain.entries)
 }
 
-/// Collects entries and checks that they can be consecutive in the log of the leader of `term`.
-struct Chain {
+/// Collects entries and checks that they can be consecutive in the log of the append's leader.
+struct Chain<'a> {
+    append: &'a Append,
     last: EntryId,
-    term: u64,
     entries: Vec<Entry>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Chain {
-    /// Adds an entry. Returns `Some(false)` if it does not fit, and `None` if it fails the check.
-    fn add(&mut self, entry: Entry) -> Option<bool> {
-        let id = entry.id;
-        if id.index != self.last.index + 1 || id.term < self.last.term || id.term > self.term {
-            return None;
+impl Chain<'_> {
+    /// Adds entries until one is not wanted or does not fit. Returns `None` if one fails the check.
+    fn extend(&mut self, entries: Vec<Entry>) -> Option<()> {
+        let Append { term, last, .. } = *self.append;
+        for entry in entries.into_iter().take_while(|entry| entry.id.index <= last) {
+            let id = entry.id;
+            if id.index != self.last.index + 1 || id.term < self.last.term || id.term > term {
+                return None;
+            }
+            let bytes = entry.body.len() + ENTRY_OVERHEAD_BYTES;
+            if !self.entries.is_empty() && self.bytes + bytes > self.bytes_max {
+                break;
+            }
+            self.last = id;
+            self.bytes += bytes;
+            self.entries.push(entry);
         }
-        let bytes = entry.body.len() + ENTRY_OVERHEAD_BYTES;
-        if !self.entries.is_empty() && self.bytes + bytes > self.bytes_max {
-            return Some(false);
-        }
-        self.last = id;
-        self.bytes += bytes;
-        self.entries.push(entry);
-        Some(true)
+        Some(())
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::client::{Client, Failure};
+use super::client::{Client, Failure, Terms};
 use super::limits::CALL_BYTES_MAX;
 use super::own::Secret;
 use crate::http::{Header, Reply};
@@ -91,13 +91,17 @@ pub fn call(
     way: Way<'_>,
     timeout: Duration,
 ) -> Result<Value, CallError> {
-    let secret = way.secret.map(Secret::header);
-    let mut client = Client::new(Arc::from(address), secret, way.tls, timeout);
-    if let Some(user) = way.user {
-        client.authorize(user);
-    }
+    let mut client = Client::new(Arc::from(address), way.tls);
+    let terms = Terms {
+        secret: way.secret,
+        recovery: None,
+        authorization: way.user,
+        offers_rest: false,
+        silence_max: timeout,
+        answer_max: CALL_BYTES_MAX,
+    };
     let body = question.to_string();
-    let answered = client.post(&format!("/node/{name}"), body.as_bytes(), CALL_BYTES_MAX);
+    let answered = client.post(&format!("/node/{name}"), body.as_bytes(), &terms);
     let here = || address.to_owned();
     let answer = answered.map_err(|failure| match failure {
         Failure::Refused => CallError::ConnectionRefused { address: here() },

@@ -2,23 +2,27 @@
 //!
 //! It uses ureq without environment proxies, redirects or a DNS lookup per request. It never
 //! retries a request or reuses a connection after a failure.
+//!
+//! A large message needs a long timeout on a slow link, so timeouts detect a dead peer too late.
+//! With TCP keepalive and a user timeout, the kernel closes a connection that gets no ACKs.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::Connector as _;
+use ureq::unversioned::transport::{ConnectionDetails, Connector, ShutdownHandle};
 use ureq::{Agent, Error, Timeout};
 
 use super::call::MARK;
-use super::dial::Dial;
-use super::limits::{CONNECT_ENCRYPTED_MAX, CONNECT_MAX, PROBE_MAX, RATE_MIN};
-use super::own::{RECOVERY_HEADER, SECRET_HEADER};
+use super::limits::{
+    CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
+};
+use super::own::{RECOVERY_HEADER, SECRET_HEADER, Secret};
 use super::rest::REST_HEADER;
 use crate::http;
-use crate::outbound;
+use crate::outbound::{self, Socket};
 use crate::raft::Term;
 use crate::tls::{self, Caller, Layer};
 
@@ -50,55 +54,38 @@ pub(super) enum Failure {
     Broken(String),
 }
 
-/// Aborts a client's request from another thread.
-#[derive(Clone, Debug)]
-pub(super) struct Cutter(Agent);
-
-impl Cutter {
-    pub(super) fn cut(self) {
-        self.0.shutdown();
-    }
-}
-
 /// A client of one address.
 pub(super) struct Client {
-    address: Arc<str>,
-    secret: Option<String>,
-    /// The value of `RECOVERY_HEADER`.
-    recovery: Option<Term>,
-    /// The value of the `Authorization` header.
-    authorization: Option<String>,
-    /// Whether to send `REST_HEADER`.
-    offers_rest: bool,
+    pub(super) address: Arc<str>,
     agent: Agent,
     scheme: &'static str,
-    silence_max: Duration,
     /// The base URL with the resolved IP address, cached until a request fails.
     base: Option<String>,
 }
 
-impl std::fmt::Debug for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("address", &self.address).finish_non_exhaustive()
-    }
+/// The headers and limits of one request.
+pub(super) struct Terms<'a> {
+    pub(super) secret: Option<&'a Secret>,
+    /// The value of `RECOVERY_HEADER`.
+    pub(super) recovery: Option<Term>,
+    /// The value of the `Authorization` header, which is never logged.
+    pub(super) authorization: Option<&'a str>,
+    /// Whether to send `REST_HEADER`.
+    pub(super) offers_rest: bool,
+    /// The timeout for each read and write. A large request adds its transfer time at `RATE_MIN`.
+    pub(super) silence_max: Duration,
+    pub(super) answer_max: u64,
 }
 
 impl Client {
-    /// Creates a client that connects on first use. `silence_max` is the timeout for each read and
-    /// write. A large request extends it by its transfer time at `RATE_MIN`.
-    pub(super) fn new(
-        address: Arc<str>,
-        secret: Option<&str>,
-        tls: Option<&Arc<Caller>>,
-        silence_max: Duration,
-    ) -> Self {
+    /// Creates a client that connects on first use.
+    pub(super) fn new(address: Arc<str>, tls: Option<&Arc<Caller>>) -> Self {
         let connect_max = if tls.is_some() { CONNECT_ENCRYPTED_MAX } else { CONNECT_MAX };
         let config = outbound::node_config()
             .max_idle_age(Duration::from_secs(50))
             .max_response_header_size(16 << 10)
             .timeout_connect(Some(connect_max))
             .build();
-        let secret = secret.map(str::to_owned);
         let (scheme, agent) = match tls {
             None => ("http", Agent::with_parts(config, Dial, DefaultResolver::default())),
             Some(caller) => {
@@ -108,84 +95,40 @@ impl Client {
                 ("https", Agent::with_parts(config, Dial.chain(layer), DefaultResolver::default()))
             }
         };
-        Self {
-            address,
-            secret,
-            recovery: None,
-            authorization: None,
-            offers_rest: false,
-            agent,
-            scheme,
-            silence_max,
-            base: None,
-        }
+        Self { address, agent, scheme, base: None }
     }
 
-    /// Sets the read and write timeout for later requests.
-    pub(super) fn set_silence_max(&mut self, silence_max: Duration) {
-        self.silence_max = silence_max;
+    /// A handle whose `shutdown` aborts the client's request from another thread.
+    pub(super) fn cutter(&self) -> Agent {
+        self.agent.clone()
     }
 
-    /// Sets the `Authorization` header, which is never logged.
-    pub(super) fn authorize(&mut self, authorization: &str) {
-        self.authorization = Some(authorization.to_owned());
-    }
-
-    /// Sets `RECOVERY_HEADER` for later requests.
-    pub(super) fn say_recovery(&mut self, since: Term) {
-        self.recovery = Some(since);
-    }
-
-    /// Sets whether later requests carry `REST_HEADER`.
-    pub(super) fn offer_rest(&mut self, offers_rest: bool) {
-        self.offers_rest = offers_rest;
-    }
-
-    pub(super) fn cutter(&self) -> Cutter {
-        Cutter(self.agent.clone())
-    }
-
-    /// Sends `body` and waits for an answer of `answer_max` bytes at most.
+    /// Sends `body` and waits for the answer.
     pub(super) fn post(
         &mut self,
         path: &str,
         body: &[u8],
-        answer_max: u64,
+        terms: &Terms<'_>,
     ) -> Result<Answer, Failure> {
-        let answered = self.try_post(path, body, answer_max);
-        if answered.is_err() {
-            // The name may resolve to another address by now.
-            self.base = None;
-        }
-        answered
-    }
-
-    fn try_post(&mut self, path: &str, body: &[u8], answer_max: u64) -> Result<Answer, Failure> {
-        if self.base.is_none() {
-            let address = match &self.resolve()?[..] {
-                [only] => *only,
-                several => first_listening(several, CONNECT_MAX)?,
-            };
-            self.base = Some(format!("{}://{address}", self.scheme));
-        }
-        let base = self.base.as_deref().unwrap_or_default();
-        let request = self.agent.post([base, path].concat());
+        // A failure forgets it, because the name may resolve to another address by then.
+        let base = self.base.take().map_or_else(|| self.find_base(), Ok)?;
+        let request = self.agent.post([&base, path].concat());
         // Heartbeats are all the traffic of an idle cluster, so they go without the type.
-        let mut request = if self.offers_rest {
+        let mut request = if terms.offers_rest {
             request.header(REST_HEADER, "1")
         } else {
             request.header("content-type", "application/octet-stream")
         };
-        if let Some(secret) = &self.secret {
-            request = request.header(SECRET_HEADER, secret);
+        if let Some(secret) = terms.secret {
+            request = request.header(SECRET_HEADER, secret.header());
         }
-        if let Some(since) = self.recovery {
+        if let Some(since) = terms.recovery {
             request = request.header(RECOVERY_HEADER, since.to_string());
         }
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = terms.authorization {
             request = request.header("authorization", authorization);
         }
-        let silence_max = self.silence_max + Duration::from_secs(body.len() as u64 / RATE_MIN);
+        let silence_max = terms.silence_max + Duration::from_secs(body.len() as u64 / RATE_MIN);
         let request = request
             .config()
             .timeout_per_read(Some(silence_max))
@@ -195,13 +138,22 @@ impl Client {
         let status = response.status().as_u16();
         let is_marked = response.headers().contains_key(MARK);
         let agrees_to_rest = response.headers().contains_key(REST_HEADER);
-        let body = response.body_mut().with_config().limit(answer_max).read_to_vec();
+        let body = response.body_mut().with_config().limit(terms.answer_max).read_to_vec();
         let body = body.map_err(|error| failure(&error))?;
         if !is_marked && http::is_refusal_of_clear(status, &body) {
             let why = "it speaks TLS, and this node does not (-node-cert, -node-key)";
             return Err(Failure::Unreachable(why.to_owned()));
         }
+        self.base = Some(base);
         Ok(Answer { status, body, is_marked, agrees_to_rest })
+    }
+
+    fn find_base(&self) -> Result<String, Failure> {
+        let address = match &self.resolve()?[..] {
+            [only] => *only,
+            several => first_listening(several, CONNECT_MAX)?,
+        };
+        Ok(format!("{}://{address}", self.scheme))
     }
 
     /// Checks whether the address accepts a TCP connection. Sends no data.
@@ -256,6 +208,31 @@ fn of_io(error: &io::Error) -> Failure {
         | ErrorKind::NetworkDown
         | ErrorKind::AddrNotAvailable => Failure::Unreachable(error.to_string()),
         _ => Failure::Broken(error.to_string()),
+    }
+}
+
+/// Opens the connections.
+#[derive(Debug)]
+pub(super) struct Dial;
+
+impl Connector for Dial {
+    type Out = Socket;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        _: Option<()>,
+    ) -> Result<Option<Socket>, Error> {
+        // The URL holds an IP address, so there is only one.
+        let address = details.addrs.first().ok_or(Error::HostNotFound)?;
+        let time = details.timeout.not_zero().map_or(CONNECT_MAX, |time| *time);
+        let stream = outbound::dial(address, time, KEEPALIVE_EVERY)?;
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+        let socket = Socket::new(stream, details.config);
+        let stream = Arc::downgrade(&socket.stream);
+        (details.register_shutdown)(stream as Weak<dyn ShutdownHandle>)?;
+        Ok(Some(socket))
     }
 }
 

@@ -27,8 +27,7 @@
 
 use std::sync::Arc;
 
-use super::fields::{Reader, Writer};
-use super::frame::{BadFrame, Draft, Envelope};
+use super::frame::{BadFrame, Envelope, Reader, Writer};
 use super::limits::{LARGE_BYTES, PIECE_BYTES, SETTINGS_BYTES_MAX};
 use crate::raft::{EntryId, EntryKind, Index, Message, Payload, Term};
 use crate::storage::{Entry, Kind};
@@ -61,18 +60,11 @@ pub(crate) type Digest = [u8; 32];
 pub(super) enum Contents<'a> {
     /// Any Raft message except an append or a snapshot.
     Message(Payload),
-    Append {
-        prev: EntryId,
-        commit: Index,
-        round: u64,
-        entries: Vec<Entry>,
-    },
-    BodyPiece {
-        sha256: Digest,
-        bytes: u64,
-        offset: u64,
-        piece: &'a [u8],
-    },
+    /// Entries that follow `prev`.
+    Append { prev: EntryId, commit: Index, round: u64, entries: Vec<Entry> },
+    /// A part of a body that has `bytes` in all.
+    BodyPiece { sha256: Digest, bytes: u64, offset: u64, piece: &'a [u8] },
+    /// Announces a snapshot of `bytes`, and gives its transfer the number `session`.
     SnapshotBegin {
         session: u64,
         last: EntryId,
@@ -80,15 +72,11 @@ pub(super) enum Contents<'a> {
         membership: &'a str,
         settings: &'a [u8],
     },
-    SnapshotPiece {
-        session: u64,
-        offset: u64,
-        piece: &'a [u8],
-    },
-    SnapshotEnd {
-        session: u64,
-        sha256: Digest,
-    },
+    /// A part of that snapshot.
+    SnapshotPiece { session: u64, offset: u64, piece: &'a [u8] },
+    /// The hash of all its parts.
+    SnapshotEnd { session: u64, sha256: Digest },
+    /// One entry, whose body is sent in pieces.
     LargeAppend {
         prev: EntryId,
         commit: Index,
@@ -97,41 +85,54 @@ pub(super) enum Contents<'a> {
         kind: EntryKind,
         sha256: Digest,
     },
-    Have {
-        offset: u64,
-    },
+    /// A reply: so many bytes have arrived.
+    Have { offset: u64 },
+    /// A reply: the body is stored.
     Held,
-    BodyNeeded {
-        sha256: Digest,
-    },
-    Removed {
-        index: Index,
-    },
+    /// A reply: this body must be sent first.
+    BodyNeeded { sha256: Digest },
+    /// A reply: the membership at `index` does not have the sender.
+    Removed { index: Index },
 }
 
 impl Contents<'_> {
     /// Encodes a complete frame, reusing `memory` as its buffer.
     pub(super) fn seal(&self, envelope: &Envelope, memory: Vec<u8>) -> Vec<u8> {
-        let mut draft = Draft::new(envelope, self.kind(), memory);
-        self.write(&mut draft.fields);
-        draft.seal()
+        let frame = |kind| Writer::begin(envelope, kind, memory);
+        let written = match *self {
+            Self::Message(ref payload) => write_payload(payload, frame),
+            Self::Append { prev, commit, round, ref entries } => {
+                entries.iter().fold(frame(APPEND).id(prev).u64(commit).u64(round), write_entry)
+            }
+            Self::BodyPiece { sha256, bytes, offset, piece } => {
+                frame(BODY_PIECE).bytes(&sha256).u64(bytes).u64(offset).bytes(piece)
+            }
+            Self::SnapshotBegin { session, last, bytes, membership, settings } => {
+                let head = frame(SNAPSHOT_BEGIN).u64(session).id(last).u64(bytes);
+                head.counted(membership.as_bytes()).counted(settings)
+            }
+            Self::SnapshotPiece { session, offset, piece } => {
+                frame(SNAPSHOT_PIECE).u64(session).u64(offset).bytes(piece)
+            }
+            Self::SnapshotEnd { session, sha256 } => {
+                frame(SNAPSHOT_END).u64(session).bytes(&sha256)
+            }
+            Self::LargeAppend { prev, commit, round, term, kind, sha256 } => {
+                let head = frame(LARGE_APPEND).id(prev).u64(commit).u64(round);
+                head.u64(term).u8(Kind::Entry(kind).code()).bytes(&sha256)
+            }
+            Self::Have { offset } => frame(HAVE).u64(offset),
+            Self::Held => frame(HELD),
+            Self::BodyNeeded { sha256 } => frame(BODY_NEEDED).bytes(&sha256),
+            Self::Removed { index } => frame(REMOVED).u64(index),
+        };
+        written.seal()
     }
 
     /// Bytes of an append's entries; 0 for everything else.
     pub(super) fn entry_bytes(&self) -> usize {
-        match self {
-            Self::Append { entries, .. } => entries.iter().map(|entry| entry.body.len()).sum(),
-            Self::Message(_)
-            | Self::BodyPiece { .. }
-            | Self::SnapshotBegin { .. }
-            | Self::SnapshotPiece { .. }
-            | Self::SnapshotEnd { .. }
-            | Self::LargeAppend { .. }
-            | Self::Have { .. }
-            | Self::Held
-            | Self::BodyNeeded { .. }
-            | Self::Removed { .. } => 0,
-        }
+        let Self::Append { entries, .. } = self else { return 0 };
+        entries.iter().map(|entry| entry.body.len()).sum()
     }
 
     /// The reply to a heartbeat of `term` from a follower whose log ends at the commit index.
@@ -140,22 +141,6 @@ impl Contents<'_> {
         let Self::Message(Payload::Heartbeat { commit, round }) = *self else { return None };
         let payload = Payload::HeartbeatReply { round, matched: commit, last: commit };
         Some(Message { term, payload })
-    }
-
-    fn kind(&self) -> u8 {
-        match self {
-            Self::Message(payload) => payload_kind(payload),
-            Self::Append { .. } => APPEND,
-            Self::BodyPiece { .. } => BODY_PIECE,
-            Self::SnapshotBegin { .. } => SNAPSHOT_BEGIN,
-            Self::SnapshotPiece { .. } => SNAPSHOT_PIECE,
-            Self::SnapshotEnd { .. } => SNAPSHOT_END,
-            Self::LargeAppend { .. } => LARGE_APPEND,
-            Self::Have { .. } => HAVE,
-            Self::Held => HELD,
-            Self::BodyNeeded { .. } => BODY_NEEDED,
-            Self::Removed { .. } => REMOVED,
-        }
     }
 
     /// Whether only leaders and candidates send this kind.
@@ -180,122 +165,39 @@ impl Contents<'_> {
         }
     }
 
-    fn write(&self, to: &mut Writer) {
-        match self {
-            Self::Message(payload) => write_payload(payload, to),
-            Self::Append { prev, commit, round, entries } => {
-                to.id(*prev);
-                to.u64(*commit);
-                to.u64(*round);
-                for entry in entries {
-                    to.u64(entry.id.term);
-                    to.u8(Kind::Entry(entry.kind).code());
-                    to.counted(&entry.body);
-                }
-            }
-            Self::BodyPiece { sha256, bytes, offset, piece } => {
-                to.bytes(sha256);
-                to.u64(*bytes);
-                to.u64(*offset);
-                to.bytes(piece);
-            }
-            Self::SnapshotBegin { session, last, bytes, membership, settings } => {
-                to.u64(*session);
-                to.id(*last);
-                to.u64(*bytes);
-                to.counted(membership.as_bytes());
-                to.counted(settings);
-            }
-            Self::SnapshotPiece { session, offset, piece } => {
-                to.u64(*session);
-                to.u64(*offset);
-                to.bytes(piece);
-            }
-            Self::SnapshotEnd { session, sha256 } => {
-                to.u64(*session);
-                to.bytes(sha256);
-            }
-            Self::LargeAppend { prev, commit, round, term, kind, sha256 } => {
-                to.id(*prev);
-                to.u64(*commit);
-                to.u64(*round);
-                to.u64(*term);
-                to.u8(Kind::Entry(*kind).code());
-                to.bytes(sha256);
-            }
-            Self::Have { offset } => to.u64(*offset),
-            Self::Held => {}
-            Self::BodyNeeded { sha256 } => to.bytes(sha256),
-            Self::Removed { index } => to.u64(*index),
-        }
-    }
-
     /// Parses the fields of a frame of this kind.
     pub(super) fn decode(kind: u8, mut fields: Reader<'_>) -> Result<Contents<'_>, BadFrame> {
-        let is_known = matches!(kind, PRE_VOTE..=TIMEOUT_NOW)
-            || matches!(kind, BODY_PIECE..=LARGE_APPEND)
-            || matches!(kind, HAVE..=REMOVED);
-        if !is_known {
-            return Err(BadFrame::Kind(kind));
-        }
-        let contents = if kind == APPEND {
-            read_append(&mut fields)
-        } else if kind <= TIMEOUT_NOW {
-            read_payload(kind, &mut fields).map(Contents::Message)
-        } else {
-            read_other(kind, &mut fields)
+        let contents = match kind {
+            APPEND => read_append(&mut fields),
+            PRE_VOTE..=TIMEOUT_NOW => read_payload(kind, &mut fields).map(Contents::Message),
+            BODY_PIECE..=LARGE_APPEND | HAVE..=REMOVED => read_other(kind, &mut fields),
+            _ => return Err(BadFrame::Kind(kind)),
         };
         contents.filter(|_| fields.is_empty()).ok_or(BadFrame::Content(kind))
     }
 }
 
-fn payload_kind(payload: &Payload) -> u8 {
-    match payload {
-        Payload::PreVote { .. } => PRE_VOTE,
-        Payload::PreVoteReply { .. } => PRE_VOTE_REPLY,
-        Payload::Vote { .. } => VOTE,
-        Payload::VoteReply { .. } => VOTE_REPLY,
-        Payload::Heartbeat { .. } => HEARTBEAT,
-        Payload::HeartbeatReply { .. } => HEARTBEAT_REPLY,
-        Payload::Appended { .. } => APPENDED,
-        Payload::Refused { .. } => REFUSED,
-        Payload::TimeoutNow => TIMEOUT_NOW,
+fn write_payload(payload: &Payload, frame: impl FnOnce(u8) -> Writer) -> Writer {
+    match *payload {
+        Payload::PreVote { last } => frame(PRE_VOTE).id(last),
+        Payload::PreVoteReply { granted } => frame(PRE_VOTE_REPLY).u8(granted.into()),
+        Payload::Vote { last, is_transfer } => frame(VOTE).id(last).u8(is_transfer.into()),
+        Payload::VoteReply { granted } => frame(VOTE_REPLY).u8(granted.into()),
+        Payload::Heartbeat { commit, round } => frame(HEARTBEAT).u64(commit).u64(round),
+        Payload::HeartbeatReply { round, matched, last } => {
+            frame(HEARTBEAT_REPLY).u64(round).u64(matched).u64(last)
+        }
+        Payload::Appended { matched, round } => frame(APPENDED).u64(matched).u64(round),
+        Payload::Refused { prev, hint, round } => frame(REFUSED).u64(prev).id(hint).u64(round),
+        Payload::TimeoutNow => frame(TIMEOUT_NOW),
         Payload::Append { .. } | Payload::Snapshot { .. } => {
             panic!("appends and states are sent in ways of their own")
         }
     }
 }
 
-fn write_payload(payload: &Payload, to: &mut Writer) {
-    match payload {
-        Payload::PreVote { last } => to.id(*last),
-        Payload::PreVoteReply { granted } | Payload::VoteReply { granted } => {
-            to.u8(u8::from(*granted));
-        }
-        Payload::Vote { last, is_transfer } => {
-            to.id(*last);
-            to.u8(u8::from(*is_transfer));
-        }
-        Payload::Heartbeat { commit, round } => {
-            to.u64(*commit);
-            to.u64(*round);
-        }
-        Payload::HeartbeatReply { round, matched, last } => {
-            to.u64(*round);
-            to.u64(*matched);
-            to.u64(*last);
-        }
-        Payload::Appended { matched, round } => {
-            to.u64(*matched);
-            to.u64(*round);
-        }
-        Payload::Refused { prev, hint, round } => {
-            to.u64(*prev);
-            to.id(*hint);
-            to.u64(*round);
-        }
-        Payload::TimeoutNow | Payload::Append { .. } | Payload::Snapshot { .. } => {}
-    }
+fn write_entry(to: Writer, entry: &Entry) -> Writer {
+    to.u64(entry.id.term).u8(Kind::Entry(entry.kind).code()).counted(&entry.body)
 }
 
 fn read_payload(kind: u8, from: &mut Reader<'_>) -> Option<Payload> {

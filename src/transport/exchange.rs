@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
-use super::client::{Client, Failure};
+use super::client::{Client, Failure, Terms};
 use super::contents::Contents;
 use super::frame::{self, Envelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
-use super::own::{Own, Secret};
+use super::own::Own;
 use super::peer::{Lane, Peer};
 use crate::hex;
 use crate::raft::{Index, Message, Term};
@@ -62,16 +63,14 @@ pub(super) struct Connection {
     pub(super) peer: Arc<Peer>,
     lane: Lane,
     client: Client,
-    address: Arc<str>,
     memory: Vec<u8>,
 }
 
 impl Connection {
     pub(super) fn new(shared: Arc<Shared>, peer: Arc<Peer>, lane: Lane) -> Self {
-        let address = peer.address();
-        let client = client(&shared, &address);
+        let client = Client::new(peer.address(), shared.own.tls());
         peer.register(lane, client.cutter());
-        Self { shared, peer, lane, client, address, memory: Vec::new() }
+        Self { shared, peer, lane, client, memory: Vec::new() }
     }
 
     pub(super) fn envelope(&self, term: Term, membership_index: Index) -> Envelope {
@@ -92,18 +91,23 @@ impl Connection {
         contents: &Contents<'_>,
     ) -> Result<Reply, Trouble> {
         self.follow_address();
-        self.client.say_recovery(self.shared.own.recovery());
         let unchanged = contents.unchanged_reply(envelope.term);
-        self.client.offer_rest(unchanged.is_some());
         let frame = contents.seal(envelope, std::mem::take(&mut self.memory));
-        self.client.set_silence_max(match (self.lane, contents) {
-            (Lane::Urgent, _) => URGENT_MAX,
-            (Lane::Bulk, Contents::SnapshotEnd { .. }) => END_MAX,
-            (Lane::Bulk, _) => BULK_MAX,
-        });
-        self.peer.exchange_begins(self.lane);
-        let answered = self.client.post(path, &frame, ANSWER_BYTES_MAX);
-        self.peer.exchange_ends(self.lane);
+        let terms = Terms {
+            secret: self.shared.own.secret(),
+            recovery: Some(self.shared.own.recovery()),
+            authorization: None,
+            offers_rest: unchanged.is_some(),
+            silence_max: match (self.lane, contents) {
+                (Lane::Urgent, _) => URGENT_MAX,
+                (Lane::Bulk, Contents::SnapshotEnd { .. }) => END_MAX,
+                (Lane::Bulk, _) => BULK_MAX,
+            },
+            answer_max: ANSWER_BYTES_MAX,
+        };
+        self.peer.note_exchange(self.lane, Some(Instant::now()));
+        let answered = self.client.post(path, &frame, &terms);
+        self.peer.note_exchange(self.lane, None);
         let sent = frame.len() as u64;
         self.peer.count(|figures| figures.bytes_sent += sent);
         stats::add(Stat::TransportBytesSent, sent);
@@ -111,7 +115,7 @@ impl Connection {
         if frame.capacity() <= 2 * super::limits::APPEND_BYTES_MAX {
             self.memory = frame;
         }
-        let answer = answered.map_err(|failure| self.lost(failure))?;
+        let answer = answered.map_err(|failure| self.lost(&failure))?;
         if unchanged.is_some() && !answer.agrees_to_rest {
             self.shared.own.rest().note_objection();
         }
@@ -123,15 +127,10 @@ impl Connection {
                     .map_or(Reply::Nothing, Reply::Message))
             }
             200 => self.read(&answer.body),
-            status => {
-                let text = String::from_utf8_lossy(&answer.body);
-                let text = if answer.is_marked {
-                    text
-                } else {
-                    "the server is not a Raft listener".into()
-                };
-                Err(self.refused(status, &text))
+            status if answer.is_marked => {
+                Err(self.refused(status, &String::from_utf8_lossy(&answer.body)))
             }
+            status => Err(self.refused(status, "the server is not a Raft listener")),
         };
         if reply.is_err() {
             // A new connection may reach another node if a proxy or a DNS record has changed.
@@ -151,24 +150,22 @@ impl Connection {
     fn follow_address(&mut self) {
         let address = self.peer.address();
         // Compare pointers: every change aborts the client, even if the address has changed back.
-        if !Arc::ptr_eq(&address, &self.address) {
-            self.address = address;
+        if !Arc::ptr_eq(&address, &self.client.address) {
+            self.client.address = address;
             self.reconnect();
         }
     }
 
     fn reconnect(&mut self) {
-        self.client = client(&self.shared, &self.address);
+        self.client = Client::new(Arc::clone(&self.client.address), self.shared.own.tls());
         if !self.peer.register(self.lane, self.client.cutter()) {
-            self.client.cutter().cut();
+            self.client.cutter().shutdown();
         }
     }
 
     fn read(&self, body: &[u8]) -> Result<Reply, Trouble> {
-        let (envelope, contents) = match frame::decode(body) {
-            Ok(found) => found,
-            Err(bad) => return Err(self.refused(200, &bad.to_string())),
-        };
+        let (envelope, contents) =
+            frame::decode(body).map_err(|bad| self.refused(200, &bad.to_string()))?;
         let own = &self.shared.own;
         if envelope.cluster != *own.cluster()
             || envelope.from != self.peer.id
@@ -203,7 +200,7 @@ impl Connection {
 
     fn succeeded(&self) {
         if self.peer.succeeded() && !self.peer.is_stopping() {
-            log::info!("{} is reachable at {}", self.peer.id, self.address);
+            log::info!("{} is reachable at {}", self.peer.id, self.client.address);
             self.shared.events.reachable(&self.peer.id);
         }
     }
@@ -212,23 +209,17 @@ impl Connection {
         let text: String = text.chars().take(REFUSAL_LETTERS).collect();
         let is_news = self.peer.failed(format!("refused ({status}): {text}"), false);
         if is_news {
-            log::warn!("{} at {} refuses with {status}: {text}", self.peer.id, self.address);
+            log::warn!("{} at {} refuses with {status}: {text}", self.peer.id, self.client.address);
         }
         stats::add(Stat::TransportFailures, 1);
         Trouble::Refused(status)
     }
 
-    fn lost(&mut self, failure: Failure) -> Trouble {
+    fn lost(&mut self, failure: &Failure) -> Trouble {
         // A broken connection may mean that the process died. A refused probe confirms that.
-        let is_unclear = matches!(failure, Failure::Broken(_));
-        let failure = match failure {
-            broken if is_unclear && !self.peer.is_stopping() => match self.client.probe() {
-                Err(Failure::Refused) => Failure::Refused,
-                Ok(()) | Err(_) => broken,
-            },
-            failure => failure,
-        };
-        self.note_lost(&failure);
+        let is_unclear = matches!(failure, Failure::Broken(_)) && !self.peer.is_stopping();
+        let is_dead = is_unclear && self.client.probe() == Err(Failure::Refused);
+        self.note_lost(if is_dead { &Failure::Refused } else { failure });
         if self.peer.is_cut(self.lane) {
             self.reconnect();
         }
@@ -240,15 +231,9 @@ impl Connection {
             return;
         }
         if self.peer.failed(failure.to_string(), true) {
-            log::warn!("{} is not reachable at {}: {failure}", self.peer.id, self.address);
+            log::warn!("{} is not reachable at {}: {failure}", self.peer.id, self.client.address);
         }
         stats::add(Stat::TransportFailures, 1);
         self.shared.events.unreachable(&self.peer.id, *failure == Failure::Refused);
     }
-}
-
-fn client(shared: &Shared, address: &Arc<str>) -> Client {
-    let own = &shared.own;
-    let secret = own.secret().map(Secret::header);
-    Client::new(Arc::clone(address), secret, own.tls(), BULK_MAX)
 }

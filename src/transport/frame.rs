@@ -18,17 +18,13 @@
 //! that have not arrived.
 
 use super::contents::Contents;
-use super::fields::{Reader, Writer};
-use crate::raft::{Index, NodeId, Term};
+use crate::raft::{EntryId, Index, NodeId, Term};
 
 /// The first bytes of every frame.
 const MAGIC: [u8; 3] = *b"QLT";
 
 /// The protocol version of this release.
 pub(super) const VERSION: u8 = 1;
-
-/// Bytes of the checksum at the end.
-const CHECKSUM_BYTES: usize = 4;
 
 /// The maximum size of the header, which precedes the kind's fields.
 pub(super) const HEAD_BYTES_MAX: usize = 21 + 3 * 256;
@@ -66,36 +62,6 @@ pub(super) enum BadFrame {
     Content(u8),
 }
 
-/// A frame being encoded.
-#[derive(Debug)]
-pub(super) struct Draft {
-    pub(super) fields: Writer,
-}
-
-impl Draft {
-    /// Begins a frame in `memory`, which is emptied first.
-    pub(super) fn new(envelope: &Envelope, kind: u8, mut memory: Vec<u8>) -> Self {
-        memory.clear();
-        let mut fields = Writer(memory);
-        fields.bytes(&MAGIC);
-        fields.u8(VERSION);
-        fields.u8(kind);
-        fields.u64(envelope.term);
-        fields.u64(envelope.membership_index);
-        fields.name(&envelope.cluster);
-        fields.name(&envelope.from);
-        fields.name(&envelope.to);
-        Self { fields }
-    }
-
-    /// Appends the checksum and returns the frame.
-    pub(super) fn seal(self) -> Vec<u8> {
-        let mut fields = self.fields;
-        fields.u32(crc32c::crc32c(&fields.0));
-        fields.0
-    }
-}
-
 /// Parses the start of a frame, so that it can be refused early. Does not verify the checksum.
 pub(super) fn peek(bytes: &[u8]) -> Result<(Envelope, u8), BadFrame> {
     let (envelope, kind, _) = open(bytes)?;
@@ -105,9 +71,8 @@ pub(super) fn peek(bytes: &[u8]) -> Result<(Envelope, u8), BadFrame> {
 /// Verifies and parses a complete frame.
 pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Contents<'_>), BadFrame> {
     check_version(bytes)?;
-    let end = bytes.len().checked_sub(CHECKSUM_BYTES).ok_or(BadFrame::Checksum)?;
-    let (sealed, checksum) = bytes.split_at(end);
-    if crc32c::crc32c(sealed).to_le_bytes() != checksum {
+    let (sealed, checksum) = bytes.split_last_chunk().ok_or(BadFrame::Checksum)?;
+    if crc32c::crc32c(sealed).to_le_bytes() != *checksum {
         return Err(BadFrame::Checksum);
     }
     let (envelope, kind, fields) = open(sealed)?;
@@ -116,13 +81,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Contents<'_>), BadFrame>
 }
 
 fn check_version(bytes: &[u8]) -> Result<(), BadFrame> {
-    let Some(([magic @ .., version], _)) = bytes.split_first_chunk::<4>() else {
-        return Err(BadFrame::Foreign);
-    };
-    match (*magic == MAGIC, *version) {
-        (true, VERSION) => Ok(()),
-        (true, version) => Err(BadFrame::Version(version)),
-        (false, _) => Err(BadFrame::Foreign),
+    match bytes.strip_prefix(&MAGIC) {
+        Some([VERSION, ..]) => Ok(()),
+        Some([version, ..]) => Err(BadFrame::Version(*version)),
+        Some([]) | None => Err(BadFrame::Foreign),
     }
 }
 
@@ -138,4 +100,105 @@ fn open(bytes: &[u8]) -> Result<(Envelope, u8, Reader<'_>), BadFrame> {
     };
     let (envelope, kind) = envelope().ok_or(BadFrame::Checksum)?;
     Ok((envelope, kind, fields))
+}
+
+/// A frame being encoded. Each method appends a field.
+pub(super) struct Writer(Vec<u8>);
+
+impl Writer {
+    /// Begins a frame in `memory`, which is emptied first.
+    pub(super) fn begin(envelope: &Envelope, kind: u8, mut memory: Vec<u8>) -> Self {
+        let Envelope { term, membership_index, cluster, from, to } = envelope;
+        memory.clear();
+        let start = Self(memory).bytes(&MAGIC).u8(VERSION).u8(kind);
+        start.u64(*term).u64(*membership_index).name(cluster).name(from).name(to)
+    }
+
+    pub(super) fn u8(self, number: u8) -> Self {
+        self.bytes(&[number])
+    }
+
+    pub(super) fn u64(self, number: u64) -> Self {
+        self.bytes(&number.to_le_bytes())
+    }
+
+    pub(super) fn id(self, id: EntryId) -> Self {
+        self.u64(id.term).u64(id.index)
+    }
+
+    /// Writes a name with a 1-byte length. Panics above 255 bytes; names are validated earlier.
+    fn name(self, name: &str) -> Self {
+        let length = u8::try_from(name.len()).expect("names have 255 bytes at most");
+        self.u8(length).bytes(name.as_bytes())
+    }
+
+    /// Writes bytes with a 4-byte length. Panics at 4 GiB; entries and memberships are smaller.
+    pub(super) fn counted(self, bytes: &[u8]) -> Self {
+        let length = u32::try_from(bytes.len()).expect("what is counted is short");
+        self.bytes(&length.to_le_bytes()).bytes(bytes)
+    }
+
+    pub(super) fn bytes(mut self, bytes: &[u8]) -> Self {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    /// Appends the checksum and returns the frame.
+    pub(super) fn seal(self) -> Vec<u8> {
+        let checksum = crc32c::crc32c(&self.0);
+        self.bytes(&checksum.to_le_bytes()).0
+    }
+}
+
+/// Reads fields. Its methods return `None` on truncated or invalid input.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+
+impl<'a> Reader<'a> {
+    pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.0.split_off(..N)?.try_into().ok()
+    }
+
+    pub(super) fn u8(&mut self) -> Option<u8> {
+        self.array::<1>().map(|[byte]| byte)
+    }
+
+    pub(super) fn u32(&mut self) -> Option<u32> {
+        self.array().map(u32::from_le_bytes)
+    }
+
+    pub(super) fn u64(&mut self) -> Option<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    pub(super) fn bool(&mut self) -> Option<bool> {
+        match self.u8()? {
+            0 => Some(false),
+            1 => Some(true),
+            _ => None,
+        }
+    }
+
+    pub(super) fn id(&mut self) -> Option<EntryId> {
+        Some(EntryId { term: self.u64()?, index: self.u64()? })
+    }
+
+    pub(super) fn name(&mut self) -> Option<&'a str> {
+        let count = usize::from(self.u8()?);
+        str::from_utf8(self.0.split_off(..count)?).ok()
+    }
+
+    pub(super) fn counted(&mut self) -> Option<&'a [u8]> {
+        let count = usize::try_from(self.u32()?).ok()?;
+        self.0.split_off(..count)
+    }
+
+    /// Everything that is left.
+    pub(super) fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }

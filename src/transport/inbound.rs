@@ -14,17 +14,16 @@ use crossbeam_channel::{Receiver, bounded};
 use super::call::marked;
 use super::contents::{Contents, Digest};
 use super::frame::{self, Envelope, HEAD_BYTES_MAX};
-use super::handing::BODY_PATH;
-use super::interfaces::{Inbox, Known, ReceivedSnapshot};
+use super::interfaces::{Inbox, Known};
 use super::limits::{
     BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
     URGENT_REPLY_MAX,
 };
+use super::links::MESSAGE_PATH;
 use super::own::{OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
-use super::receiving::{About, BUSY, MALFORMED, NO_ROOM, Piece, Receiving, Refusal, Taken};
+use super::receiving::{About, BUSY, MALFORMED, NO_ROOM, Piece, Receiving, Refusal};
 use super::rest::REST_HEADER;
-use super::sending::SNAPSHOT_PATH;
-use super::urgent::MESSAGE_PATH;
+use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::command::Command;
 use crate::hex;
 use crate::http::{Content, Handler, Method, Reply, Request};
@@ -168,7 +167,9 @@ impl Inbound {
         contents: Contents<'_>,
     ) -> Result<Answer, Refusal> {
         match (path, contents) {
-            (MESSAGE_PATH, Contents::Message(payload)) => Ok(self.message(envelope, payload)),
+            (MESSAGE_PATH, Contents::Message(payload)) => {
+                Ok(self.deliver(envelope, payload, Vec::new()))
+            }
             (MESSAGE_PATH, Contents::Append { prev, commit, round, entries }) => {
                 self.append(envelope, prev, entries, (commit, round))
             }
@@ -203,7 +204,11 @@ impl Inbound {
                 Ok(have(received))
             }
             (SNAPSHOT_PATH, Contents::SnapshotEnd { session, sha256 }) => {
-                self.end_snapshot(envelope, session, &sha256)
+                let snapshot = self.receiving.end_state(&envelope.from, session, &sha256)?;
+                stats::add(Stat::TransportSnapshotsReceived, 1);
+                let (from, (sender, receiver)) = (envelope.from.clone(), bounded(1));
+                self.inbox.snapshot_received(from, envelope.term, snapshot, sender);
+                Ok(wait_for(&receiver, BULK_REPLY_MAX))
             }
             _ => Err(Refusal::new(MALFORMED, "this message has no meaning under this path")),
         }
@@ -222,7 +227,7 @@ impl Inbound {
         let heads = heads(&*self.inbox, &entries)
             .ok_or_else(|| Refusal::new(MALFORMED, "a membership entry cannot be read"))?;
         let payload = Payload::Append { prev, entries: heads, commit, round };
-        Ok(self.deliver(envelope, payload, entries, BULK_REPLY_MAX))
+        Ok(self.deliver(envelope, payload, entries))
     }
 
     /// Reads the body of an entry that was sent in pieces; `None` if it has not arrived.
@@ -238,30 +243,20 @@ impl Inbound {
         }
     }
 
-    fn message(&self, envelope: &Envelope, payload: Payload) -> Answer {
+    fn deliver(&self, envelope: &Envelope, payload: Payload, entries: Vec<Entry>) -> Answer {
         let wait_max = match payload {
             Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. } => {
                 URGENT_REPLY_MAX
             }
+            Payload::Append { .. } => BULK_REPLY_MAX,
             Payload::PreVoteReply { .. }
             | Payload::VoteReply { .. }
             | Payload::HeartbeatReply { .. }
-            | Payload::Append { .. }
             | Payload::Appended { .. }
             | Payload::Refused { .. }
             | Payload::Snapshot { .. }
             | Payload::TimeoutNow => Duration::ZERO,
         };
-        self.deliver(envelope, payload, Vec::new(), wait_max)
-    }
-
-    fn deliver(
-        &self,
-        envelope: &Envelope,
-        payload: Payload,
-        entries: Vec<Entry>,
-        wait_max: Duration,
-    ) -> Answer {
         let message = Message { term: envelope.term, payload };
         let (sender, receiver) = bounded(1);
         // An open channel would swallow the node's next message to the sender, such as the request
@@ -281,31 +276,7 @@ impl Inbound {
             stats::add(Stat::TransportBodiesReceived, 1);
             Ok(())
         })?;
-        Ok(match taken {
-            Taken::Have(offset) => have(offset),
-            Taken::Whole => Answer::Contents(Contents::Held),
-        })
-    }
-
-    fn end_snapshot(
-        &self,
-        envelope: &Envelope,
-        session: u64,
-        sha256: &Digest,
-    ) -> Result<Answer, Refusal> {
-        let (about, body) = self.receiving.end_state(&envelope.from, session, sha256)?;
-        stats::add(Stat::TransportSnapshotsReceived, 1);
-        let snapshot = ReceivedSnapshot {
-            last: about.last,
-            membership: about.membership,
-            settings: about.settings,
-            path: body.path,
-            bytes: body.bytes,
-            sha256: body.sha256,
-        };
-        let (sender, receiver) = bounded(1);
-        self.inbox.snapshot_received(about.from, envelope.term, snapshot, sender);
-        Ok(wait_for(&receiver, BULK_REPLY_MAX))
+        Ok(Answer::Contents(taken))
     }
 
     fn reply(&self, to: &Envelope, answer: Answer) -> Reply {
@@ -355,11 +326,8 @@ impl Drop for LargePlace<'_> {
 pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) -> Option<Digest> {
     let start = log.start().index;
     let missing = |entry: &Entry| {
-        if entry.kind != EntryKind::Command {
-            return None;
-        }
         // The transport does not reject commands that fail to parse.
-        let sha256 = Command::body_named_by(&entry.body).ok()??;
+        let sha256 = Command::body_named_by(entry.command()?).ok()??;
         let id = entry.id;
         let is_taken = id.index <= start || log.term_at(id.index) == Some(id.term);
         if is_taken || inbox.holds_body(&sha256) { None } else { hex::sha256(&sha256) }

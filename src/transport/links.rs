@@ -2,6 +2,8 @@
 //!
 //! The consensus thread calls these methods, so they never wait for a peer. A full queue refuses or
 //! drops work, which Raft tolerates.
+//!
+//! The thread of the urgent connection is here too. It sends one message at a time, in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,16 +12,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::exchange::{Connection, Shared};
+use super::bulk;
+use super::contents::Contents;
+use super::exchange::{Connection, Reply, Shared};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
-use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES};
+use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
-use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder};
-use super::{bulk, urgent};
-use crate::os;
-use crate::raft::{Append, Index, Message, NodeId, Term};
+use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder, Urgent};
+use crate::os::{self, Eager};
+use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Reader};
+
+/// The request path for Raft messages.
+pub(super) const MESSAGE_PATH: &str = "/raft/message";
 
 /// The connections to all peers, and their threads. Dropping it ends them.
 pub struct Links {
@@ -46,18 +52,10 @@ impl Links {
     /// Sets the peers and their addresses, starting and stopping threads as needed. A removed peer
     /// produces no further events. This node's own ID is ignored.
     pub fn set_peers(&mut self, peers: &[(NodeId, String)]) {
-        let wanted: BTreeMap<&NodeId, &String> = peers
-            .iter()
-            .map(|(id, address)| (id, address))
-            .filter(|(id, _)| *id != self.shared.own.id() && id.len() <= NAME_BYTES_MAX)
-            .collect();
-        self.peers.retain(|id, peer| {
-            let stays = wanted.contains_key(id);
-            if !stays {
-                peer.stop();
-            }
-            stays
-        });
+        let mut wanted: BTreeMap<_, _> = peers.iter().map(|(id, address)| (id, address)).collect();
+        wanted.retain(|id, _| *id != self.shared.own.id() && id.len() <= NAME_BYTES_MAX);
+        let gone = self.peers.extract_if(.., |id, _| !wanted.contains_key(id));
+        gone.for_each(|(_, peer)| peer.stop());
         self.threads.retain(|thread| !thread.is_finished());
         for (id, address) in wanted {
             match self.peers.get(id) {
@@ -80,17 +78,11 @@ impl Links {
         for lane in [Lane::Urgent, Lane::Bulk] {
             let connection = Connection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
             let (name, work): (_, fn(Connection)) = match lane {
-                Lane::Urgent => (format!("now-{name}"), urgent::run),
+                Lane::Urgent => (format!("now-{name}"), run_urgent),
                 Lane::Bulk => (format!("bulk-{name}"), bulk::run),
             };
             let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));
-            match thread {
-                Ok(thread) => self.threads.push(thread),
-                Err(error) => {
-                    peer.stop();
-                    return Err(error);
-                }
-            }
+            self.threads.push(thread.inspect_err(|_| peer.stop())?);
         }
         Ok(peer)
     }
@@ -229,5 +221,35 @@ impl Outbound for Links {
 impl Drop for Links {
     fn drop(&mut self) {
         self.stop();
+    }
+}
+
+/// Runs the send loop until the peer is removed or the transport stops.
+fn run_urgent(mut connection: Connection) {
+    let mut eager = Eager::default();
+    loop {
+        match connection.peer.next_urgent(&mut eager) {
+            Urgent::Send(message, index) => send(&mut connection, message, index),
+            Urgent::Probe => connection.probe(),
+            Urgent::Stop => return,
+        }
+    }
+}
+
+fn send(connection: &mut Connection, message: Message, membership_index: Index) {
+    let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
+    let envelope = connection.envelope(message.term, membership_index);
+    let contents = Contents::Message(message.payload);
+    connection.peer.count(|figures| figures.messages += 1);
+    stats::add(Stat::TransportMessagesSent, 1);
+    match connection.exchange(MESSAGE_PATH, &envelope, &contents) {
+        Ok(Reply::Message(answer)) if !connection.peer.is_stopping() => {
+            connection.shared.events.received(&connection.peer.id, answer);
+        }
+        Ok(_) => {}
+        Err(_) => {
+            stats::add(Stat::FailedHeartbeats, is_heartbeat.into());
+            connection.peer.pause(Lane::Urgent, URGENT_PAUSE);
+        }
     }
 }

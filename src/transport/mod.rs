@@ -20,13 +20,11 @@
 //! |---|---|
 //! | `interfaces` | the traits between transport and node (read this first) |
 //! | `own` | this node's identity and the cluster secret |
-//! | `frame`, `contents`, `fields` | the wire format: envelope, kinds, primitive fields |
-//! | `links`, `peer` | the outbound side: all peers; one peer's queues and status |
-//! | `urgent` | the thread of the urgent connection |
-//! | `bulk`, `handing`, `sending` | the thread of the bulk connection: appends; bodies; snapshots |
+//! | `frame`, `contents` | the wire format: envelope, kinds, primitive fields |
+//! | `links`, `peer` | the outbound side: all peers; one peer's queues and status; the thread of the urgent connection |
+//! | `bulk`, `sending` | the thread of the bulk connection: appends; bodies; snapshots; adaptive request sizes |
 //! | `rest` | the agreement on fewer heartbeats in an idle cluster |
-//! | `pace` | adaptive request sizes |
-//! | `exchange`, `client`, `dial` | one request; the HTTP client; its socket |
+//! | `exchange`, `client` | one request; the HTTP client; its socket |
 //! | `inbound`, `receiving` | the inbound side: validation; partial files |
 //! | `call` | small JSON calls |
 //! | `limits` | size limits and timeouts |
@@ -61,26 +59,21 @@ mod bulk;
 mod call;
 mod client;
 mod contents;
-mod dial;
 mod exchange;
-mod fields;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod handing;
 mod inbound;
 mod interfaces;
 mod limits;
 mod links;
 mod own;
-mod pace;
 mod peer;
 mod receiving;
 mod rest;
 mod sending;
 #[cfg(test)]
 mod tests;
-mod urgent;
 
 #[cfg(test)]
 pub(crate) use bulk::gather;

@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq as _;
 
 use super::limits::NAME_BYTES_MAX;
 use super::rest::Rest;
-use crate::hex;
-use crate::os;
 use crate::raft::{NodeId, Term};
 use crate::tls::Caller;
+use crate::{hex, os};
 
 /// The header that carries the secret, on every request from node to node.
 pub const SECRET_HEADER: &str = "x-quorlite-secret";
@@ -230,15 +230,9 @@ impl Secret {
     /// Whether this header value is accepted. The time taken depends only on the value's length.
     pub fn check(&self, header: Option<&str>) -> bool {
         let Some(header) = header else { return self.is_optional };
-        let is_own = is_equal(&self.header, header);
-        is_own | self.other.as_ref().is_some_and(|other| is_equal(other, header))
+        let is_equal = |own: &String| bool::from(own.as_bytes().ct_eq(header.as_bytes()));
+        is_equal(&self.header) | self.other.as_ref().is_some_and(is_equal)
     }
-}
-
-fn is_equal(own: &str, other: &str) -> bool {
-    let (own, other) = (own.as_bytes(), other.as_bytes());
-    let differences = own.iter().zip(other).fold(0, |found, (left, right)| found | (left ^ right));
-    std::hint::black_box(differences) == 0 && own.len() == other.len()
 }
 
 impl fmt::Debug for Secret {

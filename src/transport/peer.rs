@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::client::Cutter;
+use ureq::Agent;
+
 use super::interfaces::PeerStatus;
 use super::limits::{BODIES_WAITING_MAX, BULK_MAX, URGENT_WAITING_MAX};
 use crate::os;
@@ -62,16 +63,16 @@ pub(super) enum Bulk {
     Stop,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    state: Mutex<State>,
+    state: Mutex<PeerQueues>,
     urgent_work: Condvar,
     bulk_work: Condvar,
 }
 
-#[derive(Debug)]
-struct State {
+#[derive(Debug, Default)]
+struct PeerQueues {
     address: Arc<str>,
     is_stopping: bool,
     messages: VecDeque<(Message, Index)>,
@@ -82,8 +83,8 @@ struct State {
     bodies: VecDeque<String>,
     snapshot: Option<SnapshotOrder>,
     /// Withdrawn transfers stay open until this time.
-    kept_until: Instant,
-    cutters: [Option<Cutter>; 2],
+    kept_until: Option<Instant>,
+    cutters: [Option<Agent>; 2],
     /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],
     /// How often the peer has become reachable.
@@ -97,32 +98,11 @@ struct State {
 impl Peer {
     pub(super) fn new(id: &NodeId, address: &str) -> Self {
         let figures = PeerStatus { id: id.clone(), ..PeerStatus::default() };
-        let state = State {
-            address: Arc::from(address),
-            is_stopping: false,
-            messages: VecDeque::new(),
-            is_probe_due: false,
-            append: None,
-            is_append_out: false,
-            bodies: VecDeque::new(),
-            snapshot: None,
-            kept_until: Instant::now(),
-            cutters: [None, None],
-            exchanges: [None, None],
-            returns: 0,
-            last_contact: None,
-            reasons: Vec::new(),
-            figures,
-        };
-        Self {
-            id: id.clone(),
-            state: Mutex::new(state),
-            urgent_work: Condvar::new(),
-            bulk_work: Condvar::new(),
-        }
+        let state = PeerQueues { address: Arc::from(address), figures, ..PeerQueues::default() };
+        Self { id: id.clone(), state: Mutex::new(state), ..Self::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PeerQueues> {
         os::lock(&self.state)
     }
 
@@ -195,14 +175,14 @@ impl Peer {
         }
         state.bodies.clear();
         state.snapshot = None;
-        state.kept_until = Instant::now() + kept;
+        state.kept_until = Some(Instant::now() + kept);
         // Abort a long request: an obsolete large entry could occupy a slow link for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
         let cutter = state.cutters[Lane::Bulk as usize].take_if(|_| is_long);
         drop(state);
         self.bulk_work.notify_one();
-        cutter.into_iter().for_each(Cutter::cut);
+        cutter.into_iter().for_each(Agent::shutdown);
     }
 
     /// Signals the peer's threads to stop and aborts their requests.
@@ -213,7 +193,7 @@ impl Peer {
         drop(state);
         self.urgent_work.notify_all();
         self.bulk_work.notify_all();
-        cutters.into_iter().flatten().for_each(Cutter::cut);
+        cutters.into_iter().flatten().for_each(Agent::shutdown);
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -230,12 +210,12 @@ impl Peer {
             state.address = Arc::from(address);
             let cutters = std::mem::take(&mut state.cutters);
             drop(state);
-            cutters.into_iter().flatten().for_each(Cutter::cut);
+            cutters.into_iter().flatten().for_each(Agent::shutdown);
         }
     }
 
     /// Stores the abort handle of a connection. Returns false if the peer is stopping.
-    pub(super) fn register(&self, lane: Lane, cutter: Cutter) -> bool {
+    pub(super) fn register(&self, lane: Lane, cutter: Agent) -> bool {
         let mut state = self.lock();
         state.cutters[lane as usize] = Some(cutter);
         !state.is_stopping
@@ -246,12 +226,9 @@ impl Peer {
         self.lock().cutters[lane as usize].is_none()
     }
 
-    pub(super) fn exchange_begins(&self, lane: Lane) {
-        self.lock().exchanges[lane as usize] = Some(Instant::now());
-    }
-
-    pub(super) fn exchange_ends(&self, lane: Lane) {
-        self.lock().exchanges[lane as usize] = None;
+    /// Records when the request in flight began, or that there is none.
+    pub(super) fn note_exchange(&self, lane: Lane, since: Option<Instant>) {
+        self.lock().exchanges[lane as usize] = since;
     }
 
     /// Waits for work.
@@ -302,7 +279,8 @@ impl Peer {
                 state = wait(&self.bulk_work, state);
                 continue;
             }
-            let left = state.kept_until.saturating_duration_since(Instant::now());
+            let now = Instant::now();
+            let left = state.kept_until.unwrap_or(now).saturating_duration_since(now);
             if left.is_zero() {
                 state.figures.snapshot = None;
                 return Bulk::Idle;
@@ -332,21 +310,13 @@ impl Peer {
 
     /// Sleeps for `time`, or until the peer becomes reachable again or is stopped.
     pub(super) fn pause(&self, lane: Lane, time: Duration) {
-        let until = Instant::now() + time;
-        let mut state = self.lock();
+        let state = self.lock();
         let returns = state.returns;
         let work = match lane {
             Lane::Urgent => &self.urgent_work,
             Lane::Bulk => &self.bulk_work,
         };
-        while !state.is_stopping && state.returns == returns {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return;
-            }
-            let waited = work.wait_timeout(state, left);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
+        drop(work.wait_timeout_while(state, time, |it| !it.is_stopping && it.returns == returns));
     }
 
     /// Records a successful request. Returns whether the peer has just become reachable.
@@ -398,7 +368,7 @@ impl Peer {
     }
 }
 
-fn wait<'a>(work: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+fn wait<'a>(work: &Condvar, state: MutexGuard<'a, PeerQueues>) -> MutexGuard<'a, PeerQueues> {
     work.wait(state).unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use super::contents::Digest;
+use super::contents::{Contents, Digest};
+use super::interfaces::ReceivedSnapshot;
 use super::limits::{
     BODIES_INCOMING_MAX, INCOMING_IDLE_MAX, INCOMING_IDLE_MIN, SPACE_RESERVE, SYNC_BYTES,
 };
-use crate::hex;
-use crate::os;
 use crate::raft::{EntryId, NodeId, Term};
 use crate::storage::bodies::{Bodies, Body, Staging};
+use crate::{hex, os};
 
 /// The status for a finished transfer with the wrong hash or length.
 pub(super) const ALTERED: u16 = 422;
@@ -46,15 +46,6 @@ impl Refusal {
     pub(super) fn new(status: u16, text: impl Into<String>) -> Self {
         Self { status, text: text.into() }
     }
-}
-
-/// The state of a transfer after a piece.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
-    /// This many bytes have been received.
-    Have(u64),
-    /// All bytes have been received.
-    Whole,
 }
 
 /// The metadata of an incoming snapshot.
@@ -117,33 +108,29 @@ impl Receiving {
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
-    /// Stores a piece of a body and returns the progress. Calls `keep` with the finished body.
+    /// Stores a piece of a body and returns the reply. Calls `keep` with the finished body.
     pub(super) fn body_piece(
         &self,
         sha256: &Digest,
         bytes: u64,
         piece: Piece<'_>,
         keep: impl FnOnce(Body) -> io::Result<()>,
-    ) -> Result<Taken, Refusal> {
+    ) -> Result<Contents<'static>, Refusal> {
         let Some(partial) = self.body(sha256, bytes, piece)? else {
-            return Ok(Taken::Have(0));
+            return Ok(Contents::Have { offset: 0 });
         };
         let mut partial = os::lock(&partial);
-        let taken = partial.take(piece, bytes);
-        let ended = match taken {
-            Ok(Taken::Have(_)) => return taken,
-            Ok(Taken::Whole) => {
-                partial.finish(&hex::encode(sha256), Staging::finish).and_then(|body| {
-                    keep(body).map_err(|error| {
-                        Refusal::new(500, format!("cannot store the body: {error}"))
-                    })
-                })
+        let ended = match partial.take(piece, bytes) {
+            Ok(offset) if offset < bytes || partial.staging.is_none() => {
+                return Ok(Contents::Have { offset });
             }
-            Err(refusal) => Err(refusal),
+            taken => taken.and_then(|_| partial.finish(sha256, Staging::finish)),
         };
+        let unstored = |error| Refusal::new(500, format!("cannot store the body: {error}"));
+        let ended = ended.and_then(|body| keep(body).map_err(unstored));
         partial.staging = None;
         os::lock(&self.partials).bodies.remove(sha256);
-        ended.map(|()| Taken::Whole)
+        ended.map(|()| Contents::Held)
     }
 
     /// Finds or starts a body's transfer; `None` if it is unknown and the piece is not the first.
@@ -198,14 +185,7 @@ impl Receiving {
     ) -> Result<(u64, u64), Refusal> {
         let (about, partial) = self.state(from, session)?;
         let taken = os::lock(&partial).take(piece, about.bytes);
-        match taken {
-            Ok(Taken::Have(have)) => Ok((have, about.bytes)),
-            Ok(Taken::Whole) => Ok((about.bytes, about.bytes)),
-            Err(refusal) => {
-                self.forget_state(session);
-                Err(refusal)
-            }
-        }
+        taken.map(|have| (have, about.bytes)).inspect_err(|_| self.forget_state(session))
     }
 
     /// Finishes the snapshot after verifying its length and hash.
@@ -214,13 +194,13 @@ impl Receiving {
         from: &NodeId,
         session: u64,
         sha256: &Digest,
-    ) -> Result<(About, Body), Refusal> {
+    ) -> Result<ReceivedSnapshot, Refusal> {
         let (about, partial) = self.state(from, session)?;
-        let mut partial = os::lock(&partial);
-        let found = partial.finish_whole(&hex::encode(sha256));
-        drop(partial);
+        let found = os::lock(&partial).finish(sha256, Staging::finish_apart);
         self.forget_state(session);
-        found.map(|body| (about, body))
+        let Body { path, bytes, sha256 } = found?;
+        let About { last, membership, settings, .. } = about;
+        Ok(ReceivedSnapshot { last, membership, settings, path, bytes, sha256 })
     }
 
     fn state(&self, from: &NodeId, session: u64) -> Result<(About, Arc<Mutex<Partial>>), Refusal> {
@@ -259,10 +239,10 @@ impl Receiving {
 }
 
 impl Partial {
-    /// Writes a piece if it is the next one.
-    fn take(&mut self, piece: Piece<'_>, bytes: u64) -> Result<Taken, Refusal> {
+    /// Writes a piece if it is the next one. Returns the bytes received so far.
+    fn take(&mut self, piece: Piece<'_>, bytes: u64) -> Result<u64, Refusal> {
         // The transfer has just finished or was abandoned. The sender's next request learns which.
-        let Some(staging) = &mut self.staging else { return Ok(Taken::Have(0)) };
+        let Some(staging) = &mut self.staging else { return Ok(0) };
         let end = piece.offset.saturating_add(piece.bytes.len() as u64);
         if bytes != self.bytes || end > self.bytes {
             let text = format!("{} bytes were announced, and not {}", self.bytes, bytes.max(end));
@@ -277,37 +257,29 @@ impl Partial {
             staging.sync_behind().map_err(|error| disk(&error))?;
             self.unsynced = 0;
         }
-        let have = staging.bytes();
-        Ok(if have == self.bytes { Taken::Whole } else { Taken::Have(have) })
+        Ok(staging.bytes())
     }
 
-    /// Verifies the hash and then calls `finish`.
+    /// Verifies the length and the hash, and then calls `finish`.
     fn finish(
         &mut self,
-        sha256: &str,
-        finish: impl FnOnce(Staging) -> io::Result<Body>,
+        sha256: &Digest,
+        finish: fn(Staging) -> io::Result<Body>,
     ) -> Result<Body, Refusal> {
-        let staging = self.staging.take();
-        let staging =
-            staging.ok_or_else(|| Refusal::new(UNKNOWN, "the transfer has already ended"))?;
-        let found = staging.sha256();
+        // The sender repeats this request after a lost response. Do not report that as corruption.
+        let Some(staging) = self.staging.take() else {
+            return Err(Refusal::new(UNKNOWN, "the transfer has already ended"));
+        };
+        let (have, found, sha256) = (staging.bytes(), staging.sha256(), hex::encode(sha256));
+        if have != self.bytes {
+            let text = format!("{} bytes were announced, and {have} have come", self.bytes);
+            return Err(Refusal::new(ALTERED, text));
+        }
         if found != sha256 {
             let text = format!("the file has SHA-256 {found} instead of {sha256}: it was altered");
             return Err(Refusal::new(ALTERED, text));
         }
         finish(staging).map_err(|error| disk(&error))
-    }
-
-    fn finish_whole(&mut self, sha256: &str) -> Result<Body, Refusal> {
-        // The sender repeats this request after a lost response. Do not report that as corruption.
-        let Some(have) = self.staging.as_ref().map(Staging::bytes) else {
-            return Err(Refusal::new(UNKNOWN, "the transfer has already ended"));
-        };
-        if have != self.bytes {
-            let text = format!("{} bytes were announced, and {have} have come", self.bytes);
-            return Err(Refusal::new(ALTERED, text));
-        }
-        self.finish(sha256, Staging::finish_apart)
     }
 }
 

@@ -15,8 +15,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::http;
-use crate::os;
+use crate::{http, os};
 
 /// The header with which a leader offers to rest, and a follower agrees.
 pub(super) const REST_HEADER: &str = "x-quorlite-rest";

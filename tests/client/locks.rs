@@ -87,6 +87,26 @@ fn a_restore_lets_no_second_command_begin() {
 }
 
 #[test]
+fn a_restore_ends_a_long_lease_before_a_short_one_begins() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)"]);
+    let backup = server.get("/db/backup");
+    let (mut holder, child) = hold(&server, "1h");
+    assert!(server.post_bytes("/db/load", &backup.body).is_success());
+    lock(&server, &["--lease", "6s"], &format!("test ! -e {child}")).run().expect();
+    assert_eq!(holder.status(), Some(12));
+}
+
+#[test]
+fn a_waiter_says_once_for_whom_it_waits() {
+    let server = Server::fresh();
+    let _holder = hold(&server, "6s");
+    let ran = lock(&server, &["--timeout", "3s"], "echo both").run();
+    ran.fails(11, "is held by process");
+    assert_eq!(ran.stderr.matches("; waiting\n").count(), 1, "{}", ran.stderr);
+}
+
+#[test]
 fn a_restart_does_not_forget_a_restore() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);

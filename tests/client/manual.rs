@@ -128,9 +128,11 @@ fn the_page_of_the_api_has_every_endpoint_and_parameter() {
         rows.push(format!("| `{method} {path}` "));
     }
     assert!(rows.len() > 20, "the table of routes is read: {rows:?}");
-    for line in source("params.rs").lines().filter(|line| line.contains("=> Name::")) {
-        rows.push(format!("| `{}", line.split('"').nth(1).unwrap()));
-    }
+    let (routes, params) = (rows.len(), source("params.rs"));
+    let (names, _) = params.split_once("\nfn decode(").unwrap();
+    let arms = names.lines().map(str::trim).filter(|it| it.starts_with('"') && it.contains(" => "));
+    rows.extend(arms.map(|arm| format!("| `{}", arm.split('"').nth(1).unwrap())));
+    assert!(rows.len() > routes + 40, "the parameters are read: {rows:?}");
     for row in rows {
         let follows = |rest: &&str| row.ends_with(' ') || rest.starts_with(['`', '=']);
         assert!(page.split(&row).skip(1).any(|rest| follows(&rest)), "{row} is not in api.md");

@@ -89,6 +89,9 @@ fn what_cannot_be_kept_is_refused_and_writes_nothing() {
     assert_eq!(keyed(&server, "/db/execute", "k", &[PAY]).status(), 409);
     assert_eq!(rows(&server), 0);
     quorlite(&server, &["execute", "--once=", PAY]).run().fails(2, "1 to 255");
+    for words in [["--once", "k", PAY], ["INSERT INTO t VALUES(?)", "--once", "k"]] {
+        quorlite(&server, &[&["execute"][..], &words].concat()).run().fails(2, "--once=KEY");
+    }
     quorlite(&server, &["script", "--once", "-"]).run().fails(2, "--transaction");
 }
 

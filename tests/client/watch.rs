@@ -80,3 +80,16 @@ fn a_command_gets_each_result_and_misses_no_change_while_it_runs() {
     let empty = quorlite(&server, &[&["watch", "-f", "jsonl"][..], &until].concat()).run();
     assert_eq!(empty.expect(), "\n");
 }
+
+#[test]
+fn a_signal_ends_the_command_and_its_processes() {
+    let server = Server::fresh();
+    let script = "sleep 600 & echo $! > child; wait";
+    let mut watch = quorlite(&server, &["watch", "--exec", script, "SELECT 1"]).start();
+    let file = server.scratch().join("child");
+    let read = || std::fs::read_to_string(&file).ok().filter(|text| text.ends_with('\n'));
+    let child = format!("/proc/{}", eventually("it runs", START_MAX, read).trim());
+    watch.signal(rustix::process::Signal::TERM);
+    assert_eq!(watch.status(), Some(9));
+    assert!(!std::path::Path::new(&child).exists());
+}

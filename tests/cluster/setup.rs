@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -398,4 +399,37 @@ fn mistakes_in_flags_and_names_change_nothing() {
     let (code, _, err) = ran(&mut other.server(&["-join", &token]));
     assert!(code == Some(1) && err.contains("join TOKEN") && !err.contains(&token), "{err}");
     assert!(!other.data().exists());
+}
+
+#[test]
+fn init_remembers_no_bad_flags_of_the_socket() {
+    let place = Place::new();
+    for (mode, why) in [("rw", "octal"), ("600", "need -http-socket")] {
+        let (code, _, err) = ran(&mut place.set_up("init", &["-http-socket-mode", mode]));
+        assert!(code == Some(1) && err.contains(why) && !place.data().exists(), "{err}");
+    }
+}
+
+#[test]
+fn a_node_restarts_only_with_a_socket_that_it_can_serve() {
+    let (first, _) = founded();
+    let (flags, socket) = (first.read("setup/flags"), first.scratch.path().join("api.sock"));
+    let offer = |rest: &str| {
+        let all = format!("{flags}-http-socket={}{rest}\n", socket.display());
+        fs::write(first.data().join("setup/flags"), all).unwrap();
+        kill_process(Pid::from_child(first.node.as_ref().unwrap()), Signal::HUP).unwrap();
+    };
+    fs::write(socket.with_extension("sock.txt"), "precious").unwrap();
+    let listening = format!("failed to listen on {}", socket.display());
+    for (rest, why) in [
+        ("\n-http-socket-mode=rw", "fatal: -http-socket-mode takes"),
+        ("\n-http-socket-user=nobody", "-http-socket-user: the file of -auth has no user"),
+        ("/below", &format!("{listening}/below")),
+        (".txt", &format!("{listening}.txt: it exists")),
+    ] {
+        offer(rest);
+        first.await_line(&format!("not taken up: {why}"));
+    }
+    offer("\n-http-socket-user=admin");
+    eventually("the socket", PATIENCE, || socket.exists().then_some(()));
 }

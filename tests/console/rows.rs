@@ -42,6 +42,15 @@ fn only_an_exact_csv_keeps_a_real_apart_from_an_integer() {
 }
 
 #[test]
+fn text_can_be_kept_from_running_in_a_spreadsheet() {
+    let server = Server::fresh();
+    let select = json!(["SELECT '=1,2' [@a], '-1' b, -1 c, 'a=' d, x'f800' e"]);
+    let csv = |more: &str| server.post(&format!("/db/query?format=csv{more}"), &select).text();
+    assert_eq!(csv(""), "@a,b,c,d,e\n\"=1,2\",-1,-1,a=,+AA=\n");
+    assert_eq!(csv("&no_formulas"), "'@a,b,c,d,e\n\"'=1,2\",'-1,-1,a=,'+AA=\n");
+}
+
+#[test]
 #[ignore = "needs chromedriver"]
 fn sorted_pages_have_each_row_once() {
     story(|| {
@@ -129,11 +138,12 @@ fn a_file_is_whole_or_missing_and_repeats_no_write() {
         let url = format!("http://{}/console/#query", replica.http());
         let Some(browser) = Browser::open(&url) else { return };
         let values = "~(1 << 63) AS a, x'00ff' AS b, NULL AS c, '' AS d, 'x,\"y' AS e, \
-            2.0 AS f, -1e20 AS g, 1e300 AS h, 1e999 AS i, '\\N' AS [j|k]";
+            2.0 AS f, -1e20 AS g, 1e300 AS h, 1e999 AS i, '\\N' AS [j|k], '=1+1' AS [@l]";
         browser.run(&format!("INSERT INTO t VALUES (1) RETURNING {values}"));
         browser.press("Download CSV");
         let of_page = browser.take_download("result.csv");
         assert!(of_page.contains(",2.0,"), "{of_page}");
+        assert!(of_page.contains(",'@l\n") && of_page.ends_with(",'=1+1\n"), "{of_page}");
         leader.execute(&[&format!("CREATE TABLE kinds AS SELECT {values}")]);
         browse(&browser, &leader, "kinds");
         browser.press("Download CSV");

@@ -18,6 +18,7 @@ const SCHEMA: &str = "
 const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-999 -1e-999 1.2.3 \
     4.9406564584124654e-324 2.2250738585072011e-308 1.7976931348623158e308 9007199254740993.0 \
     9223372036854775807 9223372036854775808 -9223372036854775808 -9223372036854775809 +1 --1 1-1 \
+    999999999999999999 1000000000000000000 000000000000000000001 \
     1_000 0x10 -0x10 1e1-1 12ab NULL null NULLL TRUE '' '''' 'a''b' '1' '1.50' '1e3' ';' '?' \
     '\u{feff}a' '\u{e9}\u{ffff}\u{1f600}' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
 
@@ -51,6 +52,17 @@ fn stored(connection: &Connection) -> Vec<String> {
         }
     }
     values
+}
+
+#[test]
+fn a_failed_row_among_its_like_is_named_and_nothing_stays() {
+    let mut db = Database::new();
+    let rows: String = (1..9000).map(|id| format!("INSERT INTO u VALUES({id},'a;');\n")).collect();
+    let dump = format!("CREATE TABLE u(id UNIQUE, x);\n{rows}INSERT INTO u VALUES(7,'b');\n{rows}");
+    let applier = db.applier.as_mut().unwrap();
+    let outcome = applier.apply_script(Stamp::default(), &mut dump.as_bytes()).unwrap();
+    assert_eq!(show(&[outcome]), ["error: UNIQUE constraint failed: u.id (statement 9001)"]);
+    assert_eq!(db.execute(&["DELETE FROM u"]), ["error: no such table: u"]);
 }
 
 #[test]

@@ -296,6 +296,26 @@ fn a_name_in_latin_1_is_accepted() {
 }
 
 #[test]
+fn latin_1_in_a_virtual_table_is_no_damage() {
+    for sql in [
+        "CREATE VIRTUAL TABLE f USING fts5(caf_); INSERT INTO f VALUES('x')",
+        "CREATE TABLE c(caf_); CREATE VIRTUAL TABLE f USING fts4(caf_, content=c);
+         INSERT INTO c VALUES('late')",
+    ] {
+        let home = folder();
+        load::check(&make_latin_1(home.path(), sql), || true).expect(sql);
+    }
+}
+
+#[test]
+fn latin_1_does_not_hide_a_table_of_pages() {
+    let home = folder();
+    let path = make_latin_1(home.path(), "CREATE VIRTUAL TABLE caf_ USING sqlite_dbpage");
+    let error = load::check(&path, || true).unwrap_err();
+    assert!(matches!(&error, LoadError::OfPages(name) if name == "caf\u{fffd}"), "{error}");
+}
+
+#[test]
 fn pages_are_checked_behind_a_collation_in_latin_1() {
     let home = folder();
     let sql = "CREATE TABLE t(a UNIQUE COLLATE NOCASE); INSERT INTO t VALUES('x'), ('y');
@@ -309,4 +329,34 @@ fn pages_are_checked_behind_a_collation_in_latin_1() {
     fs::write(&path, bytes).unwrap();
     let error = load::check(&path, || true).unwrap_err().to_string();
     assert!(error.contains("Fragmentation"), "{error}");
+}
+
+#[test]
+fn a_table_in_latin_1_is_checked_beside_one_that_needs_its_application() {
+    let home = folder();
+    let sql = "CREATE TABLE caf_(a UNIQUE); INSERT INTO caf_ VALUES('first');
+        CREATE TABLE t(a UNIQUE COLLATE LOCALIZED);
+        CREATE TABLE pragma_quick_check(a); CREATE TABLE pragma_integrity_check(a)";
+    let path = make_latin_1(home.path(), sql);
+    let warnings = load::check(&path, || true).unwrap();
+    assert!(matches!(&warnings[..], [only] if only.contains("LOCALIZED")), "{warnings:?}");
+    let sound = fs::read(&path).unwrap();
+    // The count of fragmented bytes in the table's page, and the last letter of its row.
+    for (at, wanted) in [(4096 + 7, "Fragmentation"), (2 * 4096 - 1, "missing from index")] {
+        let mut bytes = sound.clone();
+        bytes[at] = 9;
+        fs::write(&path, bytes).unwrap();
+        let error = load::check(&path, || true).unwrap_err().to_string();
+        assert!(error.contains(wanted), "{error}");
+    }
+}
+
+#[test]
+fn a_table_may_be_called_dbstat() {
+    let home = folder();
+    let path = home.path().join("named.db");
+    let sql = "CREATE TABLE dbstat(a); CREATE VIEW v AS SELECT a FROM dbstat;
+        CREATE INDEX some ON dbstat(a) WHERE a > 1; INSERT INTO dbstat VALUES(1), (2)";
+    Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+    assert_eq!(load::check(&path, || true).unwrap(), [""; 0]);
 }

@@ -10,7 +10,7 @@ use super::node::{Pinning, Running};
 use super::world::World;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::{self, Snapshot};
-use crate::node::messages::{Order, Pinned};
+use crate::node::messages::Order;
 use crate::raft::Index;
 
 /// Milliseconds that a snapshot stays pinned at most. Several transactions commit meanwhile.
@@ -58,9 +58,9 @@ impl World {
             }
             Some(Backup::Asked(pinning)) if !pinning.is_empty() => {
                 let pinned = pinning.recv().expect("it is there");
-                let Pinned { snapshot, standing } = pinned.expect("a snapshot can be pinned");
+                let snapshot = pinned.expect("a snapshot can be pinned");
                 self.backs_up_at += snapshot.bytes() / BYTES_PER_MILLISECOND;
-                let (index, pages) = (standing.applied.index, Box::new(open(snapshot)));
+                let (index, pages) = (snapshot.standing().applied.index, Box::new(open(snapshot)));
                 Some(Backup::Open { index, pages, until: self.now + self.random.below(PINNED_MAX) })
             }
             Some(Backup::Open { index, pages, until }) if self.now >= until => {

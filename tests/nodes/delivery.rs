@@ -218,7 +218,7 @@ impl Running {
     }
 
     fn store(&self, bytes: &[u8], finish: impl FnOnce(Staging) -> std::io::Result<Body>) -> Body {
-        let mut staging = self.claims.folder().stage().expect("a body can be begun");
+        let mut staging = self.claims.bodies.stage().expect("a body can be begun");
         staging.write_all(bytes).expect("a body can be written");
         finish(staging).expect("a body can be kept")
     }

@@ -11,8 +11,8 @@ use super::network::{Flight, Said};
 use super::node::ELECTION;
 use super::phone::{Phone, Prompt};
 use super::world::World;
+use crate::node::belonging::desk::Lookout;
 use crate::node::belonging::files;
-use crate::node::belonging::running::Lookout;
 use crate::node::joining::absence::Absence;
 use crate::node::joining::{Joining, Watch};
 use crate::node::messages::Event;
@@ -72,15 +72,15 @@ impl World {
         let caller = &Phone(Arc::clone(&self.exchange), at);
         let joining = Joining { absence, settings: &flags, doorstep, door, caller, stop };
         joining.arrive().ok();
-        handle.look(&mut duties.lookout);
+        handle.desk().look(&mut duties.lookout);
         if handle.superseded().is_none() {
             joining.check_record(&mut duties.watch);
         }
         if handle.is_caught_up() && !duties.restarts.load(Ordering::Relaxed) {
             files::remove_order(&node.folder).expect("it can be removed");
         }
-        if handle.is_restoring() && !handle.holds_nothing() {
-            handle.note_restored();
+        if handle.is_restoring() && !handle.desk().holds_nothing() {
+            handle.desk().note_restored();
             node.is_restoring = false;
             handle.end_restoring();
         } else if handle.is_restoring() {

@@ -227,12 +227,15 @@ impl World {
                 }
                 self.pass(ELECTION, false);
             }
-            let holders: Vec<_> =
-                self.handles().into_iter().filter(|(_, it)| it.stake() == Stake::Data).collect();
+            let holders: Vec<_> = self
+                .handles()
+                .into_iter()
+                .filter(|(_, it)| it.desk().stake() == Stake::Data)
+                .collect();
             for (_, handle) in holders.iter().filter(|(_, it)| it.superseded().is_some()) {
-                if let Ok(plan) = handle.plan(Step::Rejoin) {
+                if let Ok(plan) = handle.desk().plan(handle, Step::Rejoin) {
                     self.count("rejoins");
-                    handle.order(&plan).expect("it is allowed");
+                    handle.desk().order(&plan).expect("it is allowed");
                 }
             }
             let lacks_vote = |leader: &Handle| {
@@ -240,7 +243,7 @@ impl World {
                 let mut known = known.members.values().chain(known.left_out());
                 leader.is_leader() && known.any(|one| one.id == "0" && !one.is_voter)
             };
-            if self.handle(0).is_some_and(|it| it.astray().is_some())
+            if self.handle(0).is_some_and(|it| it.desk().astray().is_some())
                 && holders.iter().any(|(_, it)| lacks_vote(it))
             {
                 self.give_join_to_first();
@@ -284,7 +287,7 @@ impl World {
         for (at, handle) in self.handles() {
             let is_excused =
                 handle.cluster().members.keys().eq([&at.to_string()]) && !handle.is_restoring();
-            let reads_nothing = handle.holds_nothing() && handle.absent_data().is_none();
+            let reads_nothing = handle.desk().holds_nothing() && handle.absent_data().is_none();
             assert!(!reads_nothing || is_excused, "node {at} answers reads without its data");
         }
         for text in lock(&self.exchange.refusals).drain(..) {
@@ -297,7 +300,7 @@ impl World {
         let leaders: Vec<_> = self.handles().into_iter().filter(|(_, it)| serves(it)).collect();
         assert!(leaders.len() <= 1, "two clusters serve: {}", self.describe());
         for (at, handle) in leaders {
-            let is_empty = handle.stake() != Stake::Data;
+            let is_empty = handle.desk().stake() != Stake::Data;
             assert!(!is_empty, "node {at} serves without its data: {}", self.describe());
         }
     }

@@ -19,12 +19,11 @@ use super::rot::Spares;
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
-use crate::node::assembly::{Ends, Parts, assemble};
-use crate::node::belonging::{order, starting};
+use crate::node::belonging::starting;
 use crate::node::bodies::Claims;
-use crate::node::messages::Pinned;
 use crate::node::peer_requests::Gate;
 use crate::node::settings::{ClusterSettings, Settings};
+use crate::node::start::{Ends, Parts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Term};
@@ -38,7 +37,7 @@ pub(super) const ELECTION: u64 = 1_000;
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
-pub(super) type Pinning = Receiver<Result<Pinned, Fault>>;
+pub(super) type Pinning = Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct Asker {
@@ -148,7 +147,7 @@ impl Node {
     pub(super) fn start(&mut self, now: u64, spares: &Arc<Spares>) -> Result<(), StartError> {
         let settings = self.settings();
         let phone = Arc::new(Phone(Arc::clone(&self.exchange), self.place));
-        order::carry_out(&settings, &*phone)?;
+        starting::carry_out(&settings, &*phone)?;
         let directory = starting::open(&settings, &*phone)?;
         let wishes = Arc::new(Mutex::new(Wishes::default()));
         let wire = Wire(Arc::clone(&wishes));
@@ -179,7 +178,7 @@ impl Node {
         running.parts.consensus.begin();
         running.parts.writer.begin();
         let handle = &running.parts.handle;
-        handle.take_orders(running.duties.process());
+        handle.desk().take_orders(running.duties.process());
         self.priority.inspect(|priority| handle.set_priority(*priority));
         lock(&self.exchange.nodes).insert(self.address.clone(), (self.place, handle.clone()));
         self.running = Some(running);
@@ -301,7 +300,8 @@ impl Running {
                 self.copies.push((to, term, receiver));
                 continue;
             };
-            let Pinned { snapshot, standing } = pinned.expect("a snapshot can be pinned");
+            let snapshot = pinned.expect("a snapshot can be pinned");
+            let standing = snapshot.standing().clone();
             let said = Said::Copy(Copy {
                 term,
                 last: standing.applied,

@@ -84,8 +84,8 @@ fn every_planted_mistake_is_found() {
         (Flaw::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
         (Flaw::ReadsUnchecked, ROTTEN_FROM, "rotten page"),
         (Flaw::SumsFromDisk, ROTTEN_FROM, "rotten page"),
-        (Flaw::SumsLostInCrash, ROTTEN_FROM + 4, "does not tell"),
-        (Flaw::HealsUnchecked, ROTTEN_FROM + 2, "rotten page"),
+        (Flaw::SumsLostInCrash, ROTTEN_FROM + 8, "does not tell"),
+        (Flaw::HealsUnchecked, ROTTEN_FROM + 4, "rotten page"),
     ] {
         find(flaw, first, words);
     }

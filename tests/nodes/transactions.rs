@@ -12,8 +12,8 @@ use crate::command::{Statement, Value};
 use crate::db::session::{Condition, Context, Done, Step};
 use crate::node::requests::ProposeError;
 use crate::node::sessions::errand::{LOST, lost};
-use crate::node::sessions::running::SessionError;
 use crate::node::sessions::session::Session;
+use crate::node::sessions::session::SessionError;
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::tenure::SessionLimits;
 
@@ -124,7 +124,8 @@ impl World {
             Ok(true) => {
                 let Request { session, progress, entry, .. } = request;
                 client.key = (!session.is_portable()).then(|| handle.keep_session(session, None));
-                client.record.is_on_lone_node |= !handle.inner.board.consensus.needs().has_others;
+                client.record.is_on_lone_node |=
+                    !handle.inner.board.consensus.needs.get().has_others;
                 client.record.is_in_draft |= entry.is_some();
                 client.record.entry = entry.unwrap_or_default();
                 self.take_results(client, &progress.done);

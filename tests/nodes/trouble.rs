@@ -9,7 +9,7 @@ use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::{Event, Order};
 
 /// How much more likely a deaf leader is at a COMMIT than a partition at any step.
-const AMID_COMMIT: u64 = 20;
+const AMID_COMMIT: u64 = 100;
 
 impl World {
     pub(super) fn happens(&mut self, in_a_million: u64) -> bool {

@@ -11,8 +11,8 @@ use crate::node::handle::Inner;
 use crate::node::messages::Event;
 use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
 use crate::node::sessions::errand::{Errand, Sender};
-use crate::node::sessions::running::{Need, Progress, SessionError, Visit};
 use crate::node::sessions::session::Session;
+use crate::node::sessions::session::{Need, Progress, SessionError, Visit};
 use crate::raft::Index;
 
 enum Wait {
@@ -55,7 +55,7 @@ impl Request {
         while self.end_wait(inner)? {
             match self.session.advance(&mut self.progress, &mut self.visit, (board, readers))? {
                 Need::Nothing => return Ok(true),
-                Need::Freshness if !board.consensus.needs().has_others => {
+                Need::Freshness if !board.consensus.needs.get().has_others => {
                     self.visit.is_fresh = true;
                 }
                 Need::Freshness => {

@@ -341,14 +341,41 @@ fn a_name_in_another_case_holds_up_drop_and_alter_until_a_vacuum() {
     assert_eq!(server.value("PRAGMA integrity_check"), json!("ok"));
 }
 
-#[test]
-fn a_name_in_latin_1_is_no_damage_for_the_scrub() {
-    let server = server();
-    let mut file = database::create(&server.scratch().join("latin.db"), "CREATE TABLE caf_(a)");
+/// Loads a database in which each `caf_` of `sql` ends with a letter of Latin-1.
+fn load_latin_1(server: &Server, sql: &str) {
+    let folder = tempfile::tempdir().expect("a folder can be made");
+    let mut file = database::create(&folder.path().join("latin.db"), sql);
     while let Some(at) = file.windows(4).position(|name| name == b"caf_") {
         file[at + 3] = 0xe9;
     }
-    assert!(server.post_bytes("/db/load", &file).is_success());
+    assert!(server.post_bytes("/db/load", &file).is_success(), "{sql}");
+}
+
+#[test]
+fn a_name_in_latin_1_is_no_damage_for_the_scrub() {
+    let server = server();
+    load_latin_1(&server, "CREATE TABLE caf_(a)");
     let report = server.post_bytes("/scrub?wait", b"").text();
     assert!(server.is_ready() && server.get("/db/backup").status() == 200, "{report}");
+}
+
+#[test]
+fn a_dump_refuses_a_name_in_latin_1_and_takes_other_text() {
+    let server = server();
+    let other = "CREATE TABLE u(a caf_ DEFAULT 'caf_' /* caf_ */); INSERT INTO u VALUES(1)";
+    for (sql, what) in [
+        ("CREATE TABLE caf_(a UNIQUE)", "the table caf\u{fffd}"),
+        ("CREATE TABLE t(caf_)", "a column of the table t"),
+        ("CREATE TABLE t(a); CREATE INDEX caf_ ON t(a)", "the index caf\u{fffd}"),
+    ] {
+        load_latin_1(&server, &format!("{sql}; {other}"));
+        let refused = server.get("/db/backup?fmt=sql");
+        let is_named = refused.text().contains(&format!("the name of {what} is not UTF-8"));
+        assert!(refused.status() >= 400 && is_named, "{sql}: {}", refused.text());
+        let dump = server.get("/db/backup?fmt=sql&tables=u").text();
+        assert!(dump.matches('\u{fffd}').count() == 3 && dump.ends_with("COMMIT;\n"), "{dump}");
+    }
+    std::fs::write(server.scratch().join("a.db"), server.get("/db/backup").body).unwrap();
+    let diff = crate::client::program::quorlite(&server, &["diff", "a.db", "a.db"]).run();
+    assert!(diff.stderr.contains("the schema has text that is not UTF-8"), "{}", diff.stderr);
 }

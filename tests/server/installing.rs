@@ -246,7 +246,7 @@ fn a_purge_may_come_later_and_leaves_lost_and_found() {
 }
 
 /// Runs shell commands in `folder`, with the folders `$scripts` and `$programs`. Asserts success.
-fn shell(folder: &Path, commands: &str) -> String {
+pub(super) fn shell(folder: &Path, commands: &str) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-ec", commands]).current_dir(folder).stdin(Stdio::null());
     shell.env("scripts", script("")).env("programs", programs());
@@ -256,7 +256,7 @@ fn shell(folder: &Path, commands: &str) -> String {
 }
 
 /// Whether the machine lacks a tool. The test then counts as skipped.
-fn lacks(tool: &str) -> bool {
+pub(super) fn lacks(tool: &str) -> bool {
     let is_missing = Command::new(tool).arg("--help").output().is_err();
     if is_missing {
         skip(&format!("{tool} is not installed"));

@@ -22,6 +22,7 @@ mod members;
 mod memory;
 mod moving;
 mod observe;
+mod one_program;
 mod overload;
 mod power_cut;
 mod process;

@@ -18,7 +18,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("duration", &[]),
     ("fields", &["duration", "size"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("db", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
+    ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
     ("stop", &[]),
     ("encrypt", &["text"]),
     (
@@ -46,7 +46,14 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "backup",
         &[
             "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
-            "past", "places", "proxy", "tls", "stats", "stop", "storage", "text",
+            "past", "places", "proxy", "released", "tls", "stats", "stop", "storage", "text",
+        ],
+    ),
+    (
+        "released",
+        &[
+            "api", "archive", "auth", "backup", "command", "config", "db", "encrypt", "fields",
+            "node", "past", "places", "stop", "tls",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -116,11 +123,13 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("hex", &[]),
     ("flaw", &[]),
     ("separated", &[]),
+    ("sorting", &[]),
+    ("streams", &[]),
     ("utc", &[]),
 ];
 
 /// Modules of pure functions that every layer may use.
-pub(super) const HELPERS: &[&str] = &["flaw", "hex", "separated", "utc"];
+pub(super) const HELPERS: &[&str] = &["flaw", "hex", "separated", "sorting", "streams", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [
@@ -136,7 +145,7 @@ pub(super) const FENCES: [(&str, &[&str]); 16] = [
             "client/connection/",
             "otlp/",
             "discovery/web.rs",
-            "outbound/",
+            "outbound.rs",
             "places/",
             "proxy.rs",
             "tls/",
@@ -167,7 +176,10 @@ pub(super) const NEVER: [(&str, &[&str]); 1] = [(
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[
     "db/cache/file.rs",
+    "db/cache/slots.rs",
     "db/capture/hooks.rs",
+    "db/files/mapping.rs",
+    "db/files/resident.rs",
     "db/run/vfs.rs",
     "db/run/checked.rs",
     "db/write/draft/file.rs",
@@ -212,7 +224,6 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "regex-lite",
     "ring",
     "rpassword",
-    "rpds",
     "rusqlite",
     "rustix",
     "rustls",

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use super::family::{Family, Key};
 use crate::archive::NotLeading;
 use crate::backup::error::BackupError;
-use crate::backup::origin::Origin;
+use crate::backup::stage::Origin;
 use crate::chance::Random;
 use crate::db::lineage::Lineage;
 use crate::db::mark::Standing;

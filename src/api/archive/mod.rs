@@ -1,5 +1,4 @@
 //! The routes below `/db/archive`.
 
-pub(super) mod changes;
 pub(super) mod past;
 pub(super) mod revert;

@@ -10,19 +10,17 @@ use serde_json::{Value, json};
 
 use super::past;
 use crate::api::Api;
-use crate::api::cluster::members;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::errors::Failure;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::api::remote::{Carried, Task};
 use crate::api::scratch::{self, Turn};
-use crate::db::diff::{Change, Difference};
+use crate::db::diff::Difference;
 use crate::db::mend::{Choices, MendError};
 use crate::db::outcome::StatementResult;
 use crate::db::upload::Room;
-use crate::http::{Reply, Request};
 use crate::node::{Accept, Format};
-use crate::past::requests::Page;
-use crate::past::revert::{self, Planned, Refusal, Revert};
+use crate::past::revert::{self, Page, Planned, Refusal, Revert};
 use crate::past::{Archive, Moment};
 use crate::stop::Stop;
 
@@ -45,70 +43,57 @@ struct Rehearsal {
 }
 
 /// Describes what a revert would do, or why it would be refused.
-pub(in crate::api) fn preview(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    past::on_leader(api, request, params, Carried::AsSent(&[]), |request| {
-        let mut turn = api.scratch.turn(params.timeout)?;
-        let Rehearsal { mut described, script, .. } = rehearse(api, request, params, &mut turn)?;
-        described["refusal"] = json!(script.err().map(|error| error.to_string()));
-        Ok(members::json_reply(&described, params))
-    })
+pub(in crate::api) fn preview(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+    let mut turn = call.api.scratch.turn(call.params.timeout())?;
+    let Rehearsal { mut described, script, .. } = rehearse(call, &mut turn)?;
+    described["refusal"] = json!(script.err().map(|error| error.to_string()));
+    Ok(call.served(call.json(&described)))
 }
 
 /// Takes the entry back, and describes what that did.
-pub(in crate::api) fn revert(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Transfer) {
-        return answer;
-    }
-    match apply(api, request, params) {
-        Ok(described) => api.served(members::json_reply(&described, params)),
-        Err(failure) => api.fail(failure, request, params),
-    }
+pub(in crate::api) fn revert(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
+    Ok(call.served(call.json(&apply(call)?)))
 }
 
-fn apply(api: &Api, request: &Request<'_>, params: &Params) -> Result<Value, Failure> {
-    let (entry, mut turn) = (params.index, api.scratch.turn(params.timeout)?);
-    let Rehearsal { described, mut planned, script } = rehearse(api, request, params, &mut turn)?;
-    if described["shared"] == true && !params.has(Flag::Force) {
+fn apply(call: &Call<'_, '_>) -> Result<Value, Failure> {
+    let (entry, mut turn) = (call.params.index, call.api.scratch.turn(call.params.timeout())?);
+    let Rehearsal { described, mut planned, script } = rehearse(call, &mut turn)?;
+    if described["shared"] == true && !call.has(Flag::Force) {
         return Err(refused(entry, SHARED));
     }
     let script = script.map_err(|error| refused(entry, &error.to_string()))?;
     // The rehearsal may have taken long.
-    let (revert, mut archive) = open(api, request, params, &Stop::default())?;
-    revert.confirm(&mut planned, &archive, |last| page(api, last))?;
-    if request.client.is_gone() {
+    let (revert, mut archive) = open(call, &Stop::default())?;
+    revert.confirm(&mut planned, &archive, |last| page(call.api, last))?;
+    if call.request.client.is_gone() {
         return Err(Failure::NotDone(ABANDONED.to_owned()));
     }
     log::info!("reverting entry {entry}");
     let mut script = File::open(script).map_err(scratch::failed)?;
-    let answer = api.node.load(&mut script, Accept::FileOrText, api.settings.apply_timeout)?;
-    match answer.outcomes.first().map(|outcome| &outcome.result) {
-        Some(StatementResult::Failed(why)) => {
-            Err(refused(entry, &MendError::since_preview(why).to_string()))
-        }
-        Some(_) | None => {
-            revert.review(&mut planned, &mut archive, |last| page(api, last)).map(|()| described)
-        }
+    let answer =
+        call.node.load(&mut script, Accept::FileOrText, call.api.settings.apply_timeout)?;
+    if let Some(StatementResult::Failed(why)) = answer.outcomes.first().map(|it| &it.result) {
+        return Err(refused(entry, &MendError::since_preview(why).to_string()));
     }
+    revert.review(&mut planned, &mut archive, |last| page(call.api, last)).map(|()| described)
 }
 
 /// Opens the archive, if it has the entry and the database was not loaded since.
-fn open(
-    api: &Api,
-    request: &Request<'_>,
-    params: &Params,
-    stop: &Stop,
-) -> Result<(Revert, Archive), Failure> {
-    let (entry, board) = (params.index, past::board(api)?);
-    let timeline = board.timeline()?;
+fn open(call: &Call<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), Failure> {
+    let (entry, board) = (call.params.index, past::board(call.api)?);
+    let timeline = board.own_timeline()?;
     if entry == 0 {
         return Err(Failure::Text(400, NO_ENTRY.to_owned()));
     }
-    if request.header("If-Match").is_some_and(|it| it != "*" && it.trim_matches('"') != timeline) {
+    let wanted = call.request.header("If-Match");
+    if wanted.is_some_and(|it| it != "*" && it.trim_matches('"') != timeline) {
         return Err(Failure::Text(412, OUTDATED.to_owned()));
     }
-    let mut archive = board.open_archive(&timeline, stop)?;
-    let revert = Revert { entry, request: params.request, choices: Choices::default() };
-    revert.reach(&mut archive, 0, |last| page(api, last))??;
+    let mut archive = board.archive_of(&timeline, stop)?;
+    let revert = Revert { entry, request: call.params.request, choices: Choices::default() };
+    revert.reach(&mut archive, 0, |last| page(call.api, last))??;
     Ok((revert, archive))
 }
 
@@ -136,7 +121,7 @@ impl revert::Site for Site<'_> {
     fn state(&mut self, entry: u64) -> Result<PathBuf, Failure> {
         let folder = self.scratch()?;
         fs::create_dir(&folder).map_err(scratch::failed)?;
-        let state = self.archive.rebuild(entry, &folder, &mut drop)?;
+        let state = self.archive.build(entry, &folder, &mut drop)?;
         self.bytes = fs::metadata(&state).map_err(scratch::failed)?.len();
         Ok(state)
     }
@@ -151,9 +136,8 @@ impl revert::Site for Site<'_> {
 
     fn scratch(&mut self) -> Result<PathBuf, Failure> {
         let Room { folder, reserve, .. } = self.room;
-        if crate::os::free_bytes(folder).map_err(scratch::failed)?
-            < reserve.saturating_add(self.bytes)
-        {
+        let free = crate::os::free_bytes(folder).map_err(scratch::failed)?;
+        if free < reserve.saturating_add(self.bytes) {
             return Err(scratch::no_room(folder, *reserve));
         }
         self.files += 1;
@@ -161,18 +145,13 @@ impl revert::Site for Site<'_> {
     }
 }
 
-fn rehearse(
-    api: &Api,
-    request: &Request<'_>,
-    params: &Params,
-    turn: &mut Turn,
-) -> Result<Rehearsal, Failure> {
-    let (entry, client, stop) = (params.index, request.client.clone(), Stop::default());
-    let (revert, archive) = open(api, request, params, &stop)?;
-    archive.locate(Moment::Before(entry))?;
+fn rehearse(call: &Call<'_, '_>, turn: &mut Turn) -> Result<Rehearsal, Failure> {
+    let (entry, stop) = (call.params.index, Stop::default());
+    let (revert, archive) = open(call, &stop)?;
+    archive.locate_asking(Moment::Before(entry), |_, _| false)?;
     let work = |room: &Room| {
         let archive = &archive.leaving(room.reserve);
-        let mut site = Site { api, room, archive, files: 0, bytes: 0 };
+        let mut site = Site { api: call.api, room, archive, files: 0, bytes: 0 };
         let mut planned = revert.plan(archive, &mut site)?;
         let script = match revert.rehearse(&mut planned, archive, &mut site)? {
             Err(error @ MendError::File(_)) => return Err(Refusal::Mend(error).into()),
@@ -182,7 +161,7 @@ fn rehearse(
         let described = json!({
             "entry": entry,
             "tag": archive.timeline(),
-            "request": params.request,
+            "request": call.params.request,
             "numbers": requests.numbers(),
             "shared": requests.is_shared(),
             "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
@@ -191,16 +170,11 @@ fn rehearse(
         });
         Ok(Rehearsal { described, planned, script })
     };
-    turn.fill(move || client.is_gone(), move || stop.set(), work)
+    turn.fill(call.gone(), move || stop.set(), work)
 }
 
 fn describe(difference: &Difference) -> Value {
-    let change = match difference.change() {
-        Change::Added => "added",
-        Change::Removed => "removed",
-        Change::Redefined => "redefined",
-        Change::Changed => "changed",
-    };
+    let change = difference.change().word();
     let rows = difference.rows.as_ref().map(|rows| {
         json!({ "added": rows.added.rows, "removed": rows.removed.rows, "changed": rows.changed.rows })
     });

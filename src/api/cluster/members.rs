@@ -2,6 +2,12 @@
 //!
 //! The node makes the decisions; this file only translates to and from HTTP. Requests that need the
 //! leader are forwarded to it.
+//!
+//! `/promote` and `/demote`: make a member a voter or a read replica.
+//!
+//! `/takeover` and `/rejoin`: `GET` says what would happen, and `POST` orders it.
+//!
+//! Both concern the node that gets the request, so they are never forwarded.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -10,14 +16,15 @@ use std::time::{Duration, Instant};
 use serde_json::{Map, Value, json};
 
 use super::peers::{Health, Unreached};
-use crate::api::encode::json::indent;
+use crate::api::call::{Call, Routed};
+use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::api::remote::{Carried, Task};
 use crate::api::{Api, body};
 use crate::duration;
-use crate::http::{Reply, Request};
-use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT};
+use crate::http::{Method, Reply};
+use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT, Progress, Step};
 use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
@@ -28,33 +35,26 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const HAND_OVERS_MAX: u32 = 3;
 
 /// Probes the members and returns them as a map by id, or as a list.
-pub(in crate::api) fn nodes(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    let cluster = api.node.cluster();
-    let is_shown = |member: &&Member| member.is_voter || params.has(Flag::NonVoters);
+pub(in crate::api) fn nodes(call: &mut Call<'_, '_>) -> Routed {
+    let cluster = call.node.cluster();
+    let is_shown = |member: &&Member| member.is_voter || call.has(Flag::NonVoters);
     let shown: Vec<&Member> = cluster.members.values().filter(is_shown).collect();
-    let health = api.ask_members(&shown, &cluster, params.timeout);
-    let behind = behind(api, &health);
+    let health = call.api.ask_members(&shown, &cluster, call.params.timeout());
+    let behind = behind(call.api, &health);
     let described = shown.into_iter().map(|member| {
-        let mut node = describe(api, member, &cluster, health.get(member.id.as_str()));
-        if let Some(entries) = behind.get(&member.id) {
-            node["behind"] = json!(entries);
-        }
+        let mut node = describe(call.api, member, &cluster, health.get(member.id.as_str()));
         let release = health.get(member.id.as_str()).and_then(|it| it.release.as_ref());
-        if let Some(release) = release.filter(|_| params.wants_node_list) {
-            node["quorlite_version"] = json!(release);
-        }
-        (member.id.clone(), node)
+        node["behind"] = json!(behind.get(&member.id));
+        node["quorlite_version"] = json!(release.filter(|_| call.params.wants_node_list));
+        (member.id.clone(), without_nulls(node))
     });
-    let answer = if params.wants_node_list {
-        let mut list = json!({ "nodes": described.map(|(_, node)| node).collect::<Vec<_>>() });
-        if let Some(why) = api.node.superseded() {
-            list["superseded"] = json!(why);
-        }
-        list
+    let answer = if call.params.wants_node_list {
+        let nodes: Value = described.map(|(_, node)| node).collect();
+        without_nulls(json!({ "nodes": nodes, "superseded": call.node.superseded() }))
     } else {
         Value::Object(described.collect())
     };
-    json_reply(&answer, params)
+    Ok(call.json(&answer))
 }
 
 /// Returns how many entries each member has yet to apply. For an unreachable member, the leader
@@ -74,27 +74,20 @@ fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
 }
 
 /// Returns a description of the leader.
-pub(in crate::api) fn leader(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let cluster = api.node.cluster();
+pub(in crate::api) fn leader(call: &mut Call<'_, '_>) -> Routed {
+    let cluster = call.node.cluster();
     let is_elsewhere = cluster.leader.as_ref() != Some(&cluster.id);
-    let Some(leader) = cluster.leader().filter(|_| !(is_elsewhere && params.has(Flag::Redirect)))
-    else {
-        return api.not_leader(request, params);
-    };
-    let health = api.ask_members(&[leader], &cluster, params.timeout);
-    json_reply(&describe(api, leader, &cluster, health.get(leader.id.as_str())), params)
+    let redirects = is_elsewhere && call.has(Flag::Redirect);
+    let leader = cluster.leader().filter(|_| !redirects).ok_or_else(|| call.not_leader())?;
+    let health = call.api.ask_members(&[leader], &cluster, call.params.timeout());
+    Ok(call.json(&describe(call.api, leader, &cluster, health.get(leader.id.as_str()))))
 }
 
 /// Transfers leadership to the member named in the body, or to any member if none is named.
-pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let body = match body::read_small(request) {
-        Ok(body) => body,
-        Err(refusal) => return refusal,
-    };
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&body), Task::Small) {
-        return answer;
-    }
-    let is_json = request.header("Content-Type").is_some_and(|kind| {
+pub(in crate::api) fn step_down(call: &mut Call<'_, '_>) -> Routed {
+    let body = body::read_small(call.request)?;
+    call.lead(Carried::AsSent(&body), Task::Small)?;
+    let is_json = call.request.header("Content-Type").is_some_and(|kind| {
         let kind = kind.split(';').next().unwrap_or_default();
         kind.trim().eq_ignore_ascii_case("application/json")
     });
@@ -102,70 +95,50 @@ pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &P
         Ok(id) => id,
         // `curl -d` sends JSON as a form. rqlite ignores a body of another type, so no error here.
         Err(_) if !is_json => String::new(),
-        Err(why) => return reply::text(400, &why.to_string()),
+        Err(why) => return Ok(reply::text(400, &why.to_string())),
     };
     let target = Some(target.as_str()).filter(|id| !id.is_empty());
-    let result = if params.has(Flag::Wait) {
-        hand_over(api, target, params.timeout)
+    let result = if call.has(Flag::Wait) {
+        hand_over(call.api, target, call.params.timeout())
     } else {
-        api.node.step_down(target)
+        call.node.step_down(target)
     };
     match result {
-        Ok(()) => reply::empty(200),
+        Ok(()) => Ok(reply::empty(200)),
         Err(MemberError::Refused(why) | MemberError::Unknown(why)) => {
-            reply::text(500, &format!("stepdown: {why}"))
+            Ok(reply::text(500, &format!("stepdown: {why}")))
         }
-        Err(error @ MemberError::NotLeader) => api.fail(error.into(), request, params),
+        Err(error @ MemberError::NotLeader) => Err(error.into()),
     }
 }
 
 /// Removes the member that the body names.
-pub(in crate::api) fn remove(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let body = match body::read_small(request) {
-        Ok(body) => body,
-        Err(refusal) => return refusal,
-    };
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&body), Task::Small) {
-        return answer;
-    }
-    let Some(id) = only_id(&body) else { return reply::empty(400) };
-    let removed =
-        if params.has(Flag::Force) { api.node.force_out(&id) } else { api.node.remove(&id) };
-    match removed {
-        Ok(()) => api.served(reply::empty(200)),
-        Err(error) => api.fail(error.into(), request, params),
-    }
+pub(in crate::api) fn remove(call: &mut Call<'_, '_>) -> Routed {
+    let body = body::read_small(call.request)?;
+    call.lead(Carried::AsSent(&body), Task::Small)?;
+    let id = only_id(&body).ok_or_else(|| reply::empty(400))?;
+    if call.has(Flag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
+    Ok(call.served(reply::empty(200)))
 }
 
 /// Resets the timestamp for new entries to the leader's clock.
-pub(in crate::api) fn clock(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(b""), Task::Small) {
-        return answer;
-    }
-    match api.node.set_clock_back() {
-        Ok(()) => api.served(reply::empty(200)),
-        Err(error) => api.fail(error.into(), request, params),
-    }
+pub(in crate::api) fn clock(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(b""), Task::Small)?;
+    call.node.set_clock_back()?;
+    Ok(call.served(reply::empty(200)))
 }
 
 /// Takes a checkpoint and compacts the log.
-pub(in crate::api) fn snapshot(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    match api.node.checkpoint(params.trailing_logs) {
-        Ok(true) => {
-            stats::add(Stat::NumUserSnapshots, 1);
-            reply::empty(200)
-        }
-        Ok(false) => reply::empty(204),
-        Err(why) => {
-            stats::add(Stat::NumUserSnapshotsFailed, 1);
-            reply::text(500, &why)
-        }
-    }
+pub(in crate::api) fn snapshot(call: &mut Call<'_, '_>) -> Routed {
+    let taken = call.node.checkpoint(call.params.trailing_logs);
+    stats::add(Stat::NumUserSnapshots, u64::from(taken == Ok(true)));
+    stats::add(Stat::NumUserSnapshotsFailed, u64::from(taken.is_err()));
+    Ok(reply::empty(if taken.map_err(|why| reply::text(500, &why))? { 200 } else { 204 }))
 }
 
 /// Always reports nothing reaped, because the database file is the only snapshot.
-pub(in crate::api) fn reap(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::bytes(b"{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n".to_vec())
+pub(in crate::api) fn reap(_: &mut Call<'_, '_>) -> Routed {
+    Ok(reply::bytes(b"{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n".to_vec()))
 }
 
 /// Transfers leadership, and waits up to `timeout` for another node to lead. Tries again if this
@@ -183,12 +156,10 @@ fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), M
         attempts += 1;
         let term = api.node.term();
         let failure = match api.node.step_down(target) {
-            Ok(()) => {
-                if is_handed_over(api, term, timeout.saturating_sub(began.elapsed())) {
-                    return Ok(());
-                }
-                MemberError::Refused("no other node leads yet".to_owned())
+            Ok(()) if is_handed_over(api, term, timeout.saturating_sub(began.elapsed())) => {
+                return Ok(());
             }
+            Ok(()) => MemberError::Refused("no other node leads yet".to_owned()),
             Err(late) if late.is_late_hand_over() && is_successor_up() => late,
             Err(error) => return Err(error),
         };
@@ -220,32 +191,22 @@ fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Healt
     let unasked = Err(Unreached::NotAsked);
     let version = health.map_or(&unasked, |health| &health.version);
     let time = health.map_or(Duration::ZERO, |health| health.time);
-    let mut fields = Map::new();
-    if !member.http_address.is_empty() {
-        fields.insert(
-            "api_addr".to_owned(),
-            json!(format!("{}://{}", api.scheme_of(member, cluster), member.http_address)),
-        );
-    }
-    fields.insert("id".to_owned(), json!(member.id));
-    fields.insert("addr".to_owned(), json!(member.raft_address));
-    fields.insert("version".to_owned(), json!(version.as_deref().unwrap_or_default()));
-    fields.insert("voter".to_owned(), json!(member.is_voter));
-    fields.insert("reachable".to_owned(), json!(version.is_ok()));
-    fields.insert("leader".to_owned(), json!(leads));
-    fields.insert("time".to_owned(), json!(time.as_secs_f64()));
-    fields.insert("time_s".to_owned(), json!(duration::print(time)));
+    let url = || format!("{}://{}", api.scheme_of(member, cluster), member.http_address);
     let priority = health.and_then(|health| health.priority);
-    if let Some(priority) = priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)) {
-        fields.insert("priority".to_owned(), json!(priority));
-    }
-    if let Some(pages) = health.map(|health| health.pages_healed).filter(|pages| *pages > 0) {
-        fields.insert("pages_healed".to_owned(), json!(pages));
-    }
-    if let Err(why) = version {
-        fields.insert("error".to_owned(), json!(why.to_string()));
-    }
-    Value::Object(fields)
+    without_nulls(json!({
+        "api_addr": (!member.http_address.is_empty()).then(url),
+        "id": member.id,
+        "addr": member.raft_address,
+        "version": version.as_deref().unwrap_or_default(),
+        "voter": member.is_voter,
+        "reachable": version.is_ok(),
+        "leader": leads,
+        "time": time.as_secs_f64(),
+        "time_s": duration::print(time),
+        "priority": priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)),
+        "pages_healed": health.map(|health| health.pages_healed).filter(|pages| *pages > 0),
+        "error": version.as_ref().err().map(ToString::to_string),
+    }))
 }
 
 /// Why a body names no node.
@@ -280,16 +241,68 @@ fn not_json(body: &[u8]) -> Option<char> {
 /// Returns the body's `id` if it is the only field.
 pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
     let fields: Map<String, Value> = serde_json::from_slice(body).ok()?;
-    if fields.len() != 1 {
-        return None;
-    }
-    fields.get("id")?.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
+    let id = fields.get("id").filter(|_| fields.len() == 1)?;
+    id.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 
-/// Builds a 200 response with JSON, indented if `pretty` is set.
-pub(in crate::api) fn json_reply(value: &Value, params: &Params) -> Reply {
-    let compact = value.to_string().into_bytes();
-    reply::bytes(if params.has(Flag::Pretty) { indent(&compact) } else { compact })
+/// Makes the member that the body names a voter or a read replica.
+pub(in crate::api) fn assign(call: &mut Call<'_, '_>, is_voter: bool) -> Routed {
+    let body = body::read_small(call.request)?;
+    let Some(id) = only_id(&body) else {
+        return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
+    };
+    call.lead(Carried::AsSent(&body), Task::Small)?;
+    let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
+    // The node itself refuses a replica that does not answer.
+    let info = replica.and_then(|it| call.api.ask(&it.raft_address, "info", &json!({})).ok());
+    if let Some(why) = info.and_then(|info| obstacle(&info, call.node.outbox().is_some())) {
+        return Ok(reply::text(500, &format!("node {id} stays a read replica: {why}")));
+    }
+    call.node.assign(&id, is_voter)?;
+    Ok(call.served(reply::empty(200)))
+}
+
+/// What speaks against a vote for the node that gave this `info`. Older releases say nothing.
+fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
+    if let Some(trouble) = info["trouble"].as_str() {
+        return Some(format!("it cannot write now: {trouble}"));
+    }
+    (has_cdc && info["cdc"] == false).then(|| {
+        "as a leader it would lose change events; first restart it with -cdc-config and without \
+         -raft-non-voter"
+            .to_owned()
+    })
+}
+
+/// Describes a takeover or a rejoin. POST also orders it.
+pub(in crate::api) fn order(call: &Call<'_, '_>, step: Step) -> Routed {
+    let orders = call.request.method == Method::Post;
+    let mut plan = call.node.desk().plan(call.node, step);
+    if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
+        plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
+    }
+    if orders {
+        plan = plan.and_then(|plan| call.node.desk().order(&plan).map(|()| plan));
+    }
+    let mut fields = json!({ "id": call.node.cluster().id });
+    match plan {
+        Ok(plan) => {
+            fields["warning"] = json!(plan.warning);
+            fields["file"] = json!(plan.file.map(|file| file.display().to_string()));
+        }
+        Err(why) if orders => return Ok(reply::text(409, &why.to_string())),
+        Err(why) => fields["refusal"] = json!(why.to_string()),
+    }
+    match call.node.desk().order_progress() {
+        Some(Progress::Running) => fields["progress"] = json!("running"),
+        Some(Progress::Done) => fields["progress"] = json!("done"),
+        Some(Progress::Failed(why)) => {
+            fields["progress"] = json!("failed");
+            fields["failure"] = json!(why);
+        }
+        None => {}
+    }
+    Ok(Reply { status: if orders { 202 } else { 200 }, ..call.json(&without_nulls(fields)) })
 }
 
 #[cfg(test)]
@@ -321,5 +334,15 @@ mod tests {
         assert_eq!(target_of(b"junk").unwrap_err().to_string(), go);
         assert!(target_of(b"{\"id\"").unwrap_err().to_string().starts_with("invalid JSON: "));
         assert!(target_of(br#"{"id":1}"#).is_err());
+    }
+
+    #[test]
+    fn a_replica_needs_a_sound_disk_and_the_change_capture_of_its_leader() {
+        let info = |trouble, cdc| json!({ "trouble": trouble, "cdc": cdc });
+        assert_eq!(obstacle(&info(None, false), false), None);
+        assert_eq!(obstacle(&info(None, true), true), None);
+        assert_eq!(obstacle(&json!({}), true), None);
+        assert!(obstacle(&info(None, false), true).unwrap().contains("-cdc-config"));
+        assert!(obstacle(&info(Some("no room"), true), true).unwrap().ends_with("no room"));
     }
 }

@@ -2,6 +2,4 @@
 
 pub(super) mod members;
 pub(super) mod peers;
-pub(super) mod roles;
 pub(super) mod scrub;
-pub(super) mod takeover;

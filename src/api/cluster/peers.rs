@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::api::forward::{Asked, Unanswered};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
 use crate::{db, os};
 
 /// Timeout for a probe.
-pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
+const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// How long a cached scheme is trusted. A restart can change it, which would break redirects.
 const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
@@ -23,37 +24,19 @@ const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
 /// Capacity of the scheme cache, far above any cluster's size.
 const SCHEMES_MAX: usize = 1000;
 
-/// Caches whether each node's API uses HTTPS, by Raft address.
+/// Each node's URL scheme and when it was learnt, by Raft address.
 ///
 /// The scheme is not part of the membership. That way, mixing versions or restarting a node with a
 /// certificate needs no membership change.
-#[derive(Default)]
-pub(in crate::api) struct Schemes(Mutex<BTreeMap<String, (bool, Instant)>>);
-
-impl Schemes {
-    fn note(&self, address: &str, is_https: bool) {
-        let mut known = os::lock(&self.0);
-        if known.len() >= SCHEMES_MAX {
-            known.clear();
-        }
-        known.insert(address.to_owned(), (is_https, Instant::now()));
-    }
-
-    /// Returns `(is_https, is_expired)`.
-    fn find(&self, address: &str) -> Option<(bool, bool)> {
-        let (is_https, since) = *os::lock(&self.0).get(address)?;
-        Some((is_https, since.elapsed() >= SCHEME_AGE_MAX))
-    }
-}
+pub(in crate::api) type Schemes = Mutex<BTreeMap<String, (&'static str, Instant)>>;
 
 /// Why a member does not count as reachable.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::api) enum Unreached {
     #[error("not asked")]
     NotAsked,
-    /// The words of the forwarder.
-    #[error("{0}")]
-    NoAnswer(String),
+    #[error(transparent)]
+    NoAnswer(Unanswered),
     #[error("node {0} answers there")]
     OtherNode(String),
 }
@@ -102,8 +85,13 @@ impl Api {
         name: &str,
         question: &Value,
         timeout: Duration,
-    ) -> Result<Value, String> {
+    ) -> Asked {
         self.remote.forwarder.ask(address, name, question, timeout)
+    }
+
+    /// Like [`Self::ask_within`], for a question that a node answers at once.
+    pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> Asked {
+        self.ask_within(address, name, question, ASK_MAX)
     }
 
     /// Probes `members` within `timeout` and returns the results by id.
@@ -139,8 +127,7 @@ impl Api {
             pages_healed = self.node.pages_healed();
             Ok(RQLITE_VERSION.to_owned())
         } else {
-            let forwarder = &self.remote.forwarder;
-            let answer = forwarder.ask(&member.raft_address, "info", &json!({}), timeout);
+            let answer = self.ask_within(&member.raft_address, "info", &json!({}), timeout);
             answer.map_err(Unreached::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
@@ -148,8 +135,12 @@ impl Api {
                 priority = info["priority"].as_u64();
                 pages_healed = info["pages_healed"].as_u64().unwrap_or(0);
                 // A version that omits the field has no TLS support.
-                let is_https = info["https"].as_bool().unwrap_or(false);
-                self.schemes.note(&member.raft_address, is_https);
+                let scheme = if info["https"] == true { "https" } else { "http" };
+                let mut known = os::lock(&self.schemes);
+                if known.len() >= SCHEMES_MAX {
+                    known.clear();
+                }
+                known.insert(member.raft_address.clone(), (scheme, Instant::now()));
                 Ok(version)
             })
         };
@@ -158,21 +149,16 @@ impl Api {
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.
     pub(in crate::api) fn scheme_of(&self, member: &Member, cluster: &Cluster) -> &'static str {
-        let is_own = member.id == cluster.id;
-        let known = self.schemes.find(&member.raft_address).filter(|_| !is_own);
-        match known {
-            Some((true, _)) => "https",
-            Some((false, _)) => "http",
-            None => self.scheme(),
-        }
+        let known = os::lock(&self.schemes).get(&member.raft_address).copied();
+        known.filter(|_| member.id != cluster.id).map_or(self.scheme(), |(scheme, _)| scheme)
     }
 
     /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.
     pub(in crate::api) fn scheme_of_leader(&self) -> &'static str {
         let cluster = self.node.cluster();
         let Some(leader) = cluster.leader() else { return self.scheme() };
-        let known = self.schemes.find(&leader.raft_address);
-        if leader.id != cluster.id && known.is_none_or(|(_, is_old)| is_old) {
+        let known = os::lock(&self.schemes).get(&leader.raft_address).copied();
+        if leader.id != cluster.id && known.is_none_or(|(_, at)| at.elapsed() >= SCHEME_AGE_MAX) {
             drop(self.ask_member(leader, &cluster, ASK_MAX));
         }
         self.scheme_of(leader, &cluster)

@@ -1,56 +1,53 @@
 //! `/scrub` verifies this node's database, and `/repair` replaces it with the leader's.
 //!
 //! Nothing here is forwarded. Both return 202 at once, or with `wait` return 200 when done.
+//!
+//! `/db/digest`: a hash of the database content, identical on every node.
+//!
+//! The request is never forwarded. To compare nodes, stop writing and ask each for the same index.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::members::json_reply;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::dates::moment;
+use crate::api::encode::errors::Failure;
 use crate::api::encode::reply;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::api::{Api, body};
 use crate::duration;
-use crate::http::{Reply, Request};
-use crate::node::{Comparison, ScrubReport};
+use crate::http::Reply;
+use crate::node::{Comparison, DigestError, ScrubReport};
 
 /// The largest page, in base64 and JSON.
 const OFFER_BYTES_MAX: u64 = 96 << 10;
 
-pub(in crate::api) fn scrub(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    let result = api.node.scrub(params.has(Flag::Wait));
-    answer(api, result, params)
+pub(in crate::api) fn scrub(call: &mut Call<'_, '_>) -> Routed {
+    call.node.scrub(call.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
+    Ok(answer(call))
 }
 
-pub(in crate::api) fn repair(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    let result = api.node.repair(params.has(Flag::Wait));
-    answer(api, result, params)
+pub(in crate::api) fn repair(call: &mut Call<'_, '_>) -> Routed {
+    call.node.repair(call.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
+    Ok(answer(call))
 }
 
 /// Heals one page with bytes that the client has taken from a backup.
-pub(in crate::api) fn offer_page(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let body = match body::read_up_to(request, OFFER_BYTES_MAX, "", |_| Ok(())) {
-        Ok(body) => body,
-        Err(refusal) => return refusal,
-    };
+pub(in crate::api) fn offer_page(call: &mut Call<'_, '_>) -> Routed {
+    let body = body::read_up_to(call.request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
     let offer: Value = serde_json::from_slice(&body).unwrap_or_default();
     let page = offer["page"].as_u64().and_then(|page| u32::try_from(page).ok());
     let bytes = offer["bytes"].as_str().and_then(|text| STANDARD.decode(text).ok());
-    let Some((page, bytes)) = page.zip(bytes) else {
-        return reply::text(400, "the body must have a number as page, and its bytes in base64");
-    };
-    let is_healed = api.node.offer_page(page, &bytes, "a client");
-    api.served(json_reply(&json!({ "healed": is_healed }), params))
+    let needed = "the body must have a number as page, and its bytes in base64";
+    let (page, bytes) = page.zip(bytes).ok_or_else(|| reply::text(400, needed))?;
+    let is_healed = call.node.readers().offer_page(page, &bytes, "a client");
+    Ok(call.served(call.json(&json!({ "healed": is_healed }))))
 }
 
-fn answer(api: &Api, result: Result<(), String>, params: &Params) -> Reply {
-    if let Err(why) = result {
-        return reply::text(409, &why);
-    }
-    let mut reply = json_reply(&describe(api), params);
-    reply.status = if params.has(Flag::Wait) { 200 } else { 202 };
-    api.served(reply)
+fn answer(call: &Call<'_, '_>) -> Reply {
+    let status = if call.has(Flag::Wait) { 200 } else { 202 };
+    call.served(Reply { status, ..call.json(&describe(call.api)) })
 }
 
 /// Encodes the scrub status, as also shown by `/status`.
@@ -111,5 +108,31 @@ fn describe_comparison(comparison: &Comparison) -> Value {
             json!({ "result": "split", "nodes": nodes, "index": index })
         }
         Comparison::Unknown(why) => json!({ "result": "unknown", "why": why }),
+    }
+}
+
+/// Returns the digest at the requested index or a later one.
+pub(in crate::api) fn digest(call: &mut Call<'_, '_>) -> Routed {
+    let digest = call.node.digest(call.params.index, call.params.timeout());
+    let digest = digest.map_err(|error| digest_failure(error, call.params.index))?;
+    let answer = json!({
+        "index": digest.id.index,
+        "term": digest.id.term,
+        "digest": digest.sha256,
+        "bytes": digest.bytes,
+    });
+    Ok(call.served(call.json(&answer)))
+}
+
+fn digest_failure(error: DigestError, index: u64) -> Failure {
+    match error {
+        DigestError::TooEarly { applied } => {
+            let text = format!(
+                "entry {index} was not applied in time: this node has applied {applied}; ask again, or with a longer timeout"
+            );
+            Failure::Text(503, text)
+        }
+        DigestError::Stopped => Failure::Text(503, "node is stopping".to_owned()),
+        DigestError::Backup(error) => error.into(),
     }
 }

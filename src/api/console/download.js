@@ -32,7 +32,7 @@ export function download(place, { statement, parameters }, name) {
     button("Stop", () => stopper.abort()),
   );
   return attempt(place, { doing, failed: "No file was saved" }, async () => {
-    const response = await call(`db/query?format=csv&exact&${parameters}`, {
+    const response = await call(`db/query?format=csv&exact&no_formulas&${parameters}`, {
       method: "POST",
       headers: { "Content-Type": "application/json" },
       body: JSON.stringify([statement]),

@@ -5,11 +5,10 @@
 
 use serde_json::json;
 
-use super::cluster::members;
+use super::call::{Call, Routed};
 use super::copies::conditions;
+use super::dispatch;
 use super::encode::reply;
-use super::params::Params;
-use super::{Api, dispatch};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::Board;
 use crate::http::{Reply, Request};
@@ -68,20 +67,20 @@ static FILES: &[(&str, &str)] = files![
 ];
 
 /// Serves every path that starts with `/console`.
-pub(super) fn console(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    if request.path == "/console" {
+pub(super) fn console(call: &mut Call<'_, '_>) -> Routed {
+    if call.request.path == "/console" {
         // A relative address keeps the path prefix of a proxy.
-        return reply::redirect(301, "console/".to_owned());
+        return Ok(reply::redirect(301, "console/".to_owned()));
     }
-    let found = request.path.strip_prefix("/console/").and_then(|name| match name {
-        "" => file("index.html", request),
-        "session" => Some(session(api, request, params)),
-        "sign-in" => Some(sign_in(api, request)),
-        name => file(name, request),
+    let found = call.request.path.strip_prefix("/console/").and_then(|name| match name {
+        "" => file("index.html", call.request),
+        "session" => Some(session(call)),
+        "sign-in" => Some(sign_in(call)),
+        name => file(name, call.request),
     });
-    let Some(mut reply) = found else { return reply::text(404, "404 page not found") };
+    let mut reply = found.ok_or_else(|| reply::text(404, "404 page not found"))?;
     reply.headers.extend(HEADERS.map(|(name, value)| (name, value.into())));
-    reply
+    Ok(reply)
 }
 
 fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
@@ -94,16 +93,14 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
     };
     let tag = format!("\"{:x}-{:x}\"", text.len(), crc32c::crc32c(text.as_bytes()));
     let is_known = conditions::is_known(request, &tag);
-    let mut reply = if is_known { reply::empty(304) } else { reply::bytes(text.as_bytes().into()) };
-    reply.headers.push(("Content-Type", content_type.into()));
-    reply.headers.push(("ETag", tag.into()));
-    Some(reply)
+    let reply = if is_known { reply::empty(304) } else { reply::bytes(text.as_bytes().into()) };
+    Some(reply.with("Content-Type", content_type).with("ETag", tag))
 }
 
 /// Says what the caller may do. The page cannot try it out, because a 401 opens a password prompt.
-fn session(api: &Api, request: &Request<'_>, params: &Params) -> Reply {
-    let (users, address) = (api.settings.users.as_ref(), request.peer.ip());
-    let mut caller = Credentials::read(request.headers_named("Authorization"));
+fn session(call: &Call<'_, '_>) -> Reply {
+    let (users, address) = (call.api.settings.users.as_ref(), call.request.peer.ip());
+    let mut caller = Credentials::read(call.request.headers_named("Authorization"));
     // If everybody may use the console, nobody has verified the password yet.
     if !users.is_some_and(|users| matches!(users.identify(&caller, address), Verdict::Allowed)) {
         caller = Credentials::None;
@@ -116,23 +113,24 @@ fn session(api: &Api, request: &Request<'_>, params: &Params) -> Reply {
         Credentials::Basic { name, .. } => Some(String::from_utf8_lossy(name)),
         Credentials::None | Credentials::Malformed => None,
     };
-    let nodes = api.node.cluster();
+    let nodes = call.node.cluster();
     let session = json!({
         "user": user,
         "has_users": users.is_some(),
         "permissions": granted.map(Permission::name).collect::<Vec<_>>(),
-        "has_archive": api.settings.backups.as_ref().is_some_and(Board::has_archive),
+        "has_archive": call.api.settings.backups.as_ref().is_some_and(Board::has_archive),
         "is_alone": nodes.members.len() == 1,
         "has_leader": nodes.leader.is_some(),
     });
-    members::json_reply(&session, params)
+    call.json(&session)
 }
 
 /// Makes the browser ask for a password, even if everybody may use the console.
-fn sign_in(api: &Api, request: &Request<'_>) -> Reply {
-    let caller = Credentials::read(request.headers_named("Authorization"));
-    let verdict = api.settings.users.as_ref().map(|it| it.identify(&caller, request.peer.ip()));
-    verdict.as_ref().and_then(dispatch::refusal_of).unwrap_or_else(|| reply::empty(204))
+fn sign_in(call: &Call<'_, '_>) -> Reply {
+    let caller = Credentials::read(call.request.headers_named("Authorization"));
+    let verdict =
+        call.api.settings.users.as_ref().map(|it| it.identify(&caller, call.request.peer.ip()));
+    verdict.and_then(|it| dispatch::obey(&it).err()).unwrap_or_else(|| reply::empty(204))
 }
 
 /// The page must load quickly over a slow link.

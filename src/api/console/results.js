@@ -57,7 +57,8 @@ function content(cell, column) {
 }
 
 /**
- * NULL is an empty field, and an empty text is `""`. It quotes what the node quotes.
+ * NULL is an empty field, and an empty text is `""`. It quotes what the node quotes, and like
+ * the node puts `'` before text that a spreadsheet would run as a formula.
  * @type {(columns: string[], rows: Cell[][], write?: (cell: Cell) => string) => string}
  */
 export function toCsv(columns, rows, write = written) {
@@ -67,10 +68,12 @@ export function toCsv(columns, rows, write = written) {
   const field = (text) => (/^(\\N)?$|[",\r\n]/.test(text) ? quoted(text) : text);
   /** @param {string} name */
   const head = (name) => (/^ | $|[;\t|]/.test(name) ? quoted(name) : field(name));
-  const lines = rows.map((cells) =>
-    cells.map((it) => (it.kind === "null" ? "" : field(write(it)))),
-  );
-  return [columns.map(head), ...lines].map((line) => `${line.join(",")}\n`).join("");
+  /** @param {string} text */
+  const inert = (text) => text.replace(/^[=+\-@\t\r\n]/, "'$&");
+  /** @param {Cell} cell */
+  const value = (cell) => field(/text|blob/.test(cell.kind) ? inert(write(cell)) : write(cell));
+  const lines = rows.map((cells) => cells.map((it) => (it.kind === "null" ? "" : value(it))));
+  return [columns.map(inert).map(head), ...lines].map((line) => `${line.join(",")}\n`).join("");
 }
 
 /**

@@ -10,16 +10,27 @@
 //! unless the request has `incomplete`.
 //!
 //! The response has no `Accept-Ranges`. That header makes download tools ask for parts without
-//! `If-Range`, which `range` refuses.
+//! `If-Range`, which this route refuses.
+//!
+//! `Range` on `/db/backup`: the rest of a download, from the same state or not at all.
+//!
+//! A request must name the `ETag` of the bytes that the client has. RFC 9110 answers another tag
+//! with the whole file and status 200. This file refuses instead, because `wget -c` would append
+//! the end of that file to the beginning of the old one.
 
-use super::{conditions, range};
+use std::io::Read as _;
+use std::sync::atomic::Ordering;
+
+use super::conditions;
 use crate::api::Api;
-use crate::api::encode::{behind, reply};
+use crate::api::call::{Call, Early, Routed};
+use crate::api::encode::reply;
 use crate::api::params::{self, Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::db::pages::Journal;
-use crate::http::{Content, Method, Reply, Request};
+use crate::http::{Method, Reply};
 use crate::node::{self, Backup, BackupHead, Format};
+use crate::os;
 use crate::stats::{self, Stat};
 
 /// Header with the index of the last entry in the backup.
@@ -35,105 +46,93 @@ const STALE: &str =
 const UNWANTED: &str = "the backup does not have the ETag that If-Match names, and a weak one (W/) \
                         never matches: start again without that header";
 
+const UNNAMED: &str = "the database may have changed since this download began: send the ETag of \
+                       the first response as If-Range, or remove the partial file and start again";
+const CHANGED: &str = "the database no longer has the ETag that the request names: remove the \
+                       partial file and start again, or complete it with \"quorlite backup --delta\"";
+const UNCOMPARED: &str = "a new or upgraded cluster resumes downloads only after its first write: \
+                          remove the partial file and start again";
+const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resumed: remove the \
+                        partial file and start again";
+
 /// Returns a backup for GET, and only its headers for HEAD.
-pub(in crate::api) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let Some(format) = format(params) else { return reply::text(400, "invalid backup format") };
-    serve(api, request, params, Carried::AsSent(&[]), |request| copy(api, request, params, &format))
+pub(in crate::api) fn backup(call: &mut Call<'_, '_>) -> Routed {
+    let format = format(call.params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
+    serve(call, Carried::AsSent(&[]), &|call| copy(call, &format))
 }
 
 /// Runs `here` if this node may make the copy. Otherwise forwards or refuses the request.
 pub(in crate::api) fn serve(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
+    call: &mut Call<'_, '_>,
     body: Carried<'_>,
-    here: impl FnOnce(&mut Request<'_>) -> Reply,
-) -> Reply {
-    if params.has(Flag::NoLeader) {
-        if params.freshness.is_some_and(|freshness| api.node.is_fresh(freshness).is_err()) {
-            return reply::text(503, STALE);
+    here: &dyn Fn(&mut Call<'_, '_>) -> Routed,
+) -> Routed {
+    if call.has(Flag::NoLeader) {
+        if call.params.freshness.is_some_and(|freshness| call.node.is_fresh(freshness).is_err()) {
+            return Ok(reply::text(503, STALE));
         }
-    } else if let Some(answer) = api.elsewhere(request, params, body, Task::Backup) {
-        return answer;
+    } else {
+        call.lead(body, Task::Backup)?;
     }
-    let behind = api.node.unapplied_since_start();
-    if behind > 0 && !params.has(Flag::Incomplete) {
-        return reply::text(503, &refusal(behind, api.node.has_leader()));
+    let behind = call.node.unapplied_since_start();
+    if behind > 0 && !call.has(Flag::Incomplete) {
+        return Ok(reply::text(503, &refusal(behind, call.node.has_leader())));
     }
-    let unapplied = api.node.unapplied();
-    let mut reply = here(request);
-    behind::note(&mut reply, unapplied);
-    reply
+    let unapplied = call.node.unapplied();
+    Ok(reply::lacking(call.run(here), unapplied))
 }
 
 /// Serves the backup from this node's database.
-fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Reply {
-    let compress = params.has(Flag::Compress);
-    if let Some(answer) = unneeded(api, request, params, format) {
-        return answer;
-    }
-    let backup = if request.method == Method::Head {
-        api.node.backup_head(format, compress).map(|BackupHead { id, tag, length }| Backup {
-            id,
-            tag,
-            length,
-            source: Box::new(std::io::empty()),
-        })
-    } else if let Some(answer) = range::part(api, request, params, format) {
-        return answer;
+fn copy(call: &Call<'_, '_>, format: &Format) -> Routed {
+    let compress = call.has(Flag::Compress);
+    check_needed(call, format)?;
+    let backup = if call.request.method == Method::Head {
+        let BackupHead { id, tag, length } = call.node.backup_head(format, compress)?;
+        Backup { id, tag, length, source: Box::new(std::io::empty()) }
+    } else if let Some(answer) = part_of(call, format) {
+        return Ok(answer);
     } else {
-        api.node.backup(format, compress).inspect(|_| count(api))
+        call.node.backup(format, compress).inspect(|_| count(call.api))?
     };
-    match backup {
-        Ok(backup) => sent(api, request, backup, format),
-        Err(error) => api.fail(error.into(), request, params),
-    }
+    Ok(sent(call, backup, format))
 }
 
 /// Answers a request whose conditions rule a backup out, without the cost of making one.
-pub(in crate::api) fn unneeded(
-    api: &Api,
-    request: &Request<'_>,
-    params: &Params,
-    format: &Format,
-) -> Option<Reply> {
-    request.header("If-Match").or(request.header("If-None-Match"))?;
-    match api.node.backup_head(format, params.has(Flag::Compress)) {
-        Ok(head) => unmet(api, request, &head),
-        Err(error) => Some(api.fail(error.into(), request, params)),
+pub(super) fn check_needed(call: &Call<'_, '_>, format: &Format) -> Result<(), Early> {
+    if call.request.header("If-Match").or(call.request.header("If-None-Match")).is_none() {
+        return Ok(());
     }
+    let head = call.node.backup_head(format, call.has(Flag::Compress))?;
+    Ok(unmet(call, &head).map_or(Ok(()), Err)?)
 }
 
 /// Answers a false condition, in the order of RFC 9110, section 13.2.2.
-fn unmet(api: &Api, request: &Request<'_>, head: &BackupHead) -> Option<Reply> {
+fn unmet(call: &Call<'_, '_>, head: &BackupHead) -> Option<Reply> {
     let tag = etag(&head.tag);
-    if !conditions::is_wanted(request, &tag) {
+    if !conditions::is_wanted(call.request, &tag) {
         return Some(reply::text(412, UNWANTED));
     }
-    conditions::is_known(request, &tag).then(|| described(304, head, Content::Empty, api))
+    conditions::is_known(call.request, &tag)
+        .then(|| call.served(described(reply::empty(304), head)))
 }
 
 /// Records a backup for `/status` and `/metrics`.
 pub(in crate::api) fn count(api: &Api) {
     stats::add(Stat::NumBackups, 1);
-    api.note_backup();
+    let now = u64::try_from(os::wall_clock().as_millis()).unwrap_or(u64::MAX);
+    api.last_backup.store(now, Ordering::Relaxed);
 }
 
 /// Builds the response that streams a backup, if the conditions hold for this very state.
-pub(in crate::api) fn sent(
-    api: &Api,
-    request: &Request<'_>,
-    backup: Backup,
-    format: &Format,
-) -> Reply {
+pub(super) fn sent(call: &Call<'_, '_>, backup: Backup, format: &Format) -> Reply {
     let Backup { id, tag, length, source } = backup;
     let head = BackupHead { id, tag, length };
-    if let Some(answer) = unmet(api, request, &head) {
+    if let Some(answer) = unmet(call, &head) {
         return answer;
     }
-    let mut reply = described(200, &head, Content::Stream { length, source }, api);
-    reply.headers.push(("Content-Type", content_type(format).into()));
-    reply
+    let is_sql = matches!(format, Format::Sql { .. });
+    let content_type = if is_sql { "application/sql" } else { "application/octet-stream" };
+    call.served(described(reply::stream(length, source), &head)).with("Content-Type", content_type)
 }
 
 /// Returns the journal mode of a format that consists of the database's own pages.
@@ -177,20 +176,9 @@ pub(in crate::api) fn format(params: &Params) -> Option<Format> {
     }
 }
 
-fn content_type(format: &Format) -> &'static str {
-    match format {
-        Format::Binary | Format::Delete | Format::Vacuum => "application/octet-stream",
-        Format::Sql { .. } => "application/sql",
-    }
-}
-
-fn described(status: u16, head: &BackupHead, content: Content, api: &Api) -> Reply {
-    let headers = vec![
-        ("ETag", etag(&head.tag).into()),
-        (INDEX_HEADER, head.id.index.to_string().into()),
-        (TERM_HEADER, head.id.term.to_string().into()),
-    ];
-    api.served(Reply { status, headers, content })
+fn described(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
+    let reply = reply.with("ETag", etag(tag));
+    reply.with(INDEX_HEADER, id.index.to_string()).with(TERM_HEADER, id.term.to_string())
 }
 
 /// Returns the `ETag` for a backup's tag.
@@ -199,9 +187,71 @@ pub(in crate::api) fn etag(tag: &str) -> String {
     format!("{prefix}\"{tag}\"")
 }
 
+/// The offsets of the first and the last requested byte; `first <= last`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Range {
+    first: u64,
+    last: u64,
+}
+
+/// Answers a request for a part of a backup. Returns `None` if the whole backup is the answer.
+fn part_of(call: &Call<'_, '_>, format: &Format) -> Option<Reply> {
+    let range = parse(call.request.header("Range")?)?;
+    // A client that asks from the first byte on has nothing to mix.
+    let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
+    let Some(journal) = journal(format).filter(|_| !call.has(Flag::Compress)) else {
+        return refuse(400, NO_PAGES);
+    };
+    if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
+        return refuse(428, UNNAMED);
+    }
+    let rest = match call.node.backup_from(journal, range.first) {
+        Ok(Some(rest)) => rest,
+        Ok(None) => return refuse(412, UNCOMPARED),
+        Err(error) => return Some(call.fail(error.into())),
+    };
+    // This comes before the check of the length, because curl takes status 416 for success.
+    let current = etag(&rest.tag);
+    let is_other = call.request.headers_named("If-Range").any(|tag| tag != current);
+    if is_other || !conditions::is_wanted(call.request, &current) {
+        return refuse(412, CHANGED);
+    }
+    Some(cut(call, rest, range, format))
+}
+
+/// Sends `range` of a backup whose source stands at the first byte of that range.
+fn cut(call: &Call<'_, '_>, rest: Backup, range: Range, format: &Format) -> Reply {
+    let Range { first, last } = range;
+    let whole = length_of(&rest);
+    if first >= whole {
+        let refusal = reply::text(416, &format!("the backup has only {whole} bytes"));
+        return refusal.with("Content-Range", format!("bytes */{whole}"));
+    }
+    let last = last.min(whole - 1);
+    let length = last - first + 1;
+    let source = Box::new(rest.source.take(length));
+    let part = Backup { length: Some(length), source, ..rest };
+    let mut reply = sent(call, part, format);
+    if reply.status == 200 {
+        reply.status = 206;
+        reply.headers.push(("Content-Range", format!("bytes {first}-{last}/{whole}").into()));
+    }
+    reply
+}
+
+/// Parses `bytes=FIRST-` and `bytes=FIRST-LAST`. A server may ignore others (RFC 9110, 14.2).
+fn parse(header: &str) -> Option<Range> {
+    let number = |text: &str| text.parse::<u64>().ok().filter(|_| !text.starts_with('+'));
+    let (unit, range) = header.split_once('=')?;
+    let (first, last) = range.trim().split_once('-')?;
+    let (first, last) = (number(first)?, if last.is_empty() { u64::MAX } else { number(last)? });
+    (unit.eq_ignore_ascii_case("bytes") && first <= last).then_some(Range { first, last })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::chance::{Random, place};
 
     #[test]
     fn only_a_plain_file_can_be_vacuumed() {
@@ -213,5 +263,29 @@ mod tests {
         assert_eq!(parse("fmt=sql&tables=a"), Some(Format::Sql { tables }));
         assert_eq!(parse("vacuum&fmt=sql"), None);
         assert_eq!(parse("vacuum&fmt=delete"), None);
+    }
+
+    #[test]
+    fn one_range_with_a_start_is_read() {
+        assert_eq!(parse("bytes=5-"), Some(Range { first: 5, last: u64::MAX }));
+        assert_eq!(parse("Bytes=0-0"), Some(Range { first: 0, last: 0 }));
+        for other in ["", "bytes=-5", "bytes=2-1", "bytes=1-2,4-5", "rows=1-", "bytes=+1-"] {
+            assert_eq!(parse(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_range_is_ignored_or_in_order() {
+        for seed in 0..5000 {
+            let mut random = Random::new(seed);
+            let mut letters: Vec<char> = "bytes=4096-18446744073709551615".chars().collect();
+            for _ in 0..random.between(1, 3) {
+                let at = place(random.below(letters.len() as u64));
+                letters[at] = *random.pick(&['0', '9', '-', '=', ',', ' ', '\u{fffd}']).unwrap();
+            }
+            let header: String = letters.iter().take(place(random.below(60))).collect();
+            let is_sound = |range: Range| range.first <= range.last && !header.contains(',');
+            assert!(parse(&header).is_none_or(is_sound), "{header}");
+        }
     }
 }

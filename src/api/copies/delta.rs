@@ -2,60 +2,60 @@
 //!
 //! The node remembers nothing between requests. `db::delta` has the formats. No path begins like
 //! `/db/backup` or `/db/load`, because a server without deltas would take it for one of those.
+//!
+//! `/db/mirror`: what `quorlite mirror` lacks. `db::mirror` has the formats.
 
-use std::time::Instant;
+use std::io::{Cursor, Read as _};
+use std::time::{Duration, Instant};
 
 use super::{backup, conditions, load};
-use crate::api::Api;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::db::delta::{self, Checksums, Patched};
-use crate::http::{Reply, Request};
-use crate::node::{Accept, Backup, Format, LoadError};
+use crate::db::mirror::Position;
+use crate::http::Reply;
+use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
+use crate::{memory, os};
 
 const NO_PAGES: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
                         and compress";
 
+/// Longest wait for a change. The user's permission is not checked meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+const NO_POSITION: &str = "this route is for \"quorlite mirror\"";
+
+const TOO_MANY: &str =
+    "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
+
 /// Answers the checksums of an old copy with the delta to the current database.
-pub(in crate::api) fn delta(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let Some(format) = format(params) else { return reply::text(400, NO_PAGES) };
-    backup::serve(api, request, params, Carried::Unread, |request| {
-        if let Some(answer) = backup::unneeded(api, request, params, &format) {
-            return answer;
-        }
+pub(in crate::api) fn delta(call: &mut Call<'_, '_>) -> Routed {
+    let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
+    backup::serve(call, Carried::Unread, &|call| {
+        backup::check_needed(call, &format)?;
         // The backup starts first, so the limit on backups also bounds the checksums in memory.
-        let new = match api.node.backup(&format, false) {
-            Ok(new) => new,
-            Err(error) => return api.fail(error.into(), request, params),
-        };
-        let old = match Checksums::read(&mut request.body) {
-            Ok(old) => old,
-            Err(error) => {
-                let text = format!(
-                    "the body is no list of checksums: {error}; use \"quorlite backup --delta\""
-                );
-                return reply::text(400, &text);
-            }
-        };
-        backup::count(api);
+        let new = call.node.backup(&format, false)?;
+        let old = Checksums::read(&mut call.request.body).map_err(|error| {
+            let way_out = "use \"quorlite backup --delta\"";
+            reply::text(400, &format!("the body is no list of checksums: {error}; {way_out}"))
+        })?;
+        backup::count(call.api);
         let length = backup::length_of(&new);
         let source = Box::new(delta::difference(old, new.source, length));
-        weakened(backup::sent(api, request, Backup { length: None, source, ..new }, &format))
+        Ok(weakened(backup::sent(call, Backup { length: None, source, ..new }, &format)))
     })
 }
 
 /// Returns the checksums of the current database.
-pub(in crate::api) fn checksums(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    backup::serve(api, request, params, Carried::AsSent(&[]), |request| {
-        let old = match api.node.backup(&Format::Binary, false) {
-            Ok(old) => old,
-            Err(error) => return api.fail(error.into(), request, params),
-        };
+pub(in crate::api) fn checksums(call: &mut Call<'_, '_>) -> Routed {
+    backup::serve(call, Carried::AsSent(&[]), &|call| {
+        let old = call.node.backup(&Format::Binary, false)?;
         let length = backup::length_of(&old);
         let source = Box::new(delta::checksums(old.source, length));
         let length = Some(delta::checksums_bytes(length));
-        weakened(backup::sent(api, request, Backup { length, source, ..old }, &Format::Binary))
+        Ok(weakened(backup::sent(call, Backup { length, source, ..old }, &Format::Binary)))
     })
 }
 
@@ -70,40 +70,28 @@ fn weakened(mut reply: Reply) -> Reply {
 }
 
 /// Builds a file from the current database and a delta, and loads it like any upload.
-pub(in crate::api) fn patch(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn patch(call: &mut Call<'_, '_>) -> Routed {
     let started = Instant::now();
-    if let Some(answer) = api.elsewhere(request, params, Carried::Unread, Task::Transfer) {
-        return answer;
-    }
-    let old = match api.node.backup(&Format::Binary, false) {
-        Ok(old) => old.source,
-        Err(error) => return api.fail(error.into(), request, params),
-    };
-    let mut new = match Patched::new(old, &mut request.body) {
-        Ok(new) => new,
-        Err(error) => {
-            let text = format!("the body is no delta: {error}; use \"quorlite restore --delta\"");
-            return reply::text(400, &text);
-        }
-    };
-    match api.node.load_from(
-        &mut new,
-        Accept::File,
-        api.settings.apply_timeout,
-        load::origin(api, params),
-    ) {
-        Ok(answer) => load::loaded(api, &answer, started, params),
+    call.lead(Carried::Unread, Task::Transfer)?;
+    let old = call.node.backup(&Format::Binary, false)?.source;
+    let origin = load::origin(call);
+    let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
+        let text = format!("the body is no delta: {error}; use \"quorlite restore --delta\"");
+        reply::text(400, &text)
+    })?;
+    match call.node.load_from(&mut new, Accept::File, call.api.settings.apply_timeout, origin) {
+        Ok(answer) => Ok(load::loaded(call, &answer, started)),
         Err(LoadError::Upload(why)) if new.is_misfit() => {
             let text = format!(
                 "the delta does not fit the current database: {why}; nothing was changed; make a \
                  new delta, or send the whole file to /db/load"
             );
-            reply::text(409, &text)
+            Ok(reply::text(409, &text))
         }
         Err(LoadError::Upload(why)) => {
-            reply::text(400, &format!("cannot read the delta: {why}; nothing was changed"))
+            Ok(reply::text(400, &format!("cannot read the delta: {why}; nothing was changed")))
         }
-        Err(error) => api.fail(error.into(), request, params),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -111,4 +99,45 @@ pub(in crate::api) fn patch(api: &Api, request: &mut Request<'_>, params: &Param
 fn format(params: &Params) -> Option<Format> {
     let is_plain = !params.has(Flag::Compress);
     backup::format(params).filter(|format| is_plain && backup::journal(format).is_some())
+}
+
+/// Answers the checksums of a file with a position, and the delta that leads to it.
+pub(in crate::api) fn compare(call: &mut Call<'_, '_>) -> Routed {
+    backup::serve(call, Carried::Unread, &|call| {
+        let (new, position) = Steps::first_backup(call.node)?;
+        let old =
+            Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
+        let length = backup::length_of(&new);
+        let source =
+            Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
+        Ok(reply::stream(None, Box::new(source)))
+    })
+}
+
+/// Answers the position in `If-Match` with the steps after it, and waits for one up to `watch`.
+pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
+    let tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
+    let from = tag.and_then(Position::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
+    backup::serve(call, Carried::AsSent(&[]), &|call| {
+        let _waiter = call.api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
+        let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
+        // A new leader may not have applied yet what the mirror has from the last one.
+        call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
+        loop {
+            let (seen, left) =
+                (call.node.standing(), deadline.saturating_duration_since(os::now()));
+            let Some(steps) = Steps::after(call.node, from) else {
+                return Ok(reply::text(412, "the log does not lead from there to the database"));
+            };
+            if steps.has_changes || left.is_zero() {
+                let held = memory::work().record(steps.memory_bytes);
+                return Ok(reply::holding(reply::stream(Some(steps.length), steps.source), held));
+            }
+            drop(steps);
+            call.node.await_change(seen, left)?;
+            if !call.node.is_leader() {
+                return Ok(call.not_leader());
+            }
+        }
+    })
 }

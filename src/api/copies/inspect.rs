@@ -10,10 +10,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::api::cluster::members;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::errors::Failure;
-use crate::api::params::Params;
-use crate::api::{Api, scratch};
+use crate::api::scratch;
 use crate::db::inventory::{self, Element};
 use crate::db::lexer::{self, Token, Tokens};
 use crate::db::load::{self, LoadError};
@@ -21,27 +20,22 @@ use crate::db::rehearse::{self, RehearsalError};
 use crate::db::splitter::Statements;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::db::work::Interrupter;
-use crate::http::{Reply, Request};
 use crate::os;
 use crate::stop::Stop;
 
 /// The names that a script drops or rewrites are held in memory. No real schema has as many.
 const NAMES_BYTES_MAX: usize = 256 << 10;
 
-pub(in crate::api) fn inspect(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let (client, stop) = (request.client.clone(), Stop::default());
-    let interrupter = Interrupter::default();
+pub(in crate::api) fn inspect(call: &mut Call<'_, '_>) -> Routed {
+    let (gone, stop, interrupter) = (call.gone(), Stop::default(), Interrupter::default());
     let brakes = (stop.clone(), interrupter.clone());
     let halt = move || {
         brakes.0.set();
         brakes.1.interrupt();
     };
-    let work = |room: &Room| check(&mut request.body, room, stop, interrupter);
-    let turn = api.scratch.turn(params.timeout);
-    match turn.and_then(|mut turn| turn.fill(move || client.is_gone(), halt, work)) {
-        Ok(described) => api.served(members::json_reply(&described, params)),
-        Err(failure) => api.fail(failure, request, params),
-    }
+    let work = |room: &Room| check(&mut call.request.body, room, stop, interrupter);
+    let described = call.api.scratch.turn(call.params.timeout())?.fill(gone, halt, work)?;
+    Ok(call.served(call.json(&described)))
 }
 
 fn check(

@@ -2,26 +2,32 @@
 //!
 //! The body is streamed. This file peeks at its first bytes to reject obvious errors early. The
 //! node then validates the upload before loading it, so an invalid file changes nothing.
+//!
+//! `/db/undo`: describes or loads the database that the last load replaced.
+//!
+//! The leader loads its own copy like an upload. The other nodes therefore need no such copy, and
+//! a second undo takes back the first.
 
 use std::io::{self, Read, sink};
 use std::time::Instant;
 
-use crate::api::Api;
-use crate::api::encode::errors::Failure;
+use serde_json::json;
+
+use super::conditions;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, Endpoint, Envelope};
-use crate::api::params::Params;
+use crate::api::encode::results::{self, Endpoint, Envelope, Form};
 use crate::api::remote::{Carried, Task};
-use crate::api::sql::statements::form;
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::db::scan::disallowed_pragma;
 use crate::db::splitter::Splitter;
 use crate::db::upload::{judge_length, may_be_file};
 use crate::encrypt::is_encrypted;
-use crate::http::{Reply, Request};
+use crate::http::{Method, Reply, Request};
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
+use crate::streams;
 use crate::text::Utf8;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
@@ -32,98 +38,80 @@ const REST_BYTES_MAX: u64 = 16 << 20;
 /// A body shorter than this cannot be booted from.
 const BOOT_BYTES_MIN: usize = 32;
 
+const NOTHING_KEPT: &str = "there is nothing to undo: the leader keeps no previous database. \
+    A node keeps one only if a SQLite file replaced its data while it was a member; restore a \
+    backup instead";
+
+const OUTDATED: &str = "the previous database is not the one that was shown, because of another \
+    load or a new leader; nothing was changed, so look at it again";
+
 /// Replaces the database by a file, or runs SQL text.
-pub(in crate::api) fn load(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn load(call: &mut Call<'_, '_>) -> Routed {
     let started = Instant::now();
-    let form = form(Endpoint::Execute, params);
-    if let Some(answer) = api.elsewhere(request, params, Carried::Unread, Task::Transfer) {
-        return answer;
-    }
-    let start = match peek(request) {
-        Ok(start) => start,
-        Err(error) => return cut_short(&error),
-    };
-    let is_file = may_be_file(&start);
-    if !is_file && is_refused(&start) {
-        return api.disallowed(form);
+    call.lead(Carried::Unread, Task::Transfer)?;
+    let start = peek(call.request)?;
+    if !may_be_file(&start) && is_refused(&start) {
+        return Ok(call.disallowed(Form::new(Endpoint::Execute, call.params)));
     }
     let answer = if start.is_empty() {
-        Ok(Answer { index: 0, outcomes: Vec::new() })
+        Answer { index: 0, outcomes: Vec::new() }
     } else {
-        take(api, request, params, &start, Accept::FileOrText)
+        take(call, &start, Accept::FileOrText)?
     };
-    match answer {
-        Ok(answer) => loaded(api, &answer, started, params),
-        Err(error) => api.fail(error.into(), request, params),
-    }
+    Ok(loaded(call, &answer, started))
 }
 
 /// Counts a finished load and builds its response.
-pub(in crate::api) fn loaded(
-    api: &Api,
-    answer: &Answer,
-    started: Instant,
-    params: &Params,
-) -> Reply {
+pub(in crate::api) fn loaded(call: &Call<'_, '_>, answer: &Answer, started: Instant) -> Reply {
     stats::add(Stat::NumLoads, 1);
     let envelope = Envelope { seconds: started.elapsed().as_secs_f64(), ..Envelope::default() };
-    let form = form(Endpoint::Execute, params);
-    let reply = api.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
+    let form = Form::new(Endpoint::Execute, call.params);
+    let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
     let has_failed =
         answer.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_)));
     if has_failed { form.failed(reply) } else { reply }
 }
 
 /// Replaces the database of a single-node cluster.
-pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    if !api.node.is_leader() {
-        return reply::text(503, "not leader");
+pub(in crate::api) fn boot(call: &mut Call<'_, '_>) -> Routed {
+    if !call.node.is_leader() {
+        return Ok(reply::text(503, "not leader"));
     }
-    if api.node.cluster().members.len() > 1 {
-        return reply::text(503, "not single-node");
+    if call.node.cluster().members.len() > 1 {
+        return Ok(reply::text(503, "not single-node"));
     }
-    let start = match peek(request) {
-        Ok(start) => start,
-        Err(error) => return cut_short(&error),
-    };
+    let start = peek(call.request)?;
     if start.len() < BOOT_BYTES_MIN {
-        return reply::text(503, "EOF");
+        return Ok(reply::text(503, "EOF"));
     }
     // The node words the refusal of an encrypted file.
     if !may_be_file(&start) && !is_encrypted(&start) {
-        return reply::text(400, "invalid SQLite data");
+        return Ok(reply::text(400, "invalid SQLite data"));
     }
-    match take(api, request, params, &start, Accept::File) {
-        Ok(_) => {
-            stats::add(Stat::NumBoots, 1);
-            reply::empty(200)
+    match take(call, &start, Accept::File) {
+        Err(LoadError::Propose(ProposeError::NotLeader)) => {
+            return Ok(reply::text(503, "not leader"));
         }
-        Err(LoadError::Propose(ProposeError::NotLeader)) => reply::text(503, "not leader"),
-        Err(error) => api.fail(Failure::from(error), request, params),
-    }
+        taken => taken?,
+    };
+    stats::add(Stat::NumBoots, 1);
+    Ok(reply::empty(200))
 }
 
 /// Passes the upload to the node. A file shorter than its header claims is reported as truncated,
 /// even if the claimed size exceeds the free disk space.
-fn take(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
-    start: &[u8],
-    accept: Accept,
-) -> Result<Answer, LoadError> {
-    let announced = request.body.length();
-    let mut rest = Counted { source: &mut request.body, bytes: 0 };
+fn take(call: &mut Call<'_, '_>, start: &[u8], accept: Accept) -> Result<Answer, LoadError> {
+    let (announced, origin) = (call.request.body.length(), origin(call));
+    let mut rest = (&mut call.request.body).take(u64::MAX);
     let mut upload = start.chain(&mut rest);
-    let answer =
-        api.node.load_from(&mut upload, accept, api.settings.apply_timeout, origin(api, params));
+    let answer = call.node.load_from(&mut upload, accept, call.api.settings.apply_timeout, origin);
     if !matches!(answer, Err(LoadError::NoSpace(_))) {
         return answer;
     }
     let length = announced.or_else(|| {
         let copied = io::copy(&mut (&mut rest).take(REST_BYTES_MAX), &mut sink());
         let is_over = copied.is_ok_and(|bytes| bytes < REST_BYTES_MAX);
-        is_over.then(|| rest.bytes + u64::try_from(start.len()).unwrap_or(u64::MAX))
+        is_over.then(|| u64::MAX - rest.limit() + start.len() as u64)
     });
     match length.and_then(|length| judge_length(start, length)) {
         Some(error) => Err(LoadError::BadFile(error.to_string())),
@@ -132,22 +120,9 @@ fn take(
 }
 
 /// What a loaded file descends from. Only scheduled backups need to know.
-pub(super) fn origin<'p>(api: &Api, params: &'p Params) -> Option<&'p Lineage> {
-    (api.settings.backups.is_some() || !params.ancestors.is_empty()).then_some(&params.ancestors)
-}
-
-/// A reader that counts bytes.
-struct Counted<R> {
-    source: R,
-    bytes: u64,
-}
-
-impl<R: Read> Read for Counted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.source.read(buffer)?;
-        self.bytes += u64::try_from(count).unwrap_or(u64::MAX);
-        Ok(count)
-    }
+pub(super) fn origin<'a>(call: &Call<'a, '_>) -> Option<&'a Lineage> {
+    let ancestors = &call.params.ancestors;
+    (call.api.settings.backups.is_some() || !ancestors.is_empty()).then_some(ancestors)
 }
 
 /// Whether the body has only disallowed pragmas. A script with other statements skips them.
@@ -160,12 +135,39 @@ fn is_refused(start: &[u8]) -> bool {
     is_whole && !pieces.is_empty() && pieces.into_iter().all(disallowed_pragma)
 }
 
-fn peek(request: &mut Request<'_>) -> io::Result<Vec<u8>> {
-    let mut start = Vec::new();
-    (&mut request.body).take(PEEK_BYTES as u64).read_to_end(&mut start)?;
-    Ok(start)
+fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
+    let start = streams::start(&mut request.body, PEEK_BYTES as u64);
+    start.map_err(|error| reply::text(400, &format!("cannot read the request body: {error}")))
 }
 
-fn cut_short(error: &io::Error) -> Reply {
-    reply::text(400, &format!("cannot read the request body: {error}"))
+/// GET describes the previous database. POST also loads it.
+pub(in crate::api) fn undo(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
+    let wait_max = call.api.settings.apply_timeout;
+    let previous = call.node.previous(wait_max)?;
+    let mut previous = previous.ok_or_else(|| reply::text(409, NOTHING_KEPT))?;
+    let stamp = previous.stamp;
+    let tag = format!("\"{}-{:x}-{:x}\"", previous.name, stamp.modified, stamp.bytes);
+    if !conditions::is_wanted(call.request, &tag) {
+        return Ok(reply::text(412, OUTDATED));
+    }
+    if call.request.method == Method::Post {
+        let loaded = match call.node.load(&mut previous.file, Accept::File, wait_max) {
+            Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Ok(unusable(&why)),
+            loaded => loaded?,
+        };
+        match loaded.outcomes.first().map(|outcome| &outcome.result) {
+            Some(StatementResult::Failed(why)) => return Ok(unusable(why)),
+            None if stamp.bytes == 0 => return Ok(unusable("its file is empty")),
+            Some(_) | None => {}
+        }
+    }
+    let written = jiff::Timestamp::from_nanosecond(stamp.modified).unwrap_or_default();
+    let described = json!({ "bytes": stamp.bytes, "last_written": format!("{written:.0}") });
+    Ok(call.served(call.json(&described).with("ETag", tag)))
+}
+
+fn unusable(why: &str) -> Reply {
+    let way_out = "nothing was changed; make another node the leader, or restore a backup";
+    reply::text(500, &format!("the leader's previous database is unusable: {why}; {way_out}"))
 }

@@ -14,24 +14,13 @@ use crate::utc;
 /// Larger integers are Unix milliseconds: as seconds they would be past the year 33,000.
 const SECONDS_MAX: u64 = 1_000_000_000_000;
 
-/// A date with its parts as they will be printed.
-#[derive(Default)]
-struct Moment<'t> {
-    date: &'t str,
-    hour: &'t str,
-    minute: &'t str,
-    second: &'t str,
-    /// Digits after the point.
-    fraction: &'t str,
-    /// `+02:00`, or empty for UTC.
-    offset: &'t str,
-}
-
 /// The date in `text` as RFC 3339; `None` when there is none.
 pub(in crate::api) fn from_text(text: &str) -> Option<String> {
-    let moment = parse(text.strip_suffix('Z').unwrap_or(text))?;
+    let text = text.strip_suffix('Z').unwrap_or(text);
+    let (date, time) = text.split_at_checked(10).filter(|(date, _)| is_date(date))?;
+    let time = if time.is_empty() { "00:00" } else { time.strip_prefix(['T', ' '])? };
+    let [hour, minute, second, fraction, offset] = split_time(time)?;
     let mut out = String::with_capacity(35);
-    let Moment { date, hour, minute, second, fraction, offset } = moment;
     write!(out, "{date}T{hour:0>2}:{minute}:{second}").expect("a String takes everything");
     let fraction = fraction[..fraction.len().min(9)].trim_end_matches('0');
     if !fraction.is_empty() {
@@ -50,56 +39,31 @@ pub(in crate::api) fn from_integer(value: i64) -> Option<String> {
     utc::rfc3339(nanoseconds)
 }
 
-fn parse(text: &str) -> Option<Moment<'_>> {
-    let (date, rest) = text.split_at_checked(10)?;
-    if !is_date(date) {
-        return None;
-    }
-    let mut moment = Moment { date, hour: "00", minute: "00", second: "00", ..Moment::default() };
-    if rest.is_empty() {
-        return Some(moment);
-    }
-    let (hour, rest) = rest.strip_prefix(['T', ' '])?.split_once(':')?;
+/// The hour, minute, second, digits after the point, and offset. The last two may be empty.
+fn split_time(text: &str) -> Option<[&str; 5]> {
+    let (hour, rest) = text.split_once(':')?;
     let (minute, rest) = rest.split_at_checked(2)?;
-    (moment.hour, moment.minute) = (hour, minute);
-    if let Some(rest) = rest.strip_prefix(':') {
-        let (second, rest) = rest.split_at_checked(2)?;
-        moment.second = second;
-        let zone = rest.find(['+', '-']).unwrap_or(rest.len());
-        let (fraction, offset) = rest.split_at(zone);
-        moment.offset = offset;
-        if !fraction.is_empty() {
-            moment.fraction = fraction.strip_prefix('.').filter(|digits| !digits.is_empty())?;
-        }
-    } else if !rest.is_empty() {
-        return None;
+    let rest = if rest.is_empty() { "00" } else { rest.strip_prefix(':')? };
+    let (second, rest) = rest.split_at_checked(2)?;
+    let (mut fraction, offset) = rest.split_at(rest.find(['+', '-']).unwrap_or(rest.len()));
+    if !fraction.is_empty() {
+        fraction = fraction.strip_prefix('.').filter(|digits| !digits.is_empty())?;
     }
     let is_good = hour.len() <= 2
         && number(hour)? < 24
         && number(minute)? < 60
-        && number(moment.second)? < 60
-        && moment.fraction.bytes().all(|byte| byte.is_ascii_digit())
-        && is_offset(moment.offset);
-    is_good.then_some(moment)
+        && number(second)? < 60
+        && fraction.bytes().all(|byte| byte.is_ascii_digit())
+        && is_offset(offset);
+    is_good.then_some([hour, minute, second, fraction, offset])
 }
 
+/// Whether these ten bytes are a day that exists, as `2020-01-02`.
 fn is_date(text: &str) -> bool {
-    let parts: Vec<&str> = text.split('-').collect();
-    let [year, month, day] = parts[..] else { return false };
-    if (year.len(), month.len(), day.len()) != (4, 2, 2) {
-        return false;
-    }
-    let (Some(year), Some(month), Some(day)) = (number(year), number(month), number(day)) else {
-        return false;
+    let is_in_place = |(byte, shape): (u8, &u8)| {
+        if *shape == b'-' { byte == b'-' } else { byte.is_ascii_digit() }
     };
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days = match month {
-        2 => 28 + u32::from(is_leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => 0,
-    };
-    (1..=days).contains(&day)
+    text.bytes().zip(b"YYYY-MM-DD").all(is_in_place) && text.parse::<jiff::civil::Date>().is_ok()
 }
 
 fn is_offset(text: &str) -> bool {

@@ -53,7 +53,8 @@ impl Failure {
 
 impl From<Short> for Failure {
     fn from(short: Short) -> Self {
-        Self::not_done(short.to_string())
+        let why = short.to_string();
+        if short == Short::Never { Self::Text(413, why) } else { Self::NotDone(why) }
     }
 }
 

@@ -8,6 +8,7 @@ use std::io::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
 /// Appends `"text"`.
 #[inline]
@@ -19,25 +20,11 @@ pub(in crate::api) fn push_string(out: &mut Vec<u8>, text: &str) {
 }
 
 pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
-    let bytes = text.as_bytes();
-    let mut copied = 0;
-    let mut place = 0;
-    while let Some(found) =
-        bytes[place..].iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)])
-    {
-        place += found;
-        let byte = bytes[place];
-        let is_separator = bytes[place..].starts_with(b"\xe2\x80\xa8")
-            || bytes[place..].starts_with(b"\xe2\x80\xa9");
-        let width = match byte {
-            0xe2 if is_separator => 3,
-            0xe2 => {
-                place += 1;
-                continue;
-            }
-            _ => 1,
-        };
-        out.extend_from_slice(&bytes[copied..place]);
+    let mut rest = text.as_bytes();
+    while let Some(place) = rest.iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)]) {
+        out.extend_from_slice(&rest[..place]);
+        let byte = rest[place];
+        rest = &rest[place + 1..];
         match byte {
             b'"' | b'\\' => out.extend([b'\\', byte]),
             b'\n' => out.extend(b"\\n"),
@@ -45,16 +32,18 @@ pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
             b'\t' => out.extend(b"\\t"),
             0x08 => out.extend(b"\\b"),
             0x0c => out.extend(b"\\f"),
-            0xe2 => out.extend([b"\\u2028", b"\\u2029"][usize::from(bytes[place + 2] & 1)]),
+            0xe2 if let [0x80, last @ (0xa8 | 0xa9), after @ ..] = rest => {
+                out.extend(if *last == 0xa8 { b"\\u2028" } else { b"\\u2029" });
+                rest = after;
+            }
+            0xe2 => out.push(byte),
             _ => {
                 out.extend(b"\\u00");
                 out.extend([HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
             }
         }
-        place += width;
-        copied = place;
     }
-    out.extend_from_slice(&bytes[copied..]);
+    out.extend_from_slice(rest);
 }
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
@@ -63,16 +52,10 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 const MAY_NEED_ESCAPE: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
-    while byte < 0x20 {
-        table[byte] = true;
+    while byte < u8::MAX {
+        table[byte as usize] = matches!(byte, ..0x20 | b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2);
         byte += 1;
     }
-    table[b'"' as usize] = true;
-    table[b'\\' as usize] = true;
-    table[b'<' as usize] = true;
-    table[b'>' as usize] = true;
-    table[b'&' as usize] = true;
-    table[0xe2] = true;
     table
 };
 
@@ -131,9 +114,7 @@ pub(in crate::api) fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    let length =
-        STANDARD.encode_slice(bytes, &mut out[start..]).expect("room for all of it was made");
-    out.truncate(start + length);
+    STANDARD.encode_slice(bytes, &mut out[start..]).expect("room for all of it was made");
     out.push(b'"');
 }
 
@@ -193,39 +174,22 @@ impl Indenter {
     }
 
     fn next(&mut self, byte: u8, out: &mut Vec<u8>) -> Place {
-        match (self.place, byte) {
-            (Place::InString, b'\\') => {
-                out.push(byte);
-                return Place::Escaped;
-            }
-            (Place::InString, b'"') => {
-                out.push(byte);
-                return Place::Between;
-            }
-            (Place::InString | Place::Escaped, _) => {
-                out.push(byte);
-                return Place::InString;
-            }
-            (Place::Opened, b'}' | b']') => {
-                out.push(byte);
-                return Place::Between;
-            }
-            (Place::Opened, _) => {
-                self.depth += 1;
-                new_line(out, self.depth);
-            }
-            (Place::Between, b'}' | b']') => {
-                self.depth = self.depth.saturating_sub(1);
-                new_line(out, self.depth);
-            }
-            (Place::Between, _) => {}
+        let closes = matches!(byte, b'}' | b']');
+        if self.place == Place::Opened && !closes {
+            self.depth += 1;
+            new_line(out, self.depth);
+        } else if self.place == Place::Between && closes {
+            self.depth = self.depth.saturating_sub(1);
+            new_line(out, self.depth);
         }
         out.push(byte);
-        match byte {
-            b'"' => return Place::InString,
-            b'{' | b'[' => return Place::Opened,
-            b',' => new_line(out, self.depth),
-            b':' => out.push(b' '),
+        match (self.place, byte) {
+            (Place::InString, b'\\') => return Place::Escaped,
+            (Place::InString, b'"') => {}
+            (Place::InString | Place::Escaped, _) | (_, b'"') => return Place::InString,
+            (_, b'{' | b'[') => return Place::Opened,
+            (_, b',') => new_line(out, self.depth),
+            (_, b':') => out.push(b' '),
             _ => {}
         }
         Place::Between
@@ -235,6 +199,12 @@ impl Indenter {
 fn new_line(out: &mut Vec<u8>, depth: usize) {
     out.push(b'\n');
     out.resize(out.len() + 4 * depth, b' ');
+}
+
+/// Leaves out the fields of an object that are null.
+pub(in crate::api) fn without_nulls(mut object: Value) -> Value {
+    object.as_object_mut().into_iter().for_each(|all| all.retain(|_, value| !value.is_null()));
+    object
 }
 
 #[cfg(test)]

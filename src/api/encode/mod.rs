@@ -1,6 +1,5 @@
 //! Turns results and errors into responses.
 
-pub(super) mod behind;
 pub(super) mod dates;
 pub(super) mod errors;
 pub(super) mod json;
@@ -8,7 +7,6 @@ pub(super) mod pieces;
 pub(super) mod reply;
 pub(super) mod results;
 pub(super) mod rows;
-pub(super) mod sink;
 pub(super) mod table;
 pub(super) mod tag;
 pub(super) mod text;

@@ -2,11 +2,16 @@
 //!
 //! Text errors match those of Go's HTTP library, because scripts compare them. They end in a
 //! newline and have a `nosniff` header.
+//!
+//! A node without a leader may not know whether its last log entries are committed. It still serves
+//! reads at level none, and adds a header as a warning.
 
-use std::io::{self, Read};
+use std::borrow::Cow;
+use std::io::Read;
 use std::time::Duration;
 
 use crate::http::{Content, Push, Reply};
+use crate::streams::Holding;
 
 /// The JSON content type, spelled as in rqlite.
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
@@ -20,38 +25,47 @@ pub(in crate::api) const NOT_DONE: u16 = 503;
 /// Initial capacity of the header list, enough for most responses.
 const HEADERS: usize = 8;
 
+/// Header with the number of local log entries that the response does not reflect.
+const HEADER: &str = "X-QUORLITE-UNAPPLIED";
+
+/// The value of a header.
+type Text = Cow<'static, str>;
+
+impl Reply {
+    pub(in crate::api) fn with(mut self, header: &'static str, value: impl Into<Text>) -> Self {
+        self.headers.push((header, value.into()));
+        self
+    }
+}
+
 pub(in crate::api) fn empty(status: u16) -> Reply {
     Reply { status, headers: Vec::with_capacity(HEADERS), content: Content::Empty }
 }
 
 /// A plain-text error response.
 pub(in crate::api) fn text(status: u16, sentence: &str) -> Reply {
-    let mut reply = bytes(format!("{sentence}\n").into_bytes());
-    reply.status = status;
-    reply.headers.push(("Content-Type", PLAIN.into()));
-    reply.headers.push(("X-Content-Type-Options", "nosniff".into()));
-    reply
+    let reply = Reply { status, ..bytes(format!("{sentence}\n").into_bytes()) };
+    reply.with("Content-Type", PLAIN).with("X-Content-Type-Options", "nosniff")
 }
 
 /// A 503 response that asks the client to retry in one second.
 pub(in crate::api) fn busy(sentence: &str) -> Reply {
-    let mut reply = text(503, sentence);
-    reply.headers.push(("Retry-After", "1".into()));
-    reply
+    text(503, sentence).with("Retry-After", "1")
 }
 
 /// A 429 response for an address that sent too many wrong passwords.
 pub(in crate::api) fn closed(rest: Duration) -> Reply {
-    let sentence = "too many wrong passwords have come from this address: try again later";
-    let mut reply = text(429, sentence);
-    let seconds = rest.as_secs() + 1;
-    reply.headers.push(("Retry-After", seconds.to_string().into()));
-    reply
+    text(429, crate::auth::CLOSED).with("Retry-After", (rest.as_secs() + 1).to_string())
 }
 
 /// A 200 response. The route supplies the content type.
 pub(in crate::api) fn bytes(body: Vec<u8>) -> Reply {
     Reply { content: Content::Bytes(body), ..empty(200) }
+}
+
+/// A 200 response whose body is read while it is sent.
+pub(in crate::api) fn stream(length: Option<u64>, source: Box<dyn Read + Send>) -> Reply {
+    Reply { content: Content::Stream { length, source }, ..empty(200) }
 }
 
 /// A 200 response whose body is generated while it is sent.
@@ -60,24 +74,11 @@ pub(in crate::api) fn pushed(make: Push) -> Reply {
 }
 
 pub(in crate::api) fn redirect(status: u16, location: String) -> Reply {
-    let mut reply = empty(status);
-    reply.headers.push(("Location", location.into()));
-    reply
-}
-
-pub(in crate::api) fn served_by(mut reply: Reply, address: &str) -> Reply {
-    reply.headers.push(("X-RQLITE-SERVED-BY", address.to_owned().into()));
-    reply
+    empty(status).with("Location", location)
 }
 
 /// Keeps `permit` until a streamed response is sent.
 pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Reply {
-    struct Holding<P>(Box<dyn Read + Send>, P);
-    impl<P> Read for Holding<P> {
-        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            self.0.read(buffer)
-        }
-    }
     let content = match reply.content {
         content @ (Content::Empty | Content::Bytes(_)) => content,
         Content::Stream { length, source } => {
@@ -89,4 +90,9 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
         })),
     };
     Reply { content, ..reply }
+}
+
+/// Warns of the entries that the response does not reflect.
+pub(in crate::api) fn lacking(reply: Reply, unapplied: u64) -> Reply {
+    if unapplied > 0 { reply.with(HEADER, unapplied.to_string()) } else { reply }
 }

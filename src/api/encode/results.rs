@@ -9,13 +9,16 @@
 //! {"results":[{"types":{"id":"integer"},"rows":[{"id":1}]}]}
 //! ```
 
+use std::io;
+
 use super::json::{indent, push_array, push_double, push_integer, push_string, push_unsigned};
 use super::reply::SQL_FAILED;
 use super::table::Table;
 use super::text::Text;
+use crate::api::params::{Flag, Params};
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
-use crate::http::Reply;
+use crate::http::{Outlet, Reply};
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub(in crate::api) struct Form {
     pub(in crate::api) exact: bool,
     /// Like `exact`, but also keeps infinity apart from text, and text that is not UTF-8.
     pub(in crate::api) lossless: bool,
+    /// In a format other than JSON, puts `'` before text that a spreadsheet would run.
+    pub(in crate::api) no_formulas: bool,
     pub(in crate::api) timings: bool,
     pub(in crate::api) pretty: bool,
     /// Whether every error shows in the status, or else aborts the connection.
@@ -46,6 +51,22 @@ pub(in crate::api) struct Form {
 }
 
 impl Form {
+    pub(in crate::api) fn new(endpoint: Endpoint, params: &Params) -> Self {
+        Self {
+            endpoint,
+            associative: params.has(Flag::Associative),
+            blob_array: params.has(Flag::BlobArray),
+            stored: params.has(Flag::Stored),
+            exact: params.has(Flag::Exact),
+            lossless: params.has(Flag::Lossless),
+            no_formulas: params.has(Flag::NoFormulas),
+            timings: params.has(Flag::Timings),
+            pretty: params.has(Flag::Pretty),
+            fails: params.has(Flag::Fail),
+            text: None,
+        }
+    }
+
     /// Gives a response that reports an error its status, if the request asks for that.
     pub(in crate::api) fn failed(self, reply: Reply) -> Reply {
         if !self.fails || reply.status != 200 {
@@ -111,37 +132,55 @@ pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, f
 
 /// Appends an outcome whose rows are in memory.
 fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
-    let seconds = outcome.seconds.filter(|_| form.timings);
     out.push(b'{');
-    match &outcome.result {
-        StatementResult::Rows(rows) => {
-            let (names, declared) = (rows.columns.clone(), rows.declared.clone());
-            let mut table = Table::new(Columns { names, declared }, form);
-            for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
-                table.push_row(out, &Held(row));
-            }
-            table.push_end(out);
-        }
-        StatementResult::Written { last_insert_id, rows_affected } => {
-            return push_written(out, *last_insert_id, *rows_affected, seconds, form);
-        }
-        StatementResult::Failed(error) => push_failed(out, error, form),
+    let StatementResult::Rows(rows) = &outcome.result else {
+        return push_outcome(out, None, outcome, form);
+    };
+    let (names, declared) = (rows.columns.clone(), rows.declared.clone());
+    let mut table = Table::new(Columns { names, declared }, form);
+    for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
+        table.push_row(out, &Held(row));
     }
-    push_end(out, seconds);
+    push_outcome(out, Some(table), outcome, form);
 }
 
-/// Completes the open result object of a statement without rows.
-pub(in crate::api) fn push_written(
+/// Completes a statement's open result object. `table` has encoded the rows in it.
+pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
-    last_insert_id: i64,
-    rows_affected: u64,
-    seconds: Option<f64>,
+    table: Option<Table>,
+    Outcome { result, seconds }: &Outcome<R>,
     form: Form,
 ) {
-    if form.endpoint == Endpoint::Query && form.associative {
-        out.extend(b"\"types\":{},\"rows\":[],");
-        return push_end(out, seconds);
+    let shows_no_rows = table.is_none() && form.endpoint == Endpoint::Query && form.associative;
+    if let Some(table) = table {
+        table.push_end(out);
     }
+    match result {
+        StatementResult::Rows(_) => {}
+        StatementResult::Written { .. } if shows_no_rows => out.extend(br#""types":{},"rows":[],"#),
+        StatementResult::Written { last_insert_id, rows_affected } => {
+            push_written(out, *last_insert_id, *rows_affected);
+        }
+        StatementResult::Failed(error) => {
+            out.extend(if shows_no_rows { &br#""rows":[],"error":"#[..] } else { br#""error":"# });
+            push_string(out, error);
+            out.push(b',');
+        }
+    }
+    if let Some(seconds) = seconds.filter(|_| form.timings) {
+        out.extend(b"\"time\":");
+        push_double(out, seconds);
+        out.push(b',');
+    }
+    if form.associative && !shows_no_rows && matches!(result, StatementResult::Written { .. }) {
+        out.extend(b"\"rows\":null,");
+    }
+    // Every field ends with a comma, so drop the last one.
+    out.pop_if(|last| *last == b',');
+    out.push(b'}');
+}
+
+fn push_written(out: &mut Vec<u8>, last_insert_id: i64, rows_affected: u64) {
     if last_insert_id != 0 {
         out.extend(b"\"last_insert_id\":");
         push_integer(out, last_insert_id);
@@ -152,41 +191,6 @@ pub(in crate::api) fn push_written(
         push_unsigned(out, rows_affected);
         out.push(b',');
     }
-    push_time(out, seconds);
-    if form.associative {
-        out.extend(b"\"rows\":null,");
-    }
-    push_end(out, None);
-}
-
-/// Appends the error of a statement without rows. Leaves the object open.
-pub(in crate::api) fn push_failed(out: &mut Vec<u8>, error: &str, form: Form) {
-    if form.endpoint == Endpoint::Query && form.associative {
-        out.extend(b"\"rows\":[],");
-    }
-    push_error(out, error);
-}
-
-pub(in crate::api) fn push_error(out: &mut Vec<u8>, error: &str) {
-    out.extend(b"\"error\":");
-    push_string(out, error);
-    out.push(b',');
-}
-
-/// Closes a statement's result object.
-pub(in crate::api) fn push_end(out: &mut Vec<u8>, seconds: Option<f64>) {
-    push_time(out, seconds);
-    // Every field ends with a comma, so drop the last one.
-    out.pop_if(|last| *last == b',');
-    out.push(b'}');
-}
-
-fn push_time(out: &mut Vec<u8>, seconds: Option<f64>) {
-    if let Some(seconds) = seconds {
-        out.extend(b"\"time\":");
-        push_double(out, seconds);
-        out.push(b',');
-    }
 }
 
 /// A row in memory.
@@ -195,6 +199,27 @@ pub(in crate::api) struct Held<'r>(pub(in crate::api) &'r [Value]);
 impl Row for Held<'_> {
     fn cell(&self, column: usize) -> Cell<'_> {
         Cell::from(&self.0[column])
+    }
+}
+
+/// A connection, or memory. The methods are those of [`Outlet`].
+pub(in crate::api) trait Sink {
+    fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
+    fn has_begun(&self) -> bool;
+    fn set_status(&mut self, status: u16);
+}
+
+impl Sink for Outlet<'_> {
+    fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
+        Outlet::send(self, part, is_wanted)
+    }
+
+    fn has_begun(&self) -> bool {
+        Outlet::has_begun(self)
+    }
+
+    fn set_status(&mut self, status: u16) {
+        Outlet::set_status(self, status);
     }
 }
 
@@ -210,6 +235,7 @@ mod tests {
         stored: false,
         exact: false,
         lossless: false,
+        no_formulas: false,
         timings: false,
         pretty: false,
         fails: false,

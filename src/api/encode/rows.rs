@@ -13,8 +13,7 @@ use std::time::Instant;
 use super::errors::Failure;
 use super::json::Indenter;
 use super::reply::SQL_FAILED;
-use super::results::{self, Envelope, Form, HEAD, push_end, push_envelope, push_error};
-use super::sink::Sink;
+use super::results::{self, Envelope, Form, HEAD, Sink, push_envelope, push_outcome};
 use super::table::Table;
 use super::tag::{Tag, Tagging};
 use super::text::Written;
@@ -43,7 +42,7 @@ pub(in crate::api) struct Answering {
 }
 
 /// How many outcomes there were, and how many of them were errors.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(in crate::api) struct Counted {
     pub(in crate::api) outcomes: u64,
     pub(in crate::api) failures: u64,
@@ -51,17 +50,8 @@ pub(in crate::api) struct Counted {
 
 impl Answering {
     /// Runs the queries, streams the response to `outlet` and returns its final bytes unsent. Fails
-    /// if the client is gone or sending was abandoned.
+    /// if the client is gone or sending was abandoned. Adds the results to `tag`.
     pub(in crate::api) fn run(
-        self,
-        outlet: &mut Outlet<'_>,
-        count: impl FnOnce(Counted),
-    ) -> io::Result<Vec<u8>> {
-        self.run_tagged(outlet, None, count)
-    }
-
-    /// Like `run`, and adds the results to `tag`.
-    pub(in crate::api) fn run_tagged(
         self,
         outlet: &mut dyn Sink,
         tag: Option<&mut Tag>,
@@ -81,7 +71,7 @@ impl Answering {
         }
         let mut printed = Printed::new(outlet, form);
         let ran = run(&mut printed);
-        count(Counted { outcomes: printed.outcomes, failures: printed.failures });
+        count(printed.counted);
         let seconds = started.elapsed().as_secs_f64();
         let envelope = Envelope { seconds, raft_index, ..Envelope::default() };
         match ran {
@@ -130,8 +120,7 @@ struct Printed<'o> {
     is_marked: bool,
     /// An error that the status should tell, but that came too late.
     late: Option<String>,
-    outcomes: u64,
-    failures: u64,
+    counted: Counted,
 }
 
 impl<'o> Printed<'o> {
@@ -139,21 +128,17 @@ impl<'o> Printed<'o> {
         let mut kept = Vec::with_capacity(CAPACITY);
         kept.extend(HEAD);
         kept.push(b'[');
-        let (table, indenter) = (None, Indenter::default());
-        let statement_at = Some(kept.len());
-        let (is_lost, outcomes, failures) = (false, 0, 0);
         Self {
             outlet,
             form,
+            statement_at: Some(kept.len()),
             kept,
-            indenter,
-            statement_at,
-            table,
-            is_lost,
+            indenter: Indenter::default(),
+            table: None,
+            is_lost: false,
             is_marked: false,
             late: None,
-            outcomes,
-            failures,
+            counted: Counted::default(),
         }
     }
 
@@ -171,27 +156,10 @@ impl<'o> Printed<'o> {
 
     /// Opens a statement's result object.
     fn open(&mut self) {
-        if self.outcomes > 0 {
+        if self.counted.outcomes > 0 {
             self.kept.push(b',');
         }
         self.kept.push(b'{');
-    }
-
-    /// Appends a statement's error. It replaces the rows unless some were already sent.
-    fn push_failure(&mut self, error: &str) {
-        let table = self.table.take();
-        match (self.statement_at, table) {
-            (None, Some(table)) => {
-                table.push_end(&mut self.kept);
-                push_error(&mut self.kept, error);
-            }
-            (None, None) => push_error(&mut self.kept, error),
-            (Some(start), _) => {
-                self.kept.truncate(start);
-                self.open();
-                results::push_failed(&mut self.kept, error, self.form);
-            }
-        }
     }
 
     fn finish(mut self, envelope: Envelope<'_>) -> io::Result<Vec<u8>> {
@@ -200,7 +168,12 @@ impl<'o> Printed<'o> {
         }
         self.kept.push(b']');
         push_envelope(&mut self.kept, envelope, self.form);
-        Ok(self.take_kept())
+        if !self.form.pretty {
+            return Ok(self.kept);
+        }
+        let mut indented = Vec::with_capacity(self.kept.len() * 2);
+        self.indenter.feed(&self.kept, &mut indented);
+        Ok(indented)
     }
 
     fn fail(mut self, error: ReadError) -> io::Result<Vec<u8>> {
@@ -213,11 +186,12 @@ impl<'o> Printed<'o> {
         if !self.outlet.has_begun() {
             return Ok(results::encode(&[], envelope, self.form));
         }
-        if self.statement_at.is_none() {
-            self.push_failure(&error);
-            push_end(&mut self.kept, None);
-        } else if let Some(start) = self.statement_at {
+        if let Some(start) = self.statement_at {
             self.kept.truncate(start);
+        } else {
+            let cut =
+                Outcome::<()> { result: StatementResult::Failed(error.clone()), seconds: None };
+            push_outcome(&mut self.kept, self.table.take(), &cut, self.form);
         }
         self.finish(envelope)
     }
@@ -237,17 +211,6 @@ impl<'o> Printed<'o> {
         part.clear();
         // Release the memory that long names or a long error may have needed.
         part.shrink_to(2 * KEPT_BYTES_MAX);
-    }
-
-    /// Takes the buffered bytes, indented if requested.
-    fn take_kept(&mut self) -> Vec<u8> {
-        let kept = std::mem::take(&mut self.kept);
-        if !self.form.pretty {
-            return kept;
-        }
-        let mut indented = Vec::with_capacity(kept.len() * 2);
-        self.indenter.feed(&kept, &mut indented);
-        indented
     }
 }
 
@@ -277,28 +240,22 @@ impl Receiver for Printed<'_> {
     }
 
     fn end(&mut self, outcome: Outcome<()>) -> bool {
-        let seconds = outcome.seconds.filter(|_| self.form.timings);
-        match outcome.result {
-            StatementResult::Rows(()) => {
-                let table = self.table.take().expect("columns come before the end");
-                table.push_end(&mut self.kept);
-                push_end(&mut self.kept, seconds);
+        if let StatementResult::Failed(error) = &outcome.result {
+            self.counted.failures += 1;
+            if self.form.fails {
+                self.note_failure(SQL_FAILED, error);
             }
-            StatementResult::Written { last_insert_id, rows_affected } => {
-                self.open();
-                let (out, form) = (&mut self.kept, self.form);
-                results::push_written(out, last_insert_id, rows_affected, seconds, form);
-            }
-            StatementResult::Failed(error) => {
-                self.failures += 1;
-                if self.form.fails {
-                    self.note_failure(SQL_FAILED, &error);
-                }
-                self.push_failure(&error);
-                push_end(&mut self.kept, seconds);
+            // The error replaces the rows, unless some were already sent.
+            if let Some(start) = self.statement_at {
+                self.kept.truncate(start);
+                self.table = None;
             }
         }
-        self.outcomes += 1;
+        if self.table.is_none() {
+            self.open();
+        }
+        push_outcome(&mut self.kept, self.table.take(), &outcome, self.form);
+        self.counted.outcomes += 1;
         self.statement_at = Some(self.kept.len());
         self.is_enough()
     }

@@ -26,6 +26,8 @@ struct Column {
     key: Vec<u8>,
     declared: String,
     rendering: Rendering,
+    /// Whether a blob is an array of numbers.
+    blob_array: bool,
 }
 
 impl Table {
@@ -40,17 +42,14 @@ impl Table {
                 Rendering::Boolean | Rendering::Moment if form.stored => Rendering::Plain,
                 other => other,
             };
-            Column { key, name, rendering, declared }
+            Column { key, name, rendering, declared, blob_array: form.blob_array }
         };
         Self { columns: columns.map(column).collect(), places, form, has_rows: false }
     }
 
     /// Appends a row, preceded by the heading if it is the first.
     pub(in crate::api) fn push_row(&mut self, out: &mut Vec<u8>, row: &dyn Row) {
-        let blob_array = self.form.blob_array;
-        self.push_cells(out, row, |out, at, rendering| {
-            push_cell(out, row, at, rendering, blob_array);
-        });
+        self.push_cells(out, row, |out, at, column| push_cell(out, row, at, column));
     }
 
     /// Like `push_row`, and lets `spill` empty `out` between the cells and inside a large one.
@@ -60,17 +59,14 @@ impl Table {
         row: &dyn Row,
         spill: Spill<'_>,
     ) {
-        let blob_array = self.form.blob_array;
-        self.push_cells(out, row, |out, at, rendering| {
-            push_large_cell(out, row, at, rendering, blob_array, spill);
-        });
+        self.push_cells(out, row, |out, at, column| push_large(out, row, at, column, spill));
     }
 
     fn push_cells(
         &mut self,
         out: &mut Vec<u8>,
         row: &dyn Row,
-        mut push: impl FnMut(&mut Vec<u8>, usize, Rendering),
+        mut push: impl FnMut(&mut Vec<u8>, usize, &Column),
     ) {
         if self.has_rows {
             out.push(b',');
@@ -80,14 +76,20 @@ impl Table {
             out.extend(if self.form.associative { &b"\"rows\":["[..] } else { b"\"values\":[" });
         }
         if self.form.associative {
-            push_object(out, &self.columns, &self.places, |out, place| {
-                push(out, place, self.columns[place].rendering);
-            });
-            return;
+            return self.push_object(out, push);
         }
-        push_array(out, self.columns.iter().enumerate(), |out, (place, column)| {
-            push(out, place, column.rendering);
-        });
+        push_array(out, self.columns.iter().enumerate(), |out, (at, column)| push(out, at, column));
+    }
+
+    fn push_object(&self, out: &mut Vec<u8>, mut push: impl FnMut(&mut Vec<u8>, usize, &Column)) {
+        out.push(b'{');
+        for &place in &self.places {
+            out.extend_from_slice(&self.columns[place].key);
+            push(out, place, &self.columns[place]);
+            out.push(b',');
+        }
+        out.pop_if(|last| *last == b',');
+        out.push(b'}');
     }
 
     /// Closes the array of rows, or appends the heading if there were none.
@@ -103,25 +105,19 @@ impl Table {
     }
 
     fn push_heading(&self, out: &mut Vec<u8>, first: Option<&dyn Row>) {
-        let kind = |place: usize, column: &Column| match first {
-            Some(row) if column.declared.is_empty() && row.text_bytes(place).is_some() => {
-                "text".to_owned()
-            }
-            Some(row) if column.declared.is_empty() => storage_class(&row.cell(place)).to_owned(),
-            Some(_) | None => column.declared.clone(),
+        let kind = |place: usize| match (first, self.columns[place].declared.as_str()) {
+            (Some(row), "") if row.text_bytes(place).is_some() => "text",
+            (Some(row), "") => storage_class(&row.cell(place)),
+            (_, declared) => declared,
         };
         if self.form.associative {
             out.extend(b"\"types\":");
-            push_object(out, &self.columns, &self.places, |out, place| {
-                push_string(out, &kind(place, &self.columns[place]));
-            });
+            self.push_object(out, |out, place, _| push_string(out, kind(place)));
         } else {
             out.extend(b"\"columns\":");
             push_array(out, &self.columns, |out, column| push_string(out, &column.name));
             out.extend(b",\"types\":");
-            push_array(out, self.columns.iter().enumerate(), |out, (place, column)| {
-                push_string(out, &kind(place, column));
-            });
+            push_array(out, 0..self.columns.len(), |out, place| push_string(out, kind(place)));
         }
         out.push(b',');
         // An older server ignores the parameter, so the client needs this confirmation.
@@ -129,22 +125,6 @@ impl Table {
             out.extend(b"\"lossless\":true,");
         }
     }
-}
-
-fn push_object(
-    out: &mut Vec<u8>,
-    columns: &[Column],
-    places: &[usize],
-    mut push: impl FnMut(&mut Vec<u8>, usize),
-) {
-    out.push(b'{');
-    for place in places {
-        out.extend_from_slice(&columns[*place].key);
-        push(out, *place);
-        out.push(b',');
-    }
-    out.pop_if(|last| *last == b',');
-    out.push(b'}');
 }
 
 fn key(name: &str) -> Vec<u8> {
@@ -203,19 +183,12 @@ fn storage_class(value: &Cell<'_>) -> &'static str {
     }
 }
 
-fn push_large_cell(
-    out: &mut Vec<u8>,
-    row: &dyn Row,
-    at: usize,
-    rendering: Rendering,
-    blob_array: bool,
-    spill: Spill<'_>,
-) {
+fn push_large(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &Column, spill: Spill<'_>) {
     spill(out);
     let is_large = |bytes: &&[u8]| bytes.len() > pieces::BYTES;
     if let Some(bytes) = row.text_bytes(at).filter(is_large) {
         let is_exact = str::from_utf8(bytes).is_ok_and(|text| !text.contains('\u{fffd}'));
-        if rendering != Rendering::Lossless || is_exact {
+        if column.rendering != Rendering::Lossless || is_exact {
             return pieces::push_text(out, bytes, spill);
         }
         out.extend(b"{\"$text\":");
@@ -226,20 +199,20 @@ fn push_large_cell(
         Cell::Text(text) if is_large(&text.as_bytes()) => {
             pieces::push_text(out, text.as_bytes(), spill);
         }
-        Cell::Blob(bytes) if is_large(bytes) => match (rendering, blob_array) {
+        Cell::Blob(bytes) if is_large(bytes) => match (column.rendering, column.blob_array) {
             (Rendering::Text, _) => pieces::push_text(out, bytes, spill),
             (_, true) => pieces::push_byte_array(out, bytes, spill),
             (_, false) => pieces::push_base64(out, bytes, spill),
         },
-        _ => push_cell(out, row, at, rendering, blob_array),
+        _ => push_cell(out, row, at, column),
     }
 }
 
 #[inline]
-fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, rendering: Rendering, blob_array: bool) {
+fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &Column) {
     let value = row.cell(at);
     // A stored U+FFFD also goes as bytes. One in a string then tells that the bytes are unknown.
-    if rendering == Rendering::Lossless
+    if column.rendering == Rendering::Lossless
         && matches!(&value, Cell::Text(text) if text.contains(char::REPLACEMENT_CHARACTER))
         && let Some(bytes) = row.text_bytes(at)
     {
@@ -247,35 +220,28 @@ fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, rendering: Rendering, 
         push_base64(out, bytes);
         return out.push(b'}');
     }
-    push_value(out, &value, rendering, blob_array);
-}
-
-#[inline]
-fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, rendering: Rendering, blob_array: bool) {
-    match (value, rendering) {
+    match (&value, column.rendering) {
         (Cell::Null, _) => out.extend(b"null"),
         (Cell::Integer(value), Rendering::Boolean) => {
             out.extend(if *value > 0 { &b"true"[..] } else { b"false" });
         }
-        (Cell::Integer(value), Rendering::Moment) => match dates::from_integer(*value) {
-            Some(moment) => push_string(out, &moment),
-            None => push_integer(out, *value),
-        },
+        (Cell::Integer(it), Rendering::Moment) if let Some(date) = dates::from_integer(*it) => {
+            push_string(out, &date);
+        }
         (Cell::Integer(value), _) => push_integer(out, *value),
         (Cell::Real(value), Rendering::Lossless) if value.is_infinite() => {
             out.extend(if *value > 0.0 { &b"9.0e+999"[..] } else { b"-9.0e+999" });
         }
         (Cell::Real(value), Rendering::Exact | Rendering::Lossless) => push_real(out, *value),
         (Cell::Real(value), _) => push_double(out, *value),
-        (Cell::Text(text), Rendering::Moment) => match dates::from_text(text) {
-            Some(moment) => push_string(out, &moment),
-            None => push_string(out, text),
-        },
+        (Cell::Text(text), Rendering::Moment) => {
+            push_string(out, dates::from_text(text).as_deref().unwrap_or(text));
+        }
         (Cell::Text(text), _) => push_string(out, text),
         (Cell::Blob(bytes), Rendering::Text) => {
             push_string(out, &String::from_utf8_lossy(bytes));
         }
-        (Cell::Blob(bytes), _) if blob_array => push_byte_array(out, bytes),
+        (Cell::Blob(bytes), _) if column.blob_array => push_byte_array(out, bytes),
         (Cell::Blob(bytes), _) => push_base64(out, bytes),
     }
 }

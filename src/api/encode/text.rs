@@ -12,12 +12,13 @@ use super::errors::Failure;
 use super::json::{push_double, push_integer, push_real};
 use super::pieces;
 use super::reply::{PLAIN, SQL_FAILED};
-use super::results::Form;
+use super::results::{Form, Sink};
 use super::rows::{Counted, KEPT_BYTES_MAX};
-use super::sink::Sink;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
-use crate::separated::{TSV_NULL, escaped, name_needs_quotes, needs_quotes, within_quotes};
+use crate::separated::{
+    TSV_NULL, escaped, formula_guard, name_needs_quotes, needs_quotes, within_quotes,
+};
 
 /// A value of the parameter `format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +58,7 @@ impl Text {
 pub(super) struct Written<'s> {
     sink: &'s mut dyn Sink,
     text: Text,
-    /// Whether a real never looks like an integer.
-    is_exact: bool,
+    form: Form,
     /// Not sent yet.
     kept: Vec<u8>,
     width: usize,
@@ -74,18 +74,8 @@ type Spills<'w> = Option<&'w dyn Fn() -> bool>;
 
 impl<'s> Written<'s> {
     pub(super) fn new(sink: &'s mut dyn Sink, text: Text, form: Form) -> Self {
-        let is_exact = form.exact || form.lossless;
-        let counted = Counted { outcomes: 0, failures: 0 };
-        Self {
-            sink,
-            text,
-            is_exact,
-            kept: Vec::new(),
-            width: 0,
-            error: None,
-            is_lost: false,
-            counted,
-        }
+        let counted = Counted::default();
+        Self { sink, text, form, kept: Vec::new(), width: 0, error: None, is_lost: false, counted }
     }
 
     /// Returns the last bytes unsent.
@@ -104,6 +94,7 @@ impl<'s> Written<'s> {
     }
 
     fn push_row(&mut self, row: &dyn Row, spills: Spills<'_>) {
+        let is_exact = self.form.exact || self.form.lossless;
         for at in 0..self.width {
             self.separate(at);
             match row.cell(at) {
@@ -112,11 +103,14 @@ impl<'s> Written<'s> {
                 Cell::Integer(value) => push_integer(&mut self.kept, value),
                 Cell::Real(f64::INFINITY) => self.kept.extend(b"Infinity"),
                 Cell::Real(f64::NEG_INFINITY) => self.kept.extend(b"-Infinity"),
-                Cell::Real(value) if self.is_exact => push_real(&mut self.kept, value),
+                Cell::Real(value) if is_exact => push_real(&mut self.kept, value),
                 Cell::Real(value) => push_double(&mut self.kept, value),
                 Cell::Text(text) => self.push_text(&text, needs_quotes, spills),
                 Cell::Blob([]) => self.push_text("", needs_quotes, spills),
                 Cell::Blob(bytes) => {
+                    if self.form.no_formulas {
+                        self.kept.extend(formula_guard(&STANDARD.encode(&bytes[..1])).as_bytes());
+                    }
                     for piece in bytes.chunks(pieces::BYTES) {
                         self.push_piece(&STANDARD.encode(piece), spills);
                     }
@@ -135,6 +129,9 @@ impl<'s> Written<'s> {
     fn push_text(&mut self, mut text: &str, quotes: fn(&str, &str) -> bool, spills: Spills<'_>) {
         let quote = (self.text == Text::Csv && quotes(text, "")).then_some(b'"');
         self.kept.extend(quote);
+        if self.form.no_formulas {
+            self.kept.extend(formula_guard(text).as_bytes());
+        }
         while !text.is_empty() {
             let (piece, rest) = text.split_at(text.floor_char_boundary(pieces::BYTES));
             match self.text {

@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
 use ureq::http::Response;
 use ureq::{Body, BodyReader, Error, RequestBuilder, SendBody};
 
@@ -28,9 +27,6 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// truncation can still be reported with a status code.
 const SHORT_BYTES_MAX: u64 = 64 * 1024;
 
-/// Size limit for `/node/` responses, enough for the largest change event as a JSON string.
-const ANSWER_BYTES_MAX: u64 = 20 << 20;
-
 /// Why an attempt got no response.
 pub(super) struct Failed {
     pub(super) fate: Fate,
@@ -49,8 +45,11 @@ pub(super) struct Attempt<'r> {
 impl Attempt<'_> {
     /// Sends the request and waits for the response to start.
     pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, Failed> {
-        let link =
-            if self.terms.is_transfer { self.pool.large() } else { self.pool.take(self.address) };
+        let link = if self.terms.is_transfer {
+            self.pool.link(true)
+        } else {
+            self.pool.take(self.address)
+        };
         let is_upload = matches!(upload, Upload::Stream(_));
         let watch = self.terms.watch.clone();
         link.signals.begin(is_upload, watch.map(|watch| (watch, self.address.to_owned())));
@@ -71,7 +70,7 @@ impl Attempt<'_> {
             return Err(sent.failed(&link, true, "it does not lead".to_owned()));
         }
         let relayed = self.relay(response, link);
-        relayed.map_err(|why| Failed { fate: Fate::Unknown, why })
+        relayed.map_err(|why| Failed { fate: Fate::Unknown, why: why.to_string() })
     }
 
     fn send(
@@ -143,7 +142,7 @@ impl Attempt<'_> {
     }
 
     /// Turns the leader's response into the response to the client.
-    fn relay(&self, response: Response<Body>, link: Link) -> Result<Reply, String> {
+    fn relay(&self, response: Response<Body>, link: Link) -> io::Result<Reply> {
         let (head, body) = response.into_parts();
         let status = head.status.as_u16();
         let mut headers = headers::returned(&head.headers);
@@ -167,13 +166,13 @@ impl Attempt<'_> {
             }
         } else if length.is_some_and(|length| length <= SHORT_BYTES_MAX) {
             let mut bytes = Vec::new();
-            source.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+            source.read_to_end(&mut bytes)?;
             Content::Bytes(bytes)
         } else if length.is_some() || head.headers.contains_key("transfer-encoding") {
             Content::Stream { length, source: Box::new(source) }
         } else {
             // The body would end with the connection, so truncation could not be detected.
-            return Err("its response is neither sized nor chunked".to_owned());
+            return Err(io::Error::other("its response is neither sized nor chunked"));
         };
         Ok(Reply { status, headers, content })
     }
@@ -230,17 +229,12 @@ impl Read for Stream<'_> {
             return Ok(0);
         }
         self.sent.is_stream_begun = true;
-        match self.body.read(buffer) {
-            Ok(0) => {
-                self.sent.is_whole = true;
-                Ok(0)
-            }
-            Ok(count) => Ok(count),
-            Err(error) => {
-                self.sent.client_error = Some(error.to_string());
-                Err(error)
-            }
+        let read = self.body.read(buffer);
+        match &read {
+            Ok(count) => self.sent.is_whole |= *count == 0,
+            Err(error) => self.sent.client_error = Some(error.to_string()),
         }
+        read
     }
 }
 
@@ -288,41 +282,11 @@ impl Read for Relay {
     }
 }
 
-/// Sends `POST /node/<name>` on a dedicated connection.
-pub(super) fn ask(
-    link: &Link,
-    address: &str,
-    name: &str,
-    question: &Value,
-    secret: Option<&SecretHeader>,
-    timeout: Duration,
-) -> Result<Value, String> {
-    link.signals.begin(false, None);
-    let mut builder = link.agent.post(format!("http://{address}/node/{name}"));
-    if let Some(secret) = secret {
-        builder = builder.header(secret.name, secret.value.as_str());
-    }
-    let builder = builder.header("Content-Type", "application/json");
-    let builder = builder.config().timeout_connect(Some(timeout)).timeout_global(Some(timeout));
-    let body = question.to_string();
-    let answer = builder.build().send(body.as_bytes()).map_err(|error| words(&error))?;
-    let status = answer.status().as_u16();
-    if status != 200 {
-        return Err(format!("it answers with status {status}"));
-    }
-    let mut text = Vec::new();
-    let mut source = answer.into_body().into_reader().take(ANSWER_BYTES_MAX);
-    source.read_to_end(&mut text).map_err(|error| error.to_string())?;
-    serde_json::from_slice(&text).map_err(|_| "the response is not from a Quorlite node".to_owned())
-}
-
-fn words(error: &Error) -> String {
-    if let Error::Io(error) = error
-        && let Some(why) = tls::is_not_begun(error)
-    {
-        return format!("TLS handshake failed: {why}");
-    }
+pub(super) fn words(error: &Error) -> String {
     match error {
+        Error::Io(error) if let Some(why) = tls::is_not_begun(error) => {
+            format!("TLS handshake failed: {why}")
+        }
         Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
             "it could not be reached in time".to_owned()
         }

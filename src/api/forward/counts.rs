@@ -3,53 +3,37 @@
 use crate::http::Method;
 use crate::stats::{self, Stat};
 
-/// The counters for requests whose path starts with `path`.
-struct Kind {
-    path: &'static str,
-    received: Stat,
-    served: Stat,
-    failed: Option<Stat>,
-    retried: Option<Stat>,
-}
-
-const fn kind(
-    path: &'static str,
-    received: Stat,
-    served: Stat,
-    failed: Option<Stat>,
-    retried: Option<Stat>,
-) -> Kind {
-    Kind { path, received, served, failed, retried }
-}
+/// The start of a path, and the counters of its requests: received, served, failed and retried.
+type Kind = (&'static str, Stat, Stat, Option<Stat>, Option<Stat>);
 
 #[rustfmt::skip]
 const KINDS: &[Kind] = &[
-    kind("/db/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
-    kind("/db/query", Stat::QueryRequests, Stat::RemoteQueries, Some(Stat::RemoteQueriesFailed), Some(Stat::QueryRetries)),
-    kind("/db/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
-    kind("/db/once/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
-    kind("/db/once/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
-    kind("/db/backup", Stat::BackupRequests, Stat::RemoteBackups, None, None),
-    kind("/db/delta", Stat::BackupRequests, Stat::RemoteBackups, None, None),
-    kind("/db/load", Stat::LoadRequests, Stat::RemoteLoads, None, Some(Stat::LoadRetries)),
-    kind("/db/patch", Stat::LoadRequests, Stat::RemoteLoads, None, Some(Stat::LoadRetries)),
-    kind("/remove", Stat::RemoveRequests, Stat::RemoteRemovals, None, None),
-    kind("/leader", Stat::StepDownRequests, Stat::RemoteStepDowns, None, None),
+    ("/db/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
+    ("/db/query", Stat::QueryRequests, Stat::RemoteQueries, Some(Stat::RemoteQueriesFailed), Some(Stat::QueryRetries)),
+    ("/db/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
+    ("/db/once/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
+    ("/db/once/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
+    ("/db/backup", Stat::BackupRequests, Stat::RemoteBackups, None, None),
+    ("/db/delta", Stat::BackupRequests, Stat::RemoteBackups, None, None),
+    ("/db/load", Stat::LoadRequests, Stat::RemoteLoads, None, Some(Stat::LoadRetries)),
+    ("/db/patch", Stat::LoadRequests, Stat::RemoteLoads, None, Some(Stat::LoadRetries)),
+    ("/remove", Stat::RemoveRequests, Stat::RemoteRemovals, None, None),
+    ("/leader", Stat::StepDownRequests, Stat::RemoteStepDowns, None, None),
 ];
 
 pub(super) fn received(method: &Method, path: &str) {
-    count(method, path, |kind| Some(kind.received));
+    count(method, path, |&(_, received, ..)| Some(received));
 }
 
 /// Counts the end of a forwarded request. `status` is `None` if no response came.
 pub(super) fn ended(method: &Method, path: &str, status: Option<u16>) {
     let is_served = status.is_some_and(|status| status < 400);
-    count(method, path, |kind| if is_served { Some(kind.served) } else { kind.failed });
+    count(method, path, |&(_, _, served, failed, _)| if is_served { Some(served) } else { failed });
 }
 
 pub(super) fn retried(method: &Method, path: &str) {
     stats::add(Stat::Retries, 1);
-    count(method, path, |kind| kind.retried);
+    count(method, path, |&(.., retried)| retried);
 }
 
 /// Counts an error if it is a timeout on an open connection.
@@ -63,7 +47,7 @@ pub(super) fn broken(error: &ureq::Error) {
 }
 
 fn count(method: &Method, path: &str, choose: impl FnOnce(&Kind) -> Option<Stat>) {
-    let kind = KINDS.iter().find(|kind| path.starts_with(kind.path));
+    let kind = KINDS.iter().find(|(start, ..)| path.starts_with(start));
     // HEAD takes no backup.
     if let Some(stat) = kind.filter(|_| *method != Method::Head).and_then(choose) {
         stats::add(stat, 1);

@@ -10,41 +10,40 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `remote` | looks up the leader |
 //! | `attempt` | a single attempt |
 //! | `verdict` | classifies failures and decides on retries |
-//! | `wire`, `encrypted`, `pool` | socket I/O, TLS, idle connections |
+//! | `wire`, `pool` | socket I/O, TLS, idle connections |
 //! | `headers` | relayed headers and the target URI |
 //! | `counts` | the maps `cluster` and `proxy` of `/debug/vars` |
 //! | `gate` | the receiving side, on the Raft listener |
 
 mod attempt;
 mod counts;
-mod encrypted;
 mod gate;
 mod headers;
 mod pool;
-pub(super) mod remote;
 mod verdict;
 mod wire;
 
 use std::fmt;
 use std::io::Read;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::http::{Client, Method, Reply};
+use crate::node::Handle;
+use crate::tls::Caller;
+use crate::{os, streams};
+use attempt::{Attempt, Failed};
+use pool::Pool;
+use verdict::Patience;
+
 pub use gate::{Admits, Gate};
 pub use verdict::Fate;
 pub use wire::Watch;
-
-use crate::http::{Method, Reply};
-use crate::tls::Caller;
-use attempt::{Attempt, Failed};
-use pool::{Link, Pool};
-use verdict::Patience;
 
 pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
 
@@ -55,6 +54,9 @@ pub const PREFIX: &str = "/forward";
 const LOOK_FOR: Duration = Duration::from_secs(1);
 /// Polling interval while waiting for a new leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// Size limit for `/node/` responses, enough for the largest change event as a JSON string.
+const ANSWER_BYTES_MAX: u64 = 20 << 20;
 
 /// The leader's addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,12 +144,24 @@ impl fmt::Debug for SecretHeader {
     }
 }
 
+/// Another node's answer to a question.
+pub(crate) type Asked = Result<Value, Unanswered>;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unanswered {
+    #[error("{0}")]
+    Connection(String),
+    #[error("it answers with status {0}")]
+    Status(u16),
+    #[error("the response is not from a Quorlite node")]
+    Foreign,
+}
+
 /// Sends requests to the leader.
 #[derive(Default)]
 pub struct Forwarder {
     pool: Arc<Pool>,
     secret: Option<SecretHeader>,
-    caller: Option<Arc<Caller>>,
 }
 
 impl Forwarder {
@@ -159,7 +173,7 @@ impl Forwarder {
     /// Enables TLS for all connections if `caller` is set.
     #[must_use]
     pub fn encrypted(self, caller: Option<Arc<Caller>>) -> Self {
-        Self { pool: Arc::new(Pool::new(caller.clone())), caller, ..self }
+        Self { pool: Arc::new(Pool::new(caller)), ..self }
     }
 
     /// Forwards a request to the leader that `find` returns, retrying when that is safe.
@@ -205,16 +219,22 @@ impl Forwarder {
         }
     }
 
-    /// Sends `POST /node/<name>` to a node. `timeout` covers the whole exchange.
-    pub(super) fn ask(
-        &self,
-        raft_address: &str,
-        name: &str,
-        question: &Value,
-        timeout: Duration,
-    ) -> Result<Value, String> {
-        let link = Link::new(self.caller.clone());
-        attempt::ask(&link, raft_address, name, question, self.secret.as_ref(), timeout)
+    /// Sends `POST /node/<name>` on a connection of its own. `wait` covers the whole exchange.
+    pub(super) fn ask(&self, address: &str, name: &str, question: &Value, wait: Duration) -> Asked {
+        let mut builder = self.pool.link(false).agent.post(format!("http://{address}/node/{name}"));
+        if let Some(secret) = &self.secret {
+            builder = builder.header(secret.name, secret.value.as_str());
+        }
+        let builder = builder.header("Content-Type", "application/json");
+        let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
+        let answer = builder.build().send(question.to_string().as_bytes());
+        let answer = answer.map_err(|error| Unanswered::Connection(attempt::words(&error)))?;
+        if answer.status() != 200 {
+            return Err(Unanswered::Status(answer.status().as_u16()));
+        }
+        let text = streams::start(answer.into_body().into_reader(), ANSWER_BYTES_MAX);
+        let text = text.map_err(|error| Unanswered::Connection(error.to_string()))?;
+        serde_json::from_slice(&text).map_err(|_| Unanswered::Foreign)
     }
 }
 
@@ -233,3 +253,75 @@ fn look_for_another(failed: &Leader, until: Instant, find: &dyn Fn() -> Lookup) 
         sleep(LOOK_EVERY);
     }
 }
+
+/// Finds the leader and forwards requests to it.
+pub(crate) struct Remote {
+    pub(crate) node: Handle,
+    pub(crate) forwarder: Forwarder,
+}
+
+impl Remote {
+    /// Looks up the leader. Waits briefly if the leadership is being handed over.
+    pub(crate) fn find(&self) -> Lookup {
+        match self.look() {
+            Lookup::Nobody => {
+                self.node.await_hand_over();
+                self.look()
+            }
+            found @ (Lookup::Here | Lookup::There(_)) => found,
+        }
+    }
+
+    /// Waits briefly if this node was elected but cannot serve yet.
+    fn look(&self) -> Lookup {
+        let began = Instant::now();
+        loop {
+            if self.node.is_leader() {
+                return Lookup::Here;
+            }
+            let cluster = self.node.cluster();
+            if cluster.leader.as_ref() != Some(&cluster.id) {
+                let Some(leader) = cluster.leader() else { return Lookup::Nobody };
+                return Lookup::There(Leader {
+                    raft_address: leader.raft_address.clone(),
+                    http_address: leader.http_address.clone(),
+                });
+            }
+            if began.elapsed() >= TAKING_OFFICE_MAX {
+                return Lookup::Nobody;
+            }
+            sleep(OFFICE_LOOK_EVERY);
+        }
+    }
+
+    /// Builds a check that cancels forwarding if the client leaves or the target loses leadership.
+    pub(crate) fn watch(&self, client: Client) -> Watch {
+        let node = self.node.clone();
+        let lost_since = Mutex::new(None);
+        Arc::new(move |raft_address| {
+            if client.is_gone() {
+                return Err("the client has gone".to_owned());
+            }
+            let leads =
+                node.cluster().leader().is_some_and(|leader| leader.raft_address == raft_address);
+            let mut since = os::lock(&lost_since);
+            if leads {
+                *since = None;
+                return Ok(());
+            }
+            if since.get_or_insert_with(Instant::now).elapsed() < LOST_LEADER_MAX {
+                return Ok(());
+            }
+            Err("it lost leadership and has not responded".to_owned())
+        })
+    }
+}
+
+/// Polling interval while waiting for this node to start serving.
+const OFFICE_LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// How long to keep waiting for a response from a node that lost leadership.
+const LOST_LEADER_MAX: Duration = Duration::from_secs(5);
+
+/// How long to wait for this node to start serving after it wins an election.
+const TAKING_OFFICE_MAX: Duration = Duration::from_secs(1);

@@ -10,10 +10,8 @@ use std::time::{Duration, Instant};
 use ureq::Agent;
 
 use super::wire::{Dial, NoResolver, Signals};
-use crate::memory;
-use crate::os;
-use crate::outbound;
 use crate::tls::Caller;
+use crate::{memory, os, outbound};
 
 /// Limit on idle connections. Each costs buffers here and a thread on the leader.
 const KEPT_MAX: usize = 128;
@@ -32,28 +30,6 @@ pub(super) struct Link {
     pub(super) signals: Arc<Signals>,
     /// Made for one transfer, and not kept.
     pub(super) is_large: bool,
-}
-
-impl Link {
-    fn large(caller: Option<Arc<Caller>>) -> Self {
-        Self { is_large: true, ..Self::with_buffers(LARGE_BYTES, caller) }
-    }
-
-    pub(super) fn new(caller: Option<Arc<Caller>>) -> Self {
-        Self::with_buffers(SMALL_BYTES, caller)
-    }
-
-    fn with_buffers(buffer_bytes: usize, caller: Option<Arc<Caller>>) -> Self {
-        let signals = Arc::new(Signals::default());
-        let config = outbound::node_config()
-            .max_response_header_size(HEAD_BYTES_MAX)
-            .input_buffer_size(buffer_bytes)
-            .output_buffer_size(buffer_bytes)
-            .max_idle_age(KEPT_FOR)
-            .build();
-        let dial = Dial { signals: Arc::clone(&signals), caller };
-        Self { agent: Agent::with_parts(config, dial, NoResolver), signals, is_large: false }
-    }
 }
 
 #[derive(Default)]
@@ -76,9 +52,18 @@ impl Pool {
         Self { resting: Mutex::default(), caller }
     }
 
-    /// A connection for one large transfer.
-    pub(super) fn large(&self) -> Link {
-        Link::large(self.caller.clone())
+    /// Makes a connection that is not open yet. A large one is for one transfer.
+    pub(super) fn link(&self, is_large: bool) -> Link {
+        let buffer_bytes = if is_large { LARGE_BYTES } else { SMALL_BYTES };
+        let signals = Arc::new(Signals::default());
+        let config = outbound::node_config()
+            .max_response_header_size(HEAD_BYTES_MAX)
+            .input_buffer_size(buffer_bytes)
+            .output_buffer_size(buffer_bytes)
+            .max_idle_age(KEPT_FOR)
+            .build();
+        let dial = Dial { signals: Arc::clone(&signals), caller: self.caller.clone() };
+        Link { agent: Agent::with_parts(config, dial, NoResolver), signals, is_large }
     }
 
     /// Returns an idle connection to `address`, or a new one.
@@ -92,7 +77,7 @@ impl Pool {
         }
         resting.links.clear();
         drop(resting);
-        Link::new(self.caller.clone())
+        self.link(false)
     }
 
     /// Adds a connection to the pool. Its last response must have been fully read.

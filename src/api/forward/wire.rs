@@ -2,14 +2,19 @@
 //!
 //! ureq formats and parses the messages, and this file does the socket I/O. It is needed because
 //! retry safety depends on the bytes sent, and because waits must be cancellable. It resolves names
-//! only when connecting, uses no proxy and never retries. TLS is in `encrypted`.
+//! only when connecting, uses no proxy and never retries. It speaks TLS too.
 //!
 //! The leader may respond before it has read a whole upload (invalid file, disk full). The
 //! connection then becomes *deaf*: it stops relaying the upload, still reads the response, and is
 //! not reused.
+//!
+//! With TLS the guarantees are the same. Sending starts when the kernel accepts the first
+//! encrypted byte. The leader cannot read a request whose last bytes were not accepted, because a
+//! partial record cannot be decrypted. Records without application data, such as session tickets,
+//! are consumed and not mistaken for a response.
 
 use std::fmt;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
-use rustix::net::SendFlags;
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags};
 use ureq::config::Config;
 use ureq::http::Uri;
 use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
@@ -26,9 +31,8 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Error, Timeout};
 
-use crate::os;
-use crate::outbound;
 use crate::tls::{self, Caller, Session};
+use crate::{os, outbound};
 
 /// Interval between cancellation checks while waiting.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -37,6 +41,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Idle time before TCP keepalive probes, and the interval between them.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// The errors of a connection that the other side has closed.
+const CUT: [ErrorKind; 3] =
+    [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted];
 
 /// A cancellation check, called with the target node's address. An error cancels the request.
 pub type Watch = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
@@ -116,10 +124,8 @@ impl Connector for Dial {
         let stream = first_reached(authority.as_str(), deadline)?;
         let config = details.config;
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        let session = match &self.caller {
-            Some(caller) => Some(Box::new(caller.session(authority.host())?)),
-            None => None,
-        };
+        let session = self.caller.as_ref().map(|caller| caller.session(authority.host()));
+        let session = session.transpose()?.map(Box::new);
         let mut line = Line { stream, session, buffers, signals: Arc::clone(&self.signals) };
         line.shake_hands(deadline).map_err(|error| tls::not_begun(&error))?;
         Ok(Some(line))
@@ -136,7 +142,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    addresses.sort_by_key(SocketAddr::is_ipv6);
+    crate::sorting::by_key(&mut addresses, SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {
@@ -188,19 +194,6 @@ impl Line {
         }
     }
 
-    /// Whether data or the end of the stream is available.
-    fn has_input(&mut self) -> io::Result<bool> {
-        match self.session {
-            None => self.is_ready(PollFlags::IN, Duration::ZERO),
-            Some(_) => self.has_encrypted_input(),
-        }
-    }
-
-    fn receive(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
-        self.wait(PollFlags::IN, timeout)?;
-        (&self.stream).read(self.buffers.input_append_buf()).map_err(Error::Io)
-    }
-
     pub(super) fn is_ready(&self, flags: PollFlags, wait: Duration) -> io::Result<bool> {
         let mut polled = [PollFd::new(&self.stream, flags)];
         let wait = Timespec::try_from(wait).expect("half a second at most");
@@ -212,12 +205,14 @@ impl Line {
     }
 
     fn send(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        if self.session.is_some() {
-            return self.send_encrypted(amount, timeout);
-        }
         let mut sent = 0;
         while sent < amount {
             let rest = &self.buffers.output()[sent..amount];
+            if let Some(session) = &mut self.session {
+                sent += session.write(&[IoSlice::new(rest)])?;
+                self.flush(timeout)?;
+                continue;
+            }
             match rustix::net::send(&self.stream, rest, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
                 Ok(count) => {
                     self.signals.has_sent.store(true, Ordering::Relaxed);
@@ -229,6 +224,81 @@ impl Line {
             }
         }
         Ok(())
+    }
+
+    /// Completes the TLS handshake, if TLS is on, before `deadline`. Sends no request data.
+    fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
+        let Some(mut session) = self.session.take() else { return Ok(()) };
+        let socket = &mut Socket { stream: &self.stream, has_sent: None };
+        loop {
+            let flags = match send(&mut session, socket).and_then(|_| session.receive(socket)) {
+                _ if !session.is_shaking_hands() && !session.wants_to_send() => break,
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(_) => continue,
+                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+                Err(_) if session.wants_to_send() => PollFlags::OUT,
+                Err(_) => PollFlags::IN,
+            };
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            self.is_ready(flags, left.min(Duration::from_millis(500)))?;
+        }
+        self.session = Some(session);
+        Ok(())
+    }
+
+    /// Sends all pending TLS records.
+    fn flush(&mut self, timeout: NextTimeout) -> Result<(), Error> {
+        loop {
+            let Some(session) = &mut self.session else { return Ok(()) };
+            let has_sent = Some(&self.signals.has_sent);
+            match send(session, &mut Socket { stream: &self.stream, has_sent }) {
+                Ok(()) => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.wait(PollFlags::OUT, timeout)?;
+                }
+                Err(error) => return Err(Error::Io(error)),
+            }
+        }
+    }
+
+    /// Receives without blocking. Returns whether data or the end of the stream is available.
+    fn has_input(&mut self) -> io::Result<bool> {
+        let Some(session) = &mut self.session else {
+            return self.is_ready(PollFlags::IN, Duration::ZERO);
+        };
+        let socket = &mut Socket { stream: &self.stream, has_sent: None };
+        while !session.has_input() {
+            match session.receive(socket) {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                // A broken session counts as the end of the stream.
+                Err(_) => return Ok(true),
+            }
+        }
+        Ok(true)
+    }
+
+    fn receive(&mut self, timeout: NextTimeout) -> Result<usize, Error> {
+        loop {
+            let Some(session) = &mut self.session else {
+                self.wait(PollFlags::IN, timeout)?;
+                return (&self.stream).read(self.buffers.input_append_buf()).map_err(Error::Io);
+            };
+            match session.read(self.buffers.input_append_buf()) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                done => return done.map_err(Error::Io),
+            }
+            match session.receive(&mut Socket { stream: &self.stream, has_sent: None }) {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.wait(PollFlags::IN, timeout)?;
+                }
+                Err(error) => return Err(Error::Io(error)),
+            }
+        }
     }
 }
 
@@ -246,11 +316,10 @@ impl Transport for Line {
         if signals.has_stopped_sending() {
             return Ok(());
         }
-        let sent = self.send(amount, timeout);
-        if let Err(error) = sent {
+        if let Err(error) = self.send(amount, timeout) {
             signals.has_failed_to_send.store(true, Ordering::Relaxed);
             // The leader may have sent an error response before it closed the connection.
-            let is_cut = matches!(&error, Error::Io(error) if is_cut(error.kind()));
+            let is_cut = matches!(&error, Error::Io(error) if CUT.contains(&error.kind()));
             if !is_cut || !signals.has_sent() {
                 return Err(error);
             }
@@ -260,10 +329,7 @@ impl Transport for Line {
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        let received = match self.session {
-            None => self.receive(timeout),
-            Some(_) => self.receive_encrypted(timeout),
-        };
+        let received = self.receive(timeout);
         // On this timeout ureq would send the body anyway, so return a different error.
         if matches!(received, Err(Error::Timeout(Timeout::Await100))) {
             return Err(Error::Io(ErrorKind::TimedOut.into()));
@@ -279,9 +345,47 @@ impl Transport for Line {
     }
 }
 
-fn is_cut(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted
-    )
+/// Sends pending TLS records until the socket would block.
+fn send(session: &mut Session, socket: &mut Socket<'_>) -> io::Result<()> {
+    while session.wants_to_send() {
+        match session.send(socket) {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// The non-blocking socket under TLS.
+struct Socket<'s> {
+    stream: &'s TcpStream,
+    /// Set when the kernel accepts the first byte.
+    has_sent: Option<&'s AtomicBool>,
+}
+
+impl Read for Socket<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::net::recv(self.stream, buffer, RecvFlags::DONTWAIT)?.0)
+    }
+}
+
+impl Write for Socket<'_> {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(buffer)])
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        let nothing = &mut SendAncillaryBuffer::default();
+        let count = rustix::net::sendmsg(self.stream, parts, nothing, flags)?;
+        if let Some(has_sent) = self.has_sent {
+            has_sent.store(true, Ordering::Relaxed);
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

@@ -1,5 +1,7 @@
 //! Resource limits for API requests.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Size and time limits for SQL requests.
@@ -35,24 +37,55 @@ impl Default for Limits {
 
 /// Returns the shorter of the requested and the configured timeout.
 pub(in crate::api) fn shorter(asked: Option<Duration>, max: Option<Duration>) -> Option<Duration> {
-    match (asked, max) {
-        (Some(asked), Some(max)) => Some(asked.min(max)),
-        (one, other) => one.or(other),
-    }
+    asked.into_iter().chain(max).min()
 }
 
 /// Converts a time limit to VM instructions. Returns at least 1, since 0 means the default.
 pub(in crate::api) fn instructions(time: Duration) -> u64 {
-    u64::try_from(time.as_micros())
-        .unwrap_or(u64::MAX)
-        .saturating_mul(INSTRUCTIONS_PER_MICROSECOND)
-        .max(1)
+    let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    micros.saturating_mul(INSTRUCTIONS_PER_MICROSECOND).max(1)
 }
 
 /// SQLite VM instructions per microsecond of a write's `db_timeout`. Writes are limited by work,
 /// because all nodes must abort a legacy entry at the same point. Current machines run 20 to 100
 /// instructions per microsecond, so the limit is approximate.
 const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
+
+/// Limits how many requests of one kind run at a time. Nobody waits for a place.
+pub(in crate::api) struct Places {
+    taken: Arc<AtomicUsize>,
+    max: AtomicUsize,
+}
+
+/// A request's place. It is free again on drop.
+pub(in crate::api) struct Place(Arc<AtomicUsize>);
+
+impl Places {
+    pub(in crate::api) fn new(max: usize) -> Self {
+        Self { taken: Arc::default(), max: max.into() }
+    }
+
+    pub(in crate::api) fn set_max(&self, max: usize) {
+        self.max.store(max, Ordering::Relaxed);
+    }
+
+    /// How many are taken, and their limit.
+    pub(in crate::api) fn figures(&self) -> (usize, usize) {
+        (self.taken.load(Ordering::Relaxed), self.max.load(Ordering::Relaxed))
+    }
+
+    pub(in crate::api) fn enter(&self) -> Option<Place> {
+        let place = Place(Arc::clone(&self.taken));
+        let before = self.taken.fetch_add(1, Ordering::Relaxed);
+        (before < self.max.load(Ordering::Relaxed)).then_some(place)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,14 +1,18 @@
 //! The API's part of the memory budget, and the report of its use.
+//!
+//! Estimates the memory of a request from its body, before anything is parsed.
+//!
+//! A statement of four bytes takes hundreds once it is parsed and answered, so the length of a body
+//! says little.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
 use super::limits::Limits;
 use crate::api::encode::reply;
 use crate::http::Reply;
-use crate::memory::{self, Pool, Short, Use};
+use crate::memory::{self, Pool, Short};
 
 /// A body is in memory as it came, as statements, and on its way to the log.
 pub(in crate::api) const BODY_COPIES: u64 = 3;
@@ -22,96 +26,69 @@ pub(in crate::api) const FORWARD_BYTES: u64 = 32 << 10;
 /// The buffers of a load, or of work on an archived state.
 pub(in crate::api) const FILE_BYTES: u64 = 512 << 10;
 
-/// Connections that requests for the database cannot take, so `/readyz` and `/status` get through.
-const CONNECTIONS_SPARE: usize = 16;
+/// A statement, its outcome and its part of the response.
+const STATEMENT_BYTES: u64 = 224;
 
-/// The API's part of the budget.
-pub(in crate::api) struct Memory {
-    /// For bodies and statements.
-    pub(in crate::api) requests: Arc<Pool>,
-    /// Requests for the database that are running or waiting.
-    at_work: Arc<AtomicUsize>,
-    at_work_max: AtomicUsize,
+/// The list of a statement's parameters begins with room for four.
+const LIST_BYTES: u64 = 96;
+
+/// A parameter, and what malloc adds to its text.
+const PARAMETER_BYTES: u64 = 48;
+
+/// A name is in a map and then in a list.
+const NAME_BYTES: u64 = 192;
+
+/// The place of each statement in a text that holds several.
+const PIECE_BYTES: u64 = 16;
+
+/// JSON takes up to six bytes for one.
+const ESCAPE_BYTES: u64 = 5;
+
+/// Creates the pool for bodies and statements.
+pub(in crate::api) fn pool(limits: &Limits) -> Arc<Pool> {
+    Pool::admitting(memory::shares().requests, limits.held_bytes_max.saturating_mul(BODY_COPIES))
 }
 
-/// A request's place among those at work.
-pub(in crate::api) struct Place(Arc<AtomicUsize>);
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Memory {
-    pub(in crate::api) fn new(limits: &Limits) -> Self {
-        let admitted_max = limits.held_bytes_max.saturating_mul(BODY_COPIES);
-        let requests = Pool::admitting(memory::shares().requests, admitted_max);
-        Self { requests, at_work: Arc::default(), at_work_max: usize::MAX.into() }
-    }
-
-    pub(in crate::api) fn spare_connections_of(&self, connections_max: usize) {
-        let spare = CONNECTIONS_SPARE.min(connections_max / 8);
-        self.at_work_max.store(connections_max - spare, Ordering::Relaxed);
-    }
-
-    /// Admits a request for the database, unless it would take one of the spare connections.
-    pub(in crate::api) fn enter(&self) -> Result<Place, Reply> {
-        let place = Place(Arc::clone(&self.at_work));
-        if self.at_work.fetch_add(1, Ordering::Relaxed) < self.at_work_max.load(Ordering::Relaxed) {
-            return Ok(place);
-        }
-        Err(reply::busy(
-            "too many requests are running or waiting: try again, or raise -memory-max or \
-             -http-max-conns",
-        ))
-    }
-
-    fn pools(&self) -> [(&'static str, Use); 2] {
-        [("requests", self.requests.figures()), ("work", memory::work().figures())]
-    }
-
-    /// The section `memory` of `/status`.
-    pub(in crate::api) fn status(&self, resident_bytes: u64) -> Value {
-        let shares = memory::shares();
-        let mut status = json!({
-            "max_bytes": shares.bytes,
-            "resident_bytes": resident_bytes,
-            "body_max_bytes": self.requests.size_for_one() / BODY_COPIES,
-            "schema_max_bytes": shares.schema_bytes_max(),
-            "value_max_bytes": crate::db::connection::written_bytes_max(),
+/// The section `memory` of `/status`.
+pub(in crate::api) fn status(requests: &Pool, resident_bytes: u64) -> Value {
+    let shares = memory::shares();
+    let mut status = json!({
+        "max_bytes": shares.bytes,
+        "resident_bytes": resident_bytes,
+        "body_max_bytes": requests.size_for_one() / BODY_COPIES,
+        "schema_max_bytes": shares.schema_bytes_max(),
+        "value_max_bytes": crate::db::connection::written_bytes_max(),
+    });
+    for (name, pool) in [("requests", requests.figures()), ("work", memory::work().figures())] {
+        status[name] = json!({
+            "max_bytes": pool.size,
+            "max_bytes_for_one": pool.size_for_one,
+            "used_bytes": pool.held,
+            "waiting": pool.waiting,
+            "waits": pool.waits,
+            "timeouts": pool.timeouts,
+            "refusals": pool.refusals,
         });
-        for (name, pool) in self.pools() {
-            status[name] = json!({
-                "max_bytes": pool.size,
-                "max_bytes_for_one": pool.size_for_one,
-                "used_bytes": pool.held,
-                "waiting": pool.waiting,
-                "waits": pool.waits,
-                "timeouts": pool.timeouts,
-                "refusals": pool.refusals,
-            });
-        }
-        status
     }
+    status
+}
 
-    /// The gauges and then the counters for `/metrics`: key, help and value.
-    pub(in crate::api) fn metrics(&self) -> [Vec<(&'static str, &'static str, u64)>; 2] {
-        let [(_, requests), (_, work)] = self.pools();
-        let gauges = vec![
-            ("memory_max_bytes", "The memory budget.", memory::shares().bytes),
-            ("memory_requests_bytes", "Memory held for bodies and statements.", requests.held),
-            ("memory_requests_waiting", "Requests that wait for it.", requests.waiting),
-            ("memory_work_bytes", "Memory held for SQLite, results and backups.", work.held),
-            ("memory_work_waiting", "Requests that wait for it.", work.waiting),
-        ];
-        let counters = vec![
-            ("memory_waits", "Waits for memory.", requests.waits + work.waits),
-            ("memory_timeouts", "Waits that were given up.", requests.timeouts + work.timeouts),
-            ("memory_refusals", "Work that can never fit.", requests.refusals + work.refusals),
-        ];
-        [gauges, counters]
-    }
+/// The gauges and then the counters for `/metrics`: key, help and value.
+pub(in crate::api) fn metrics(requests: &Pool) -> [Vec<(&'static str, &'static str, u64)>; 2] {
+    let (requests, work) = (requests.figures(), memory::work().figures());
+    let gauges = vec![
+        ("memory_max_bytes", "The memory budget.", memory::shares().bytes),
+        ("memory_requests_bytes", "Memory held for bodies and statements.", requests.held),
+        ("memory_requests_waiting", "Requests that wait for it.", requests.waiting),
+        ("memory_work_bytes", "Memory held for SQLite, results and backups.", work.held),
+        ("memory_work_waiting", "Requests that wait for it.", work.waiting),
+    ];
+    let counters = vec![
+        ("memory_waits", "Waits for memory.", requests.waits + work.waits),
+        ("memory_timeouts", "Waits that were given up.", requests.timeouts + work.timeouts),
+        ("memory_refusals", "Work that can never fit.", requests.refusals + work.refusals),
+    ];
+    [gauges, counters]
 }
 
 /// The response to a request that got no memory, and has done nothing.
@@ -119,5 +96,69 @@ pub(in crate::api) fn refusal(short: Short) -> Reply {
     match short {
         Short::Never => reply::text(413, short.sentence()),
         Short::Now => reply::busy(short.sentence()),
+    }
+}
+
+/// The bytes that a JSON body takes. Invalid JSON takes less, because parsing stops at the error.
+pub(in crate::api) fn of_json(body: &[u8]) -> u64 {
+    let (mut bytes, mut depth, mut is_blob) = (STATEMENT_BYTES, 0_u32, false);
+    let mut rest = body;
+    while let Some((byte, behind)) = rest.split_first() {
+        rest = behind;
+        match byte {
+            b'"' => rest = behind_string(rest),
+            b'[' | b'{' => {
+                depth = depth.saturating_add(1);
+                is_blob = *byte == b'[' && depth > 2;
+                bytes += if depth == 2 { LIST_BYTES } else { 0 };
+            }
+            b']' | b'}' => (depth, is_blob) = (depth.saturating_sub(1), false),
+            b',' if depth == 1 => bytes += STATEMENT_BYTES,
+            b',' if !is_blob => bytes += PARAMETER_BYTES,
+            b':' => bytes += NAME_BYTES,
+            _ => {}
+        }
+    }
+    bytes + of_bytes(body)
+}
+
+/// The bytes that a body of plain SQL takes. It is turned into JSON for the log.
+pub(in crate::api) fn of_text(body: &[u8]) -> u64 {
+    let is_escaped = |byte: &&u8| matches!(byte, 0..=0x1f | b'"' | b'\\' | b'<' | b'>' | b'&');
+    let escapes = body.iter().filter(is_escaped).count() as u64;
+    STATEMENT_BYTES + of_bytes(body) + escapes * ESCAPE_BYTES * (BODY_COPIES - 1)
+}
+
+fn of_bytes(body: &[u8]) -> u64 {
+    body.len() as u64 * BODY_COPIES + memchr::memchr_iter(b';', body).count() as u64 * PIECE_BYTES
+}
+
+/// Skips to the end of a string whose first quote has been read.
+fn behind_string(mut rest: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
+        if rest[at] == b'"' {
+            return &rest[at + 1..];
+        }
+        rest = rest.get(at + 2..).unwrap_or_default();
+    }
+    &[]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn beyond_bytes(body: &str) -> u64 {
+        of_json(body.as_bytes()) - of_bytes(body.as_bytes())
+    }
+
+    #[test]
+    fn statements_and_parameters_weigh_and_their_text_does_not() {
+        assert_eq!(beyond_bytes(r#"["a,[\",:\\", "b"]"#), 2 * STATEMENT_BYTES);
+        let one = STATEMENT_BYTES + LIST_BYTES;
+        assert_eq!(beyond_bytes(r#"[["a", 1, [1,2,3,4]]]"#), one + 2 * PARAMETER_BYTES);
+        let named = one + 2 * PARAMETER_BYTES + 2 * NAME_BYTES;
+        assert_eq!(beyond_bytes(r#"[["a", {"b": [1,2], "c": 2}]]"#), named);
+        assert_eq!(beyond_bytes(r#"]]["open\"#), STATEMENT_BYTES);
     }
 }

@@ -22,15 +22,16 @@ const REPEATED: &str = "the response to this request was lost, and the node does
 pub(in crate::api) struct Once(Mutex<VecDeque<[u8; 32]>>);
 
 impl Once {
-    /// Remembers the request. Returns the error response if it has come before.
-    pub(in crate::api) fn refusal(&self, request: &Request<'_>) -> Option<Reply> {
-        let hash = Sha256::digest(request.header("X-QUORLITE-ONCE")?).into();
+    /// Remembers the request. Fails if it has come before.
+    pub(in crate::api) fn check(&self, request: &Request<'_>) -> Result<(), Reply> {
+        let Some(value) = request.header("X-QUORLITE-ONCE") else { return Ok(()) };
+        let hash = Sha256::digest(value).into();
         let mut seen = os::lock(&self.0);
         if seen.contains(&hash) {
-            return Some(reply::text(409, REPEATED).of_unknown_outcome());
+            return Err(reply::text(409, REPEATED).of_unknown_outcome());
         }
         seen.truncate(REMEMBERED_MAX - 1);
         seen.push_front(hash);
-        None
+        Ok(())
     }
 }

@@ -3,20 +3,16 @@
 //! | file | purpose |
 //! |---|---|
 //! | `routes` | the endpoints: users, forwarding, and errors of a whole request |
-//! | `parse` | request bodies |
-//! | `stream` | runs the requests of one body in its session |
+//! | `parse` | request bodies; reads a result, for our own client |
+//! | `stream` | runs the requests of one body in its session; refuses state that would be lost with its session at once |
 //! | `baton` | the token that names a session between two requests |
-//! | `closing` | refuses state that would be lost with its session at once |
 //! | `encode` | response bodies |
-//! | `result` | reads a result, for our own client |
 //!
 //! The leader serves every request, and runs all of it before it answers.
 
 mod baton;
-mod closing;
 mod encode;
 pub(super) mod parse;
-pub(super) mod result;
 pub(super) mod routes;
 mod stream;
 

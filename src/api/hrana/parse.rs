@@ -1,3 +1,5 @@
+//! Reads the JSON of Hrana: requests on the server, and results for our own client.
+//!
 //! Parses request bodies. Unknown fields are ignored, as the protocol asks.
 //!
 //! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the
@@ -11,8 +13,11 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 use serde_json::value::RawValue;
 
+use crate::api::encode::results::{self, Envelope, Form};
 use crate::api::guards::memory::BODY_COPIES;
+use crate::api::params::Params;
 use crate::command::{Parameters, Value};
+use crate::db::outcome::{Outcome, Rows, StatementResult};
 use crate::db::session::Condition;
 
 /// Clients differ in whether they pad.
@@ -256,7 +261,7 @@ struct NamedArgument {
     value: Argument,
 }
 
-pub(super) struct Argument(pub(super) Value);
+struct Argument(Value);
 
 #[derive(Deserialize)]
 struct WireValue<'b> {
@@ -301,6 +306,47 @@ impl<'de> Deserialize<'de> for Argument {
             ),
         };
         value.map(Self).ok_or_else(|| D::Error::custom(expected))
+    }
+}
+
+/// The result of a statement in a response.
+#[derive(Deserialize)]
+pub(crate) struct HranaResult {
+    cols: Vec<Column>,
+    rows: Vec<Vec<Argument>>,
+    pub(crate) affected_row_count: i64,
+    pub(crate) last_insert_rowid: Option<String>,
+    query_duration_ms: Option<f64>,
+}
+
+#[derive(Deserialize)]
+struct Column {
+    name: String,
+    decltype: Option<String>,
+}
+
+impl HranaResult {
+    pub(crate) fn has_columns(&self) -> bool {
+        !self.cols.is_empty()
+    }
+
+    pub(crate) fn seconds(&self) -> Option<f64> {
+        self.query_duration_ms.map(|time| time / 1000.0)
+    }
+
+    /// The body that `/db/query` has for these rows and this query string. `None` if either is
+    /// malformed.
+    pub(crate) fn into_response(self, query: &str) -> Option<Vec<u8>> {
+        let form = Form::new(results::Endpoint::Query, &Params::parse(query).ok()?);
+        let seconds = self.seconds();
+        if self.rows.iter().any(|row| row.len() != self.cols.len()) {
+            return None;
+        }
+        let column = |it: Column| (it.name, it.decltype.unwrap_or_default().to_lowercase());
+        let (columns, declared) = self.cols.into_iter().map(column).unzip();
+        let values = self.rows.into_iter().flatten().map(|value| value.0).collect();
+        let result = StatementResult::Rows(Rows { columns, declared, values });
+        Some(results::encode(&[Outcome { result, seconds }], Envelope::default(), form))
     }
 }
 

@@ -1,14 +1,20 @@
 //! Runs the requests of one body in its session.
 //!
 //! All requests become steps before the first runs. So a body that is refused has done nothing.
+//!
+//! Refuses state that a request sets and loses at once, because it also closes its session.
+//!
+//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as if
+//! the state were there: a rename breaks foreign keys, or a table is dropped whose copy is gone.
 
 use super::baton::{Baton, Kept};
-use super::closing;
 use super::parse::{Pipeline, Request, Sql, Statement};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
-use crate::db::class::Class;
+use crate::db::class::{self, Class};
+use crate::db::connection::has_recursive_triggers;
+use crate::db::pragmas::{Pragma, Use, is_on};
 use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
 use crate::db::splitter::Splitter;
 use crate::memory::{Held, Short};
@@ -27,8 +33,12 @@ const STEP_BYTES: u64 = 400;
 const GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
                     has changed, or the node had too many";
 
+const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
+                              need it";
+
 /// Who may do what in one request.
-pub(super) struct Caller {
+pub(super) struct Caller<'a> {
+    pub(super) api: &'a Api,
     pub(super) visit: Visit,
     pub(super) may_read: bool,
     /// Whether a new session enforces foreign keys, if the client says so.
@@ -37,12 +47,6 @@ pub(super) struct Caller {
     pub(super) is_knex: bool,
     /// The memory of the body and its steps.
     pub(super) held: Held,
-}
-
-/// Why no leader has served a request.
-pub(super) struct Unserved<'s> {
-    pub(super) said: &'s str,
-    pub(super) may_have_run: bool,
 }
 
 /// The answer to one request.
@@ -61,7 +65,7 @@ pub(super) enum Response {
 pub(super) enum StreamError {
     /// The client has made a mistake, or has lost its session. Nothing has run.
     Refused(Failure),
-    TooManyStatements(usize),
+    TooManyStatements,
     Session(SessionError),
 }
 
@@ -79,31 +83,26 @@ type Runner<'r> =
 /// The next baton, and a response for each request.
 pub(super) type Answered = (Option<String>, Vec<Response>);
 
-impl Api {
-    pub(super) fn run_pipeline(
-        &self,
-        Pipeline { baton, requests }: Pipeline,
-        caller: &mut Caller,
-    ) -> Result<Answered, StreamError> {
+impl Caller<'_> {
+    pub(super) fn run_pipeline(&mut self, pipeline: Pipeline) -> Result<Answered, StreamError> {
+        let Pipeline { baton, requests } = pipeline;
+        let Api { node, settings, spent, .. } = self.api;
         // This keeps the session, so that the client can send less at a time.
         let steps = |it: &Request| if let Request::Batch(steps) = it { steps.len() } else { 0 };
-        let (wait_max, steps_max) =
-            (self.settings.apply_timeout, self.settings.limits.statements_max);
+        let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
         if requests.iter().map(steps).sum::<usize>() > steps_max {
-            return Err(StreamError::TooManyStatements(steps_max));
+            return Err(StreamError::TooManyStatements);
         }
-        let run: Runner<'_> =
-            &|session, steps, it| self.node.run_steps(session, steps, it, wait_max);
+        let run: Runner<'_> = &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
-            let session = Session::new(Context::new(caller.foreign_keys));
-            return self.run_requests(session, requests, caller, run);
+            let session = Session::new(Context::new(self.foreign_keys));
+            return self.run_requests(session, requests, run);
         };
-        let baton = self.accept(&baton, caller)?;
+        let baton = self.accept(&baton)?;
         let nonce = baton.nonce;
-        let session = self.resume(baton, &requests, caller);
-        let answered =
-            session.and_then(|session| self.run_requests(session, requests, caller, run));
-        answered.inspect_err(|_| self.spent.refund(nonce))
+        let session = self.resume(baton, &requests);
+        let answered = session.and_then(|session| self.run_requests(session, requests, run));
+        answered.inspect_err(|_| spent.refund(nonce))
     }
 
     /// Answers a request that no leader has served, so that its session goes on.
@@ -112,12 +111,12 @@ impl Api {
     /// as done. The driver of knex never uses its stream again, and knex never replaces it. So
     /// for knex, a single statement fails by itself outside a transaction too.
     pub(super) fn answer_unserved(
-        &self,
+        &mut self,
         Pipeline { baton, requests }: Pipeline,
-        caller: &mut Caller,
-        Unserved { said, may_have_run }: Unserved<'_>,
+        said: &str,
+        may_have_run: bool,
     ) -> Option<Answered> {
-        let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner(caller))?;
+        let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner())?;
         if kept.as_ref().is_some_and(|kept| !kept.is_in_transaction || kept.has_temporary) {
             return None;
         }
@@ -129,26 +128,26 @@ impl Api {
         } else {
             let [Request::Execute(Statement { sql, .. })] = &requests[..] else { return None };
             let leaves_none_open = kept.is_none() || class_of(sql) == Class::Commit;
-            if !caller.is_knex || !leaves_none_open {
+            if !self.is_knex || !leaves_none_open {
                 return None;
             }
             let code = if may_have_run { "OUTCOME_UNKNOWN" } else { "UNAVAILABLE" };
             (Session::new(context), Failure::new(code, said))
         };
         let run: Runner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
-        self.run_requests(session, requests, caller, run).ok()
+        self.run_requests(session, requests, run).ok()
     }
 
-    fn owner(&self, caller: &Caller) -> String {
-        let user = caller.visit.sender.user.as_deref().unwrap_or("*");
-        format!("{} {user}", self.node.cluster_name())
+    fn owner(&self) -> String {
+        let user = self.visit.sender.user.as_deref().unwrap_or("*");
+        format!("{} {user}", self.api.node.cluster_name())
     }
 
-    fn accept(&self, text: &str, caller: &Caller) -> Result<Baton, StreamError> {
-        let baton = Baton::decode(text, &self.owner(caller)).ok_or_else(|| {
+    fn accept(&self, text: &str) -> Result<Baton, StreamError> {
+        let baton = Baton::decode(text, &self.owner()).ok_or_else(|| {
             refused("BATON_INVALID", "this cluster has not given this baton to this user")
         })?;
-        if self.spent.spend(baton.nonce) {
+        if self.api.spent.spend(baton.nonce) {
             return Ok(baton);
         }
         let message = "this baton is in use or was used already: send one request at a time, each \
@@ -156,24 +155,18 @@ impl Api {
         Err(refused("BATON_REUSED", message))
     }
 
-    fn resume(
-        &self,
-        Baton { context, kept, .. }: Baton,
-        requests: &[Request],
-        caller: &Caller,
-    ) -> Result<Session, StreamError> {
+    fn resume(&self, baton: Baton, requests: &[Request]) -> Result<Session, StreamError> {
+        let Baton { context, kept, .. } = baton;
         let Some(kept) = kept else { return Ok(Session::new(context)) };
-        let user = caller.visit.sender.user.as_deref();
-        if let Some(session) = self.node.take_session(kept.key, user) {
+        let user = self.visit.sender.user.as_deref();
+        if let Some(session) = self.api.node.take_session(kept.key, user) {
             return Ok(session);
         }
         // A statement for a temporary table could meet a lasting one of the same name.
         if kept.has_temporary && !matches!(requests, [Request::Close]) {
             let message = format!("the temporary tables are lost, because {GONE}. Connect again");
-            return Err(refused(
-                if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" },
-                &message,
-            ));
+            let code = if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" };
+            return Err(refused(code, &message));
         }
         if !kept.is_in_transaction {
             return Ok(Session::new(context));
@@ -186,20 +179,14 @@ impl Api {
     }
 
     fn run_requests(
-        &self,
+        &mut self,
         mut session: Session,
         requests: Vec<Request>,
-        caller: &mut Caller,
         run: Runner<'_>,
     ) -> Result<Answered, StreamError> {
         let closes = matches!(requests.last(), Some(Request::Close));
-        let statements_max = self.settings.limits.statements_max;
-        let mut preparing = Preparing {
-            session: &mut session,
-            statements_left: statements_max,
-            statements_max,
-            caller,
-        };
+        let statements_left = self.api.settings.limits.statements_max;
+        let mut preparing = Preparing { session: &mut session, statements_left, caller: self };
         let prepared = requests.into_iter().map(|request| preparing.request(request));
         let mut prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
         if closes {
@@ -208,7 +195,7 @@ impl Api {
                 Prepared::Steps(steps, _) => steps.as_mut_slice(),
                 Prepared::Autocommit | Prepared::Done(_) => &mut [],
             });
-            closing::refuse_lost_state(steps.collect(), is_alone);
+            refuse_lost_state(steps.collect(), is_alone);
         }
         let (count, mut responses) = (prepared.len(), Vec::with_capacity(prepared.len()));
         for request in prepared {
@@ -217,33 +204,33 @@ impl Api {
             let is_closing = closes && responses.len() + 2 == count;
             responses.push(match request {
                 Prepared::Steps(steps, respond) => respond(
-                    run(&mut session, steps, &mut caller.visit).map_err(StreamError::Session)?,
+                    run(&mut session, steps, &mut self.visit).map_err(StreamError::Session)?,
                 ),
                 Prepared::Autocommit => Response::Autocommit(is_closing || session.is_autocommit()),
                 Prepared::Done(response) => response,
             });
         }
-        let wait_max = self.settings.apply_timeout;
+        let wait_max = self.api.settings.apply_timeout;
         if closes {
-            self.node.close_session(session, &mut caller.visit, wait_max);
+            session.close(&self.api.node, &mut self.visit, wait_max);
             return Ok((None, responses));
         }
         // A client that has gone would keep others waiting until its time is up. One that has only
         // stopped sending still reads the baton, and must learn of the rollback through it.
-        if session.is_writing() && (caller.visit.gone)() {
+        if session.is_writing() && (self.visit.gone)() {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
             let whole = std::mem::replace(&mut session, rest);
-            self.node.close_session(whole, &mut caller.visit, wait_max);
+            whole.close(&self.api.node, &mut self.visit, wait_max);
         }
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
         let kept = (!session.is_portable()).then(|| Kept {
-            key: self.node.keep_session(session, caller.visit.sender.user.as_deref()),
+            key: self.api.node.keep_session(session, self.visit.sender.user.as_deref()),
             is_in_transaction,
             has_temporary: context.has_temporary(),
         });
         let baton = Baton { nonce: os::random_u64(), context, kept };
-        Ok((Some(baton.encode(&self.owner(caller))), responses))
+        Ok((Some(baton.encode(&self.owner())), responses))
     }
 }
 
@@ -276,14 +263,13 @@ fn refused(code: &'static str, message: &str) -> StreamError {
 }
 
 /// Turns requests into steps.
-struct Preparing<'p> {
+struct Preparing<'p, 'a> {
     session: &'p mut Session,
     statements_left: usize,
-    statements_max: usize,
-    caller: &'p mut Caller,
+    caller: &'p mut Caller<'a>,
 }
 
-impl Preparing<'_> {
+impl Preparing<'_, '_> {
     fn request(&mut self, request: Request) -> Result<Prepared, StreamError> {
         Ok(match request {
             Request::Execute(statement) => {
@@ -292,10 +278,8 @@ impl Preparing<'_> {
                 // would be lost with it.
                 if self.caller.is_knex && steps[0].class() == Class::Commit {
                     let condition = Some(Condition::Not(Box::new(Condition::IsAutocommit)));
-                    steps.push(Step {
-                        condition,
-                        ..Step::new(command::Statement::plain("ROLLBACK"))
-                    });
+                    let rollback = Step::new(command::Statement::plain("ROLLBACK"));
+                    steps.push(Step { condition, ..rollback });
                 }
                 Prepared::Steps(steps, |mut done| Response::Execute(done.remove(0)))
             }
@@ -350,7 +334,7 @@ impl Preparing<'_> {
 
     fn step(&mut self, condition: Option<Condition>, it: Statement) -> Result<Step, StreamError> {
         let left = self.statements_left.checked_sub(1);
-        self.statements_left = left.ok_or(StreamError::TooManyStatements(self.statements_max))?;
+        self.statements_left = left.ok_or(StreamError::TooManyStatements)?;
         let Statement { sql, parameters, wants_rows } = it;
         let mut step = Step::new(command::Statement { sql: self.text(sql)?, parameters });
         if matches!(step.statement.parameters, Parameters::Mixed { .. }) {
@@ -385,5 +369,50 @@ impl Preparing<'_> {
         let Caller { held, visit, .. } = &mut *self.caller;
         let short = |short: Short| StreamError::Session(SessionError::Memory(short));
         held.grow_to(held.bytes() + bytes, &visit.patience).map_err(short)
+    }
+}
+
+/// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
+fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
+    if !steps.iter().all(|step| only_prepares(step)) {
+        return;
+    }
+    let is_alone = is_alone && steps.len() == 1;
+    for step in steps {
+        let (what, way_out) = match (step.class(), Pragma::of(&step.statement.sql)) {
+            (Class::Create, _) => ("temporary object", IN_ONE_SESSION),
+            (Class::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
+                if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
+                    continue;
+                }
+                ("setting", "send it with the statements that need it, or set -recursive-triggers")
+            }
+            (Class::Pragma, Some(Pragma { used: Use::Steer, value: Some(value), .. }))
+                if is_on(value) =>
+            {
+                ("setting", IN_ONE_SESSION)
+            }
+            (class, _) if class.begins() && is_alone => {
+                ("transaction", "use the client's transaction() or batch()")
+            }
+            _ => continue,
+        };
+        let message = format!(
+            "the client closes its session with this request, so the {what} would be lost before \
+             any statement could use it: {way_out}"
+        );
+        step.kind = Kind::invalid("SESSION_CLOSES", &message);
+    }
+}
+
+/// Whether the step neither reads nor writes the database.
+fn only_prepares(step: &Step) -> bool {
+    let sql = &step.statement.sql;
+    match step.class() {
+        Class::Create => class::creates_temporary(sql),
+        Class::Pragma => {
+            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.used != Use::Ask)
+        }
+        class => class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_)),
     }
 }

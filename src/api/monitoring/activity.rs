@@ -61,12 +61,10 @@ impl Activity {
     }
 }
 
-impl Api {
-    /// Starts the thread. Dropping the result stops it.
-    pub(crate) fn record_activity(self: &Arc<Self>) -> io::Result<Worker> {
-        let api = Arc::clone(self);
-        Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper))
-    }
+/// Starts the thread. Dropping the result stops it.
+pub(crate) fn record_activity(api: &Arc<Api>) -> io::Result<Worker> {
+    let api = Arc::clone(api);
+    Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper))
 }
 
 fn record(api: &Api, sleeper: &Sleeper) {

@@ -1,13 +1,26 @@
 //! `/readyz`: reports readiness as text for people and as a status code for probes.
 //!
 //! The checks are read-only. They run in dependency order and stop at the first failure.
+//!
+//! `/readyz?leader`: the node is ready, and a majority confirms that it leads.
+//!
+//! The `/readyz` check on the age of automatic backups.
+//!
+//! Only the leader takes backups, so a follower asks it for the age of the last one. The follower
+//! caches the response for a few seconds, because probes are frequent.
 
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
 
 use crate::api::Api;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
+use crate::api::forward::Unanswered;
 use crate::api::params::{Flag, Params};
-use crate::http::{Content, Reply, Request};
+use crate::http::Reply;
+use crate::{backup, duration, os};
 
 /// How long the node reports not ready after a disk read error. This exceeds typical probe
 /// intervals and gives other nodes time to take over.
@@ -20,29 +33,35 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long the checks for `/overview` wait for another node.
 const OVERVIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// The last line of the leader's report. An older server ignores the parameter, and omits it.
+pub(crate) const LEADS: &str = "[+]this node is the leader";
+
+const FOLLOWS: &str = "[+]this node is not the leader";
+
+/// How long the leader's response is cached.
+const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
+
 /// Returns the report with status 200 if the node is ready, else 503.
-pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn readyz(call: &mut Call<'_, '_>) -> Routed {
     let mut report = vec!["[+]node ok".to_owned()];
-    let is_ready = params.has(Flag::NoLeader)
-        || (!is_superseded(api, &mut report) && check(api, params, &mut report));
-    let mut reply = reply::empty(if is_ready { 200 } else { 503 });
-    reply.content = Content::Bytes(report.join("\n").into_bytes());
-    reply
+    let failed =
+        if call.has(Flag::NoLeader) { None } else { check(call.api, call.params, &mut report) };
+    let mut is_ready = failed.is_none();
+    report.extend(failed);
+    if is_ready && call.has(Flag::Leader) {
+        // A leader that was paused or cut off may not know yet that it has a successor.
+        is_ready = call.node.is_leader() && call.node.confirm_lead(call.params.timeout()).is_ok();
+        report.push(if is_ready { LEADS } else { FOLLOWS }.to_owned());
+    }
+    let status = if is_ready { 200 } else { 503 };
+    Ok(Reply { status, ..reply::bytes(report.join("\n").into_bytes()) })
 }
 
 /// Returns the check that fails, if one does.
 pub(super) fn why_not_ready(api: &Api) -> Option<String> {
     let (mut params, mut report) = (Params::default(), Vec::new());
-    params.timeout = OVERVIEW_WAIT_MAX;
-    let is_ready = !is_superseded(api, &mut report) && check(api, &params, &mut report);
-    report.pop().filter(|_| !is_ready).map(|line| line.trim_start_matches("[+]").to_owned())
-}
-
-/// Appends a line if another node has taken over.
-fn is_superseded(api: &Api, report: &mut Vec<String>) -> bool {
-    let Some(why) = api.node.superseded() else { return false };
-    report.push(format!("[+]store not ready: {why}"));
-    true
+    params.given_timeout = Some(OVERVIEW_WAIT_MAX);
+    check(api, &params, &mut report).map(|line| line.trim_start_matches("[+]").to_owned())
 }
 
 /// Reports the progress of an incoming database transfer, if any.
@@ -87,78 +106,155 @@ fn describe_missing(missing: &[&str], voters: usize) -> String {
     format!("[+]voters that do not answer: {}; {advice}", missing.join(", "))
 }
 
-/// Appends one line per check. Returns false at the first failure.
-fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
-    match api.reach_leader(params.timeout) {
+/// Appends one line per check up to the first failure, whose last line it returns.
+fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String> {
+    if let Some(why) = api.node.superseded() {
+        return Some(format!("[+]store not ready: {why}"));
+    }
+    match api.reach_leader(params.timeout()) {
         None => {
             report.push("[+]leader does not exist".to_owned());
             // A new node does not know the members before it has the database.
-            report.extend(incoming(api).or_else(|| missing_voters(api, params.timeout)));
-            return false;
+            return incoming(api)
+                .or_else(|| missing_voters(api, params.timeout()))
+                .or_else(|| report.pop());
         }
-        Some(Err(why)) => {
-            report.push(format!("[+]leader not contactable: {why}"));
-            return false;
-        }
-        Some(Ok(())) => {}
+        Some(Err(why)) => return Some(format!("[+]leader not contactable: {why}")),
+        Some(Ok(())) => report.push("[+]leader ok".to_owned()),
     }
-    report.push("[+]leader ok".to_owned());
     if let Some(why) = api.node.fault().or_else(|| api.node.damage()) {
-        report.push(format!("[+]store not ready: {why}"));
-        return false;
+        return Some(format!("[+]store not ready: {why}"));
     }
     if !api.node.is_caught_up() {
-        report.push(incoming(api).unwrap_or_else(|| "[+]store not ready".to_owned()));
-        return false;
+        return Some(incoming(api).unwrap_or_else(|| "[+]store not ready".to_owned()));
     }
     let cluster = api.node.cluster();
     if cluster.members.get(&cluster.id).is_some_and(|own| own.is_joining) {
-        report.push("[+]store not ready: this node does not vote yet".to_owned());
-        return false;
+        return Some("[+]store not ready: this node does not vote yet".to_owned());
     }
     let disk = api.node.disk();
     if disk.is_short {
         let (free, min) = (disk.free_bytes, disk.needed());
-        report.push(format!("[+]store not ready: no room: {free} bytes free, {min} needed"));
-        return false;
+        return Some(format!("[+]store not ready: no room: {free} bytes free, {min} needed"));
     }
     if let Some(line) = stalled(api) {
-        report.push(line);
-        return false;
+        return Some(line);
     }
     if api.node.is_restoring() {
-        report.push("[+]store not ready: the first database is being restored".to_owned());
-        return false;
+        return Some("[+]store not ready: the first database is being restored".to_owned());
     }
     report.push("[+]store ok".to_owned());
     if params.has(Flag::Sync) {
-        if let Err(why) = api.node.wait_applied(params.timeout) {
-            report.push(format!("[+]sync {why}"));
-            return false;
+        if let Err(why) = api.node.wait_applied(params.timeout()) {
+            return Some(format!("[+]sync {why}"));
         }
         report.push("[+]sync ok".to_owned());
     }
     let recent = api.node.read_faults().last.filter(|(at, _)| at.elapsed() < READ_FAULT_SHOWN);
     if let Some((at, why)) = recent {
         let seconds = at.elapsed().as_secs();
-        report.push(format!("[+]db not ok: (a read failed {seconds} s ago: {why}, [])"));
-        return false;
+        return Some(format!("[+]db not ok: (a read failed {seconds} s ago: {why}, [])"));
     }
     if let Err(why) = api.node.probe_database() {
-        report.push(format!("[+]db not ok: ({why}, [])"));
-        return false;
+        return Some(format!("[+]db not ok: ({why}, [])"));
     }
     report.push("[+]db ok".to_owned());
-    if let Some(age_max) =
-        params.backup_max_age.or(params.backup_target.as_ref().map(|_| Duration::MAX))
-    {
-        if let Err(why) = api.check_backup_age(age_max, params.backup_target.as_deref()) {
-            report.push(format!("[+]backup not ok: {why}"));
-            return false;
-        }
-        report.push("[+]backup ok".to_owned());
+    let age_max = params.backup_max_age.or(params.backup_target.as_ref().map(|_| Duration::MAX))?;
+    if let Err(why) = check_age(api, age_max, params.backup_target.as_deref()) {
+        return Some(format!("[+]backup not ok: {why}"));
     }
-    true
+    report.push("[+]backup ok".to_owned());
+    None
+}
+
+/// The age of the last verified backup, or the reason it is unknown. Of several targets, it is that
+/// of the one with this label.
+type Age = (Result<Duration, NoRecentBackup>, Option<String>);
+
+/// Why the check fails.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(in crate::api) enum NoRecentBackup {
+    #[error(
+        "the last verified backup is {} old, {} is allowed",
+        duration::print(Duration::from_secs(.age.as_secs())),
+        duration::print(*.age_max)
+    )]
+    TooOld { age: Duration, age_max: Duration },
+    /// The words of the leader's backup thread.
+    #[error("{0}")]
+    Alarm(String),
+    #[error("the leader takes no automatic backups (-auto-backup)")]
+    NotConfigured,
+    #[error("there is no verified backup of known age")]
+    NoneVerified,
+    #[error("the file of -auto-backup has no target with the label {0}")]
+    NoTarget(String),
+    #[error("target {0}: {1}")]
+    At(String, Box<Self>),
+    #[error("there is no leader to ask")]
+    NoLeader,
+    #[error("cannot get the backup age from the leader: {0}")]
+    Unanswered(Unanswered),
+}
+
+/// The leader's cached response, the time it arrived, and the label that was asked for.
+#[derive(Default)]
+pub(in crate::api) struct LastAnswer(Mutex<Option<(Instant, Option<String>, Age)>>);
+
+/// Checks that the last verified backup is at most `age_max` old, at the target with this
+/// label or at each one.
+fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), NoRecentBackup> {
+    let (age, stalest) = backup_age(api, label);
+    let why = match age {
+        Ok(age) if age <= age_max => return Ok(()),
+        Ok(age) => NoRecentBackup::TooOld { age, age_max },
+        Err(why) => why,
+    };
+    Err(match stalest {
+        Some(label) => NoRecentBackup::At(label, Box::new(why)),
+        None => why,
+    })
+}
+
+fn backup_age(api: &Api, label: Option<&str>) -> Age {
+    let question = json!({ "look": true, "label": label });
+    if api.node.is_leader() {
+        return age_in(&backup::report(api.settings.backups.as_ref(), &question), label);
+    }
+    let mut last = os::lock(&api.last_backup_answer.0);
+    if let Some((since, asked, (age, stalest))) = &*last
+        && since.elapsed() < ANSWER_AGE_MAX
+        && asked.as_deref() == label
+    {
+        return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
+    }
+    let age =
+        ask_leader(api, &question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
+    *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
+    age
+}
+
+fn ask_leader(api: &Api, question: &Value) -> Result<Value, NoRecentBackup> {
+    let cluster = api.node.cluster();
+    let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
+    api.ask(&leader.raft_address, "backups", question).map_err(NoRecentBackup::Unanswered)
+}
+
+/// Reads the leader's report.
+fn age_in(report: &Value, label: Option<&str>) -> Age {
+    let refusal = match (report["alarm"].as_str(), label) {
+        (Some(alarm), _) => NoRecentBackup::Alarm(alarm.to_owned()),
+        _ if report["configured"] != true => NoRecentBackup::NotConfigured,
+        (_, Some(label)) if report["has_target"] != true => {
+            NoRecentBackup::NoTarget(label.to_owned())
+        }
+        _ => {
+            let age = report["verified_age_ms"].as_u64().map(Duration::from_millis);
+            let stalest = report["stalest"].as_str().map(str::to_owned);
+            return (age.ok_or(NoRecentBackup::NoneVerified), stalest);
+        }
+    };
+    (Err(refusal), None)
 }
 
 #[cfg(test)]

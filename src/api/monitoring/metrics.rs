@@ -1,19 +1,19 @@
 //! `/debug/vars`, `/metrics` and `/licenses`.
 //!
-//! `Api::samples` is the one source of both formats and of the push over OTLP. Counters come from
+//! `samples` is the one source of both formats and of the push over OTLP. Counters come from
 //! `stats` and from the listeners. Gauges are read from the node on each request.
 
 use std::fmt::Write;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
 use crate::api::Api;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
-use crate::api::params::Params;
+use crate::api::guards::memory;
 use crate::backup::Board;
-use crate::http::{Count, Counters, Reply, Request, Tally};
+use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::stats::{self, Sample};
 
@@ -26,48 +26,41 @@ const LICENSES: &[u8] = include_bytes!("../licenses.txt.gz");
 /// Group name of the listener's counters.
 const LISTENER: &str = "listener";
 
-impl Api {
-    /// Adds the counters of the listener on the Raft address.
-    pub(crate) fn count_nodes(&self, listener: Arc<Tally>) {
-        self.nodes_listener.get_or_init(|| listener);
-    }
+/// Reads all counters and gauges.
+pub(crate) fn samples(api: &Api) -> Vec<Sample> {
+    let gauges = gauges(&api.node.status(), api).into_iter().chain(backups(api));
+    let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
+    let [held, waits] = memory::metrics(&api.requests);
+    let counters = waits.into_iter().map(|row| Sample { is_gauge: false, ..gauge(row) });
+    let gauges = gauges.chain(held).map(gauge);
+    samples_in_maps(api).into_iter().chain(gauges).chain(counters).collect()
+}
 
-    /// Reads all counters and gauges.
-    pub(crate) fn samples(&self) -> Vec<Sample> {
-        let gauges = gauges(&self.node.status(), self).into_iter().chain(backups(self));
-        let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
-        let [held, waits] = self.memory.metrics();
-        let counters = waits.into_iter().map(|row| Sample { is_gauge: false, ..gauge(row) });
-        let gauges = gauges.chain(held).map(gauge);
-        self.samples_in_maps().into_iter().chain(gauges).chain(counters).collect()
-    }
-
-    fn samples_in_maps(&self) -> Vec<Sample> {
-        let nodes = self.nodes_listener.get().cloned().unwrap_or_default();
-        let mut all = counters(&self.listener.snapshot(), &nodes.snapshot());
-        all.push(Sample {
-            group: Some("uploader"),
-            key: "last_upload_bytes",
-            help: "Bytes of the last automatic backup of this process.",
-            is_gauge: true,
-            value: self.settings.backups.as_ref().map_or(0, |all| all.gauges().last_upload_bytes),
-        });
-        all
-    }
+fn samples_in_maps(api: &Api) -> Vec<Sample> {
+    let nodes = api.nodes_listener.get().cloned().unwrap_or_default();
+    let mut all = counters(&api.listener.snapshot(), &nodes.snapshot());
+    all.push(Sample {
+        group: Some("uploader"),
+        key: "last_upload_bytes",
+        help: "Bytes of the last automatic backup of this process.",
+        is_gauge: true,
+        value: api.settings.backups.as_ref().map_or(0, |all| all.gauges().last_upload_bytes),
+    });
+    all
 }
 
 /// Returns all counters in the layout of Go's expvar package.
-pub(in crate::api) fn vars(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    let mut maps = maps(&api.samples_in_maps());
+pub(in crate::api) fn vars(call: &mut Call<'_, '_>) -> Routed {
+    let mut maps = maps(&samples_in_maps(call.api));
     let arguments = std::env::args_os().map(|one| without_secret(&one.to_string_lossy()));
     maps.insert("cmdline".to_owned(), arguments.collect());
     maps.insert("memstats".to_owned(), json!({ "resident_bytes": resident_bytes() }));
     let lines: Vec<String> = maps
         .iter()
-        .filter(|(name, _)| params.key.as_ref().is_none_or(|key| key == *name))
+        .filter(|(name, _)| call.params.key.as_ref().is_none_or(|key| key == *name))
         .map(|(name, map)| format!("{}: {map}", json!(name)))
         .collect();
-    reply::bytes(format!("{{\n{}\n}}\n", lines.join(",\n")).into_bytes())
+    Ok(reply::bytes(format!("{{\n{}\n}}\n", lines.join(",\n")).into_bytes()))
 }
 
 /// Hides inline JSON and URLs, because they may hold a token or a password.
@@ -109,31 +102,25 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
         .map(|(row, value)| (row.group, row.key, row.help, row.is_gauge(), value))
         .chain(derived)
         .chain(listener)
-        .map(|(map, key, help, is_gauge, value)| Sample {
-            group: Some(map),
-            key,
-            help,
-            is_gauge,
-            value,
-        })
+        .map(|(group, key, help, is_gauge, value)| (Some(group), key, help, is_gauge, value))
+        .map(|(group, key, help, is_gauge, value)| Sample { group, key, help, is_gauge, value })
         .collect()
 }
 
 /// Returns counters and gauges in the Prometheus text format.
-pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
+pub(in crate::api) fn metrics(call: &mut Call<'_, '_>) -> Routed {
     let mut text = String::new();
-    for sample in api.samples() {
+    for sample in samples(call.api) {
         push_metric(&mut text, sample);
     }
-    for (name, help, values) in api.settings.backups.iter().flat_map(Board::labelled) {
+    for (name, help, values) in call.api.settings.backups.iter().flat_map(Board::labelled) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
-        text.extend(
-            values
-                .iter()
-                .map(|(label, it)| format!("quorlite_{name}{{target=\"{label}\"}} {it}\n")),
-        );
+        for (label, value) in values {
+            let label = label.replace('\\', "\\\\").replace('"', "\\\"");
+            text += &format!("quorlite_{name}{{target=\"{label}\"}} {value}\n");
+        }
     }
-    reply::bytes(text.into_bytes())
+    Ok(reply::bytes(text.into_bytes()))
 }
 
 fn push_metric(text: &mut String, sample: Sample) {
@@ -166,7 +153,8 @@ fn in_base_unit(key: &str, value: u64) -> (String, String) {
 fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     let scrub = api.node.scrub_status();
     let last = scrub.last.as_ref();
-    let wide = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+    let findings = last.map_or(0, |last| last.findings.len());
+    let is_short = u64::from(status.disk.is_short);
     let Cluster { id, leader, members } = &status.cluster;
     let leads = leader.as_ref() == Some(id);
     vec![
@@ -175,7 +163,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
         ("raft_is_leader", "1 when this node leads.", u64::from(leads)),
         ("raft_has_leader", "1 when a leader is known.", u64::from(leader.is_some())),
         ("raft_term", "Current term.", status.term),
-        ("raft_members", "Members of the cluster.", wide(members.len())),
+        ("raft_members", "Members of the cluster.", members.len() as u64),
         ("raft_last_index", "Last entry in the log.", status.last.index),
         ("raft_commit_index", "Last entry committed.", status.commit_index),
         ("raft_applied_index", "Last entry applied.", status.applied.index),
@@ -184,16 +172,12 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
         ("node_fault", "1 when entries cannot be applied.", u64::from(status.fault.is_some())),
         ("read_faults", "Reads that hit a disk error.", status.read_faults.count),
         ("disk_free_bytes", "Bytes free on the disk.", status.disk.free_bytes),
-        (
-            "disk_short",
-            "1 when writes are rejected for lack of disk space.",
-            u64::from(status.disk.is_short),
-        ),
+        ("disk_short", "1 when writes are rejected for lack of disk space.", is_short),
         ("directory_bytes", "Bytes in the data directory.", status.directory_bytes),
         ("database_bytes", "Bytes of the database file.", status.database.bytes),
         ("database_wal_bytes", "Bytes of the WAL.", status.database.wal_bytes),
-        ("readers_open", "Read connections.", wide(status.database.readers_open)),
-        ("readers_busy", "Read connections in use.", wide(status.database.readers_busy)),
+        ("readers_open", "Read connections.", status.database.readers_open as u64),
+        ("readers_busy", "Read connections in use.", status.database.readers_busy as u64),
         ("database_damaged", "1 when the database is damaged.", u64::from(scrub.damage.is_some())),
         ("pages_healed", "Damaged pages healed since the start.", api.node.pages_healed()),
         ("scrubs_finished", "Scrubs finished since the start.", scrub.finished),
@@ -202,12 +186,8 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
             "End of the last scrub since the start, seconds since 1970; 0: none.",
             last.map_or(0, |last| last.ended.as_secs()),
         ),
-        (
-            "scrub_last_findings",
-            "Findings of the last scrub.",
-            last.map_or(0, |last| wide(last.findings.len())),
-        ),
-        ("backups_running", "Backups being sent.", wide(status.backups.running)),
+        ("scrub_last_findings", "Findings of the last scrub.", findings as u64),
+        ("backups_running", "Backups being sent.", status.backups.running as u64),
     ]
 }
 
@@ -216,14 +196,10 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     let Some(gauges) = api.settings.backups.as_ref().map(Board::gauges) else {
         return Vec::new();
     };
-    let count = u64::try_from(gauges.kept).unwrap_or(u64::MAX);
+    let failures = u64::from(gauges.failures);
     let mut all = vec![
-        ("uploader_kept", "Automatic backups that are kept.", count),
-        (
-            "uploader_failures",
-            "Failures since the last successful automatic backup.",
-            u64::from(gauges.failures),
-        ),
+        ("uploader_kept", "Automatic backups that are kept.", gauges.kept as u64),
+        ("uploader_failures", "Failures since the last successful automatic backup.", failures),
     ];
     let ages = [
         ("uploader_age_seconds", "Age of the newest automatic backup.", gauges.age),
@@ -238,8 +214,8 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     all
 }
 
-pub(in crate::api) fn licenses(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::bytes(license_text().into_bytes())
+pub(in crate::api) fn licenses(_: &mut Call<'_, '_>) -> Routed {
+    Ok(reply::bytes(license_text().into_bytes()))
 }
 
 fn license_text() -> String {
@@ -259,6 +235,7 @@ pub(in crate::api) fn resident_bytes() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::Tally;
 
     #[test]
     fn the_process_has_some_memory() {

@@ -10,11 +10,9 @@ use serde_json::{Map, Value, json};
 
 use super::{activity, health};
 use crate::api::Api;
-use crate::api::cluster::members::json_reply;
+use crate::api::call::{Call, Routed};
 use crate::api::encode::dates::moment;
-use crate::api::params::Params;
 use crate::backup::Board;
-use crate::http::{Reply, Request};
 use crate::node::Member;
 use crate::os;
 
@@ -22,8 +20,8 @@ use crate::os;
 const ASK_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the members' reports by id, and the last hour.
-pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    let cluster = api.node.cluster();
+pub(in crate::api) fn overview(call: &mut Call<'_, '_>) -> Routed {
+    let (api, cluster) = (call.api, call.node.cluster());
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
         let others = cluster.members.values().filter(|member| member.id != cluster.id);
         let asked = others.map(|member| {
@@ -32,7 +30,7 @@ pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) 
         });
         let asked: Vec<_> = asked.collect();
         let answers = asked.into_iter().filter_map(|asked| asked.join().ok());
-        [(&cluster.id, api.own_report())].into_iter().chain(answers).collect()
+        [(&cluster.id, own_report(api))].into_iter().chain(answers).collect()
     });
     let (mut members, mut hours) = (Map::new(), Vec::new());
     for (id, mut report) in reports {
@@ -43,11 +41,11 @@ pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) 
     let last_hour = activity::last_hour(&hours);
     let overview = json!({
         "leader": cluster.leader,
-        "superseded": api.node.superseded(),
+        "superseded": call.node.superseded(),
         "members": members,
         "last_hour": last_hour,
     });
-    json_reply(&overview, params)
+    Ok(call.json(&overview))
 }
 
 fn ask(api: &Api, member: &Member, leads: bool) -> Value {
@@ -55,40 +53,38 @@ fn ask(api: &Api, member: &Member, leads: bool) -> Value {
     let why = match api.ask_within(address, "overview", &json!({}), ASK_MAX) {
         Ok(report) if report["id"] == member.id => return report,
         Ok(report) => return json!({ "unknown": format!("node {} answers there", report["id"]) }),
-        Err(why) => why,
+        Err(why) => why.to_string(),
     };
     let mut report = json!({ "unknown": why });
     // A leader before 0.3.0 tells only this much.
-    if leads && let Ok(old) = api.ask_node(address, "backups", &json!({})) {
+    if leads && let Ok(old) = api.ask(address, "backups", &json!({})) {
         report["verified_age_ms"] = old["verified_age_ms"].clone();
         report["alarm"] = old["alarm"].clone();
     }
     report
 }
 
-impl Api {
-    /// Builds this node's part of the overview.
-    pub(crate) fn own_report(&self) -> Value {
-        let (leads, backups) = (self.node.is_leader(), self.settings.backups.as_ref());
-        if leads && let Some(backups) = backups {
-            backups.check_newest();
-        }
-        let cdc = os::lock(&self.sections).iter().find(|it| it.0 == "cdc").map(|it| it.1());
-        let (commit, _) = self.node.progress();
-        let lacking = self.node.peers().into_iter().filter_map(|peer| {
-            Some((peer.id, commit.saturating_sub(peer.matched.filter(|index| *index > 0)?)))
-        });
-        json!({
-            "id": self.node.cluster().id,
-            "leads": leads,
-            "time": moment(os::wall_clock()),
-            "not_ready": health::why_not_ready(self),
-            "has_backups": backups.is_some(),
-            // What another node knows of the targets dates from the time when it led.
-            "backups": backups.filter(|_| leads).map(Board::overview),
-            "lacking": lacking.collect::<Value>(),
-            "cdc": cdc,
-            "activity": self.activity.steps(),
-        })
+/// Builds this node's part of the overview.
+pub(crate) fn own_report(api: &Api) -> Value {
+    let (leads, backups) = (api.node.is_leader(), api.settings.backups.as_ref());
+    if leads && let Some(backups) = backups {
+        backups.check_newest();
     }
+    let cdc = os::lock(&api.sections).iter().find(|it| it.0 == "cdc").map(|it| it.1());
+    let (commit, _) = api.node.progress();
+    let lacking = api.node.peers().into_iter().filter_map(|peer| {
+        Some((peer.id, commit.saturating_sub(peer.matched.filter(|index| *index > 0)?)))
+    });
+    json!({
+        "id": api.node.cluster().id,
+        "leads": leads,
+        "time": moment(os::wall_clock()),
+        "not_ready": health::why_not_ready(api),
+        "has_backups": backups.is_some(),
+        // What another node knows of the targets dates from the time when it led.
+        "backups": backups.filter(|_| leads).map(Board::overview),
+        "lacking": lacking.collect::<Value>(),
+        "cdc": cdc,
+        "activity": api.activity.steps(),
+    })
 }

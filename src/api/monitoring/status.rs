@@ -10,36 +10,32 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::metrics;
-use crate::api::cluster::members::json_reply;
+use crate::api::call::{Call, Routed};
 use crate::api::cluster::scrub;
 use crate::api::encode::dates::moment;
+use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
-use crate::api::params::Params;
+use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
-use crate::http::{Reply, Request};
 use crate::node::{DatabaseStatus, Status};
-use crate::utc;
-use crate::{auth, db, duration, os, stats};
+use crate::{auth, db, duration, os, stats, utc};
 
 /// Timeout for probing the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the status tree, or the part that `key` selects.
-pub(in crate::api) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
-    let tree = tree(api);
-    match &params.key {
-        None => json_reply(&tree, params),
+pub(in crate::api) fn status(call: &mut Call<'_, '_>) -> Routed {
+    let tree = tree(call.api);
+    Ok(match &call.params.key {
+        None => call.json(&tree),
         Some(key) => reply::bytes(select(&tree, key).to_string().into_bytes()),
-    }
+    })
 }
 
 /// Returns the value at a dotted path, or an empty object if there is none.
 fn select(tree: &Value, key: &str) -> Value {
-    let mut found = Some(tree);
-    for name in key.split('.') {
-        found = found.and_then(|value| value.get(name));
-    }
+    let found = key.split('.').try_fold(tree, |value, name| value.get(name));
     found.cloned().unwrap_or_else(|| json!({}))
 }
 
@@ -51,7 +47,7 @@ fn tree(api: &Api) -> Value {
     put("cluster", cluster(api, &status));
     put("extensions", json!({ "dir": "", "names": [] }));
     put("http", http(api));
-    put("memory", api.memory.status(metrics::resident_bytes()));
+    put("memory", memory::status(&api.requests, metrics::resident_bytes()));
     put("node", node(api));
     put("os", operating_system());
     put("runtime", runtime());
@@ -103,7 +99,7 @@ fn cluster(api: &Api, status: &Status) -> Value {
 fn http(api: &Api) -> Value {
     let (queue, sequence_number) = api.queue.state();
     let (waiting, waiting_max) = api.waiters.figures();
-    let mut http = json!({
+    without_nulls(json!({
         "watch": { "waiting": waiting, "waiting_max": waiting_max },
         "auth": if api.settings.users.is_some() { "enabled" } else { "disabled" },
         "bind_addr": api.settings.http_bind_address,
@@ -116,17 +112,12 @@ fn http(api: &Api) -> Value {
         "routes": ROUTES.iter().map(|route| json!({
             "method": route.method.as_str(),
             "path": route.path.text(),
-            "permissions": route.permission.names(),
+            "permissions": route.permission_names(),
         })).collect::<Vec<_>>(),
         "tls": tls(api),
-    });
-    if let Some(users) = &api.settings.users {
-        http["users"] = self::users(&users.state());
-    }
-    if let Some(origin) = &api.settings.allow_origin {
-        http["allow_origin"] = json!(origin);
-    }
-    http
+        "users": api.settings.users.as_ref().map(|all| users(&all.state())),
+        "allow_origin": api.settings.allow_origin,
+    }))
 }
 
 fn tls(api: &Api) -> Value {
@@ -144,16 +135,13 @@ fn tls(api: &Api) -> Value {
 
 /// Describes the users file without revealing any user.
 fn users(state: &auth::State) -> Value {
-    let mut users = json!({
+    without_nulls(json!({
         "path": state.path,
         "count": state.users,
         "loaded_at": moment(state.loaded),
-    });
-    if let Some((when, why)) = &state.refused {
-        users["refused_at"] = json!(moment(*when));
-        users["refused"] = json!(why);
-    }
-    users
+        "refused_at": state.refused.as_ref().map(|(when, _)| moment(*when)),
+        "refused": state.refused.as_ref().map(|(_, why)| why),
+    }))
 }
 
 fn node(api: &Api) -> Value {
@@ -214,7 +202,7 @@ fn store(api: &Api, status: &Status) -> Value {
         "nodes": status.cluster.members.values().map(|member| json!({
             "id": member.id,
             "addr": member.raft_address,
-            "suffrage": suffrage(member.is_voter),
+            "suffrage": if member.is_voter { "voter" } else { "nonvoter" },
         })).collect::<Vec<_>>(),
         "open": true,
         "quorlite": quorlite(api, status),
@@ -284,15 +272,10 @@ fn written() -> Value {
 
 fn raft(api: &Api, status: &Status) -> Value {
     let is_voter = status.cluster.own().is_some_and(|member| member.is_voter);
-    let configuration: Vec<String> = status
-        .cluster
-        .members
-        .values()
-        .map(|member| {
-            let suffrage = if member.is_voter { "Voter" } else { "Nonvoter" };
-            format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.raft_address)
-        })
-        .collect();
+    let members = status.cluster.members.values().map(|member| {
+        let suffrage = if member.is_voter { "Voter" } else { "Nonvoter" };
+        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.raft_address)
+    });
     json!({
         "applied_index": status.applied.index,
         "bytes_in_flight": status.bytes_in_flight,
@@ -302,7 +285,7 @@ fn raft(api: &Api, status: &Status) -> Value {
         "last_log_term": status.last.term,
         "last_snapshot_index": status.checkpoint.index,
         "last_snapshot_term": status.checkpoint.term,
-        "latest_configuration": format!("[{}]", configuration.join(" ")),
+        "latest_configuration": format!("[{}]", members.collect::<Vec<_>>().join(" ")),
         "latest_configuration_index": status.membership_index,
         "log_size": status.log_bytes,
         "log_size_friendly": friendly(status.log_bytes),
@@ -318,7 +301,7 @@ fn raft(api: &Api, status: &Status) -> Value {
 fn peers(api: &Api) -> Value {
     let peers = api.node.peers().into_iter().map(|peer| {
         let link = peer.link;
-        let mut value = json!({
+        let value = json!({
             "addr": link.address,
             "appends": link.appends,
             "bodies_waiting": link.bodies_waiting,
@@ -327,20 +310,12 @@ fn peers(api: &Api) -> Value {
             "failures": link.failures,
             "messages": link.messages,
             "reachable": link.is_reachable.unwrap_or(false),
+            "match_index": peer.matched,
+            "last_contact": link.last_contact.map(duration::print),
+            "last_error": link.last_error,
+            "snapshot": link.snapshot.map(|(sent, bytes)| json!({ "sent": sent, "bytes": bytes })),
         });
-        if let Some(index) = peer.matched {
-            value["match_index"] = json!(index);
-        }
-        if let Some(silence) = link.last_contact {
-            value["last_contact"] = json!(duration::print(silence));
-        }
-        if let Some(error) = link.last_error {
-            value["last_error"] = json!(error);
-        }
-        if let Some((sent, bytes)) = link.snapshot {
-            value["snapshot"] = json!({ "sent": sent, "bytes": bytes });
-        }
-        (peer.id, value)
+        (peer.id, without_nulls(value))
     });
     Value::Object(peers.collect())
 }
@@ -378,10 +353,6 @@ fn sqlite3(database: &DatabaseStatus) -> Value {
 
 fn raft_address<'s>(status: &'s Status, id: &str) -> &'s str {
     status.cluster.members.get(id).map_or("", |member| member.raft_address.as_str())
-}
-
-fn suffrage(is_voter: bool) -> &'static str {
-    if is_voter { "voter" } else { "nonvoter" }
 }
 
 fn unix_moment(milliseconds: i64) -> String {

@@ -2,13 +2,15 @@
 //!
 //! This file classifies the outcome, and the queue decides when to retry. A batch that may have
 //! been written is never retried.
+//!
+//! The leader's response may contain many rows, so it is parsed as a stream. Only errors are kept.
 
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::time::Duration;
 
-use super::answer;
-use crate::api::forward::remote::Remote;
-use crate::api::forward::{Fate, Outgoing, Passed, Terms, Upload};
+use serde::Deserialize;
+
+use crate::api::forward::{Fate, Outgoing, Passed, Remote, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::http::{Content, Method, Reply};
@@ -39,8 +41,6 @@ pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<Fail
 /// Why a batch is not known to be written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Undelivered {
-    /// There is no leader. A retry is safe.
-    NoLeader,
     /// Not written. A retry is safe.
     Refused(String),
     /// It may have been written.
@@ -48,6 +48,9 @@ pub(super) enum Undelivered {
     /// Rejected permanently, or the node has stopped. Holds the HTTP status and the reason.
     Lost(u16, String),
 }
+
+/// The failed statements of a batch that was written.
+type Delivered = Result<Vec<Failure>, Undelivered>;
 
 /// Writes batches.
 pub(super) struct Delivery {
@@ -65,12 +68,11 @@ impl Delivery {
         statements: Vec<Statement>,
         payload: &[u8],
         credentials: Option<&str>,
-    ) -> Result<Vec<Failure>, Undelivered> {
-        if !self.remote.node.is_leader() {
-            let forwarded = self.forward(payload, credentials);
-            if let Some(result) = forwarded {
-                return result;
-            }
+    ) -> Delivered {
+        if !self.remote.node.is_leader()
+            && let Some(result) = self.forward(payload, credentials)
+        {
+            return result;
         }
         let batch = Batch {
             statements,
@@ -79,41 +81,30 @@ impl Delivery {
             qualify_columns: false,
             instructions_max: self.instructions_max,
         };
-        match stats::timed_write(|| self.remote.node.execute(batch, payload, self.apply_timeout)) {
-            Ok(answer) => {
-                Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
-                    StatementResult::Failed(why) => Some(why),
-                    StatementResult::Written { .. } | StatementResult::Rows(_) => None,
-                })))
+        let node = &self.remote.node;
+        let answer = stats::timed_write(|| node.execute(batch, payload, self.apply_timeout));
+        let answer = answer.map_err(|error| match error {
+            ProposeError::OutcomeUnknown(why) => {
+                stats::add(Stat::QueuedLeadershipLost, u64::from(!node.is_leader()));
+                Undelivered::Unknown(why)
             }
-            Err(ProposeError::OutcomeUnknown(why)) => {
-                stats::add(Stat::QueuedLeadershipLost, u64::from(!self.remote.node.is_leader()));
-                Err(Undelivered::Unknown(why))
+            ProposeError::Stopped => Undelivered::Lost(503, "node has stopped".to_owned()),
+            ProposeError::NotLeader => no_leader(Stat::QueuedNotLeader),
+            ProposeError::Refused(why) if Short::named_in(&why) == Some(Short::Never) => {
+                Undelivered::Lost(413, why)
             }
-            Err(ProposeError::Stopped) => {
-                Err(Undelivered::Lost(503, "node has stopped".to_owned()))
-            }
-            Err(ProposeError::NotLeader) => {
-                stats::add(Stat::QueuedNotLeader, 1);
-                Err(Undelivered::NoLeader)
-            }
-            Err(ProposeError::Refused(why)) if Short::named_in(&why) == Some(Short::Never) => {
-                Err(Undelivered::Lost(413, why))
-            }
-            Err(
-                ProposeError::Refused(why)
-                | ProposeError::NoRoom(why)
-                | ProposeError::NotReady(why),
-            ) => Err(Undelivered::Refused(why)),
-        }
+            ProposeError::Refused(why)
+            | ProposeError::NoRoom(why)
+            | ProposeError::NotReady(why) => Undelivered::Refused(why),
+        })?;
+        Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
+            StatementResult::Failed(why) => Some(why),
+            StatementResult::Written { .. } | StatementResult::Rows(_) => None,
+        })))
     }
 
     /// Forwards the batch to the leader. Returns `None` if this node is the leader.
-    fn forward(
-        &self,
-        payload: &[u8],
-        credentials: Option<&str>,
-    ) -> Option<Result<Vec<Failure>, Undelivered>> {
+    fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<Delivered> {
         let credentials = credentials.map(|text| ("Authorization".to_owned(), text.to_owned()));
         let headers: Vec<(String, String)> = credentials.into_iter().collect();
         let outgoing = Outgoing {
@@ -127,10 +118,7 @@ impl Delivery {
         let find = || self.remote.find();
         Some(match self.remote.forwarder.pass_on(outgoing, upload, &terms, &find) {
             Passed::Here => return None,
-            Passed::NoLeader => {
-                stats::add(Stat::QueuedNoLeader, 1);
-                Err(Undelivered::NoLeader)
-            }
+            Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
             Passed::Answer(reply) => judge(reply),
             Passed::Failed { fate: Fate::Unknown, why } => Err(Undelivered::Unknown(why)),
             Passed::Failed { fate: Fate::Unsent | Fate::Undone | Fate::CutByClient, why } => {
@@ -140,15 +128,20 @@ impl Delivery {
     }
 }
 
+fn no_leader(stat: Stat) -> Undelivered {
+    stats::add(stat, 1);
+    Undelivered::Refused("no leader".to_owned())
+}
+
 /// Derives the batch's outcome from the leader's response.
-fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
+fn judge(reply: Reply) -> Delivered {
     // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {
         Content::Bytes(bytes) => bytes,
         // A response with many results arrives as a stream.
         Content::Stream { source, .. } if reply.status == 200 && !is_unknown => {
-            return read(source);
+            return failures_in(source);
         }
         Content::Stream { .. } | Content::Pushed(_) | Content::Empty => Vec::new(),
     };
@@ -158,7 +151,7 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
     }
     match reply.status {
         200 if body.starts_with(FAILED) => Err(Undelivered::Refused(text())),
-        200 => read(body.as_slice()),
+        200 => failures_in(body.as_slice()),
         // The leader is throttling password guesses from this address. The batch may be fine.
         429 => Err(Undelivered::Refused(text())),
         401 => Err(Undelivered::Lost(401, "remote Execute not authorized".to_owned())),
@@ -167,10 +160,19 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
     }
 }
 
-fn read(answer: impl Read) -> Result<Vec<Failure>, Undelivered> {
-    answer::read(answer).map_err(|error| {
-        Undelivered::Unknown(format!("the leader's answer cannot be read: {error}"))
-    })
+/// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
+fn failures_in(answer: impl Read) -> Delivered {
+    let unread = |why| Undelivered::Unknown(format!("the leader's answer cannot be read: {why}"));
+    let answer: Said = serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
+    Ok(failures(answer.results.into_iter().map(|result| result.error)))
+}
+
+/// A response, or one result in it.
+#[derive(Deserialize)]
+struct Said {
+    error: Option<String>,
+    #[serde(default)]
+    results: Vec<Self>,
 }
 
 #[cfg(test)]
@@ -199,5 +201,17 @@ mod tests {
         assert!(matches!(judge(reply(429, "guesses")), Err(Undelivered::Refused(_))));
         assert!(matches!(judge(reply(413, "too large")), Err(Undelivered::Lost(413, _))));
         assert!(matches!(judge(reply(503, "stopping")), Err(Undelivered::Refused(_))));
+    }
+
+    #[test]
+    fn errors_are_found_amid_results() {
+        let answer = r#"{"results":[{"rows_affected":1},{"columns":["error"],"values":[["x"]]},
+            {"error":"no such table: \"a\""},{},{"error":"full"}],"time":0.5}"#;
+        let found = failures_in(answer.as_bytes()).unwrap();
+        let found: Vec<_> = found.iter().map(|found| (found.statement, &*found.why)).collect();
+        assert_eq!(found, [(2, "no such table: \"a\""), (4, "full")]);
+        for cut in ["", "{\"results\":[{}", "502 bad gateway"] {
+            assert!(failures_in(cut.as_bytes()).is_err(), "{cut:?}");
+        }
     }
 }

@@ -14,7 +14,6 @@
 //!
 //! The request's thread parses the statements. The batch payload is the requests' JSON, joined.
 
-mod answer;
 mod deliver;
 mod enqueue;
 mod pending;
@@ -30,12 +29,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use self::deliver::{Delivery, Failure, Undelivered};
 use self::pending::{Item, Pending, Unwritten};
 use super::Limits;
-use super::forward::remote::Remote;
+use super::forward::Remote;
 use super::guards::limits::instructions;
 use crate::command::{Statement, parse_statements};
 use crate::os;
 use crate::stats::{self, Stat};
 
+pub(super) use enqueue::enqueue;
 #[cfg(any(test, fuzzing))]
 pub(super) use pending::inside;
 /// Delay before retrying a batch.
@@ -117,32 +117,27 @@ pub(super) fn start(
     let instructions_max = limits.write_time_max.map_or(0, instructions);
     let is_transaction = settings.transaction;
     let delivery = Delivery { remote, apply_timeout, is_transaction, instructions_max };
-    let signs_of_writer = Arc::clone(&signs);
-    let writer = Writer { delivery, settings, limits, messages: receiver, signs: signs_of_writer };
+    let writer = Writer { delivery, settings, limits, messages: receiver, signs: signs.clone() };
     let thread = os::spawn("queue", move || writer.run())?;
     // Start above all sequence numbers of earlier runs, unless the clock went backwards.
     let first = u64::try_from(os::wall_clock().as_nanos()).unwrap_or(0) + 1;
-    let queue = Queue {
-        messages: sender.clone(),
-        settings,
-        sequence: AtomicU64::new(first),
-        signs: Arc::clone(&signs),
-    };
+    let sequence = AtomicU64::new(first);
+    let queue = Queue { messages: sender.clone(), settings, sequence, signs: signs.clone() };
     Ok((queue, QueueThread { messages: sender, signs, thread }))
 }
 
 impl QueueThread {
-    /// Queues the batches that [`Self::hand_on`] has returned. No client may be served before.
+    /// Queues the batches that [`Self::end`] has returned. No client may be served before.
     pub(crate) fn inherit(&self, batches: Vec<Waiting>) {
         self.messages.send(Message::Inherited(batches)).ok();
     }
 
-    /// Like [`Self::stop`], but returns the batches that cannot be written now.
-    pub(crate) fn hand_on(self) -> Vec<Waiting> {
+    /// Like [`Self::stop`]. Before a restart, returns the batches that cannot be written now.
+    pub(crate) fn end(self, restarts: bool) -> Vec<Waiting> {
         let signs = Arc::clone(&self.signs);
-        let batches = signs.handed_on.get_or_init(Mutex::default);
+        let batches = restarts.then(|| signs.handed_on.get_or_init(Mutex::default));
         self.stop();
-        std::mem::take(&mut os::lock(batches))
+        batches.map(|batches| std::mem::take(&mut *os::lock(batches))).unwrap_or_default()
     }
 
     /// Flushes the queue and stops the thread. Later requests are rejected.
@@ -183,16 +178,6 @@ struct Writer {
     signs: Arc<Signs>,
 }
 
-/// Why a batch was closed.
-enum End {
-    /// The batch is full or timed out.
-    Ready,
-    /// This request cannot join the batch and starts the next one.
-    Other(Item),
-    /// The queue is stopping.
-    Last,
-}
-
 impl Writer {
     fn run(self) {
         let mut next = self.receive();
@@ -200,15 +185,11 @@ impl Writer {
             let mut pending =
                 Pending { credentials: first.credentials.clone(), ..Pending::default() };
             pending.add(first);
-            let end = self.collect(&mut pending);
-            let number = count(&pending.statements);
+            let (other, is_last) = self.collect(&mut pending);
+            let number = pending.statements.len() as u64;
             self.flush(pending);
             self.signs.unwritten.fetch_sub(number, Ordering::Relaxed);
-            next = match end {
-                End::Ready => self.receive(),
-                End::Other(item) => Some(item),
-                End::Last => None,
-            };
+            next = if is_last { None } else { other.or_else(|| self.receive()) };
         }
     }
 
@@ -225,11 +206,11 @@ impl Writer {
 
     fn write_inherited(&self, batches: Vec<Waiting>) {
         let read = |batch: &Waiting| parse_statements(batch.payload.as_bytes()).map(|(all, _)| all);
-        let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| count(&all));
+        let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| all.len() as u64);
         self.signs.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
         for batch in batches {
             let Ok(statements) = read(&batch) else { continue };
-            let (number, credentials) = (count(&statements), batch.credentials.as_deref());
+            let (number, credentials) = (statements.len() as u64, batch.credentials.as_deref());
             if let Err(unwritten) = self.write(statements, batch.payload.as_bytes(), credentials) {
                 log::error!("{number} queued statements: {}", unwritten.why());
             }
@@ -237,24 +218,25 @@ impl Writer {
         }
     }
 
-    /// Adds requests until the batch is full, times out, or cannot take the next one.
-    fn collect(&self, pending: &mut Pending) -> End {
+    /// Adds requests until the batch is full, times out, or cannot take the next one. Returns that
+    /// one, and whether the queue is stopping.
+    fn collect(&self, pending: &mut Pending) -> (Option<Item>, bool) {
         let deadline = Instant::now() + self.settings.timeout;
         while !pending.is_alone && pending.statements.len() < self.settings.batch_size {
             match self.messages.recv_deadline(deadline) {
                 Ok(Message::Write(item)) if !pending.takes(&item, &self.limits) => {
-                    return End::Other(item);
+                    return (Some(item), false);
                 }
                 Ok(Message::Write(item)) => pending.add(item),
                 Ok(Message::Inherited(batches)) => self.write_inherited(batches),
-                Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return End::Last,
+                Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return (None, true),
                 Err(RecvTimeoutError::Timeout) => {
                     stats::add(Stat::QueueTimeouts, 1);
-                    return End::Ready;
+                    break;
                 }
             }
         }
-        End::Ready
+        (None, false)
     }
 
     fn flush(&self, mut pending: Pending) {
@@ -266,7 +248,7 @@ impl Writer {
         }
         pending.payload.push(b']');
         let statements = std::mem::take(&mut pending.statements);
-        let number = count(&statements);
+        let number = statements.len() as u64;
         let result = self.write(statements, &pending.payload, pending.credentials.as_deref());
         match &result {
             // Nothing was written, and one request must not cost the others their writes.
@@ -304,9 +286,8 @@ impl Writer {
             let why = match self.delivery.write(statements, payload, credentials) {
                 Ok(failures) => {
                     let age = u64::try_from(self.signs.started.elapsed().as_millis());
-                    self.signs
-                        .last_written
-                        .store(age.unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
+                    let age = age.unwrap_or(u64::MAX).max(1);
+                    self.signs.last_written.store(age, Ordering::Relaxed);
                     return Ok(failures);
                 }
                 Err(Undelivered::Unknown(why)) => {
@@ -317,7 +298,6 @@ impl Writer {
                 Err(Undelivered::Lost(status, why)) => {
                     return Err(Unwritten::Lost(status, format!("lost: {why}")));
                 }
-                Err(Undelivered::NoLeader) => "no leader".to_owned(),
                 Err(Undelivered::Refused(why)) => why,
             };
             stats::add(Stat::QueuedFailed, 1);
@@ -331,8 +311,4 @@ impl Writer {
             (statements, _) = parse_statements(payload).expect("joined from arrays that were read");
         }
     }
-}
-
-fn count(statements: &[Statement]) -> u64 {
-    u64::try_from(statements.len()).unwrap_or(u64::MAX)
 }

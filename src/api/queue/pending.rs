@@ -153,8 +153,11 @@ impl Pending {
     pub(super) fn one_by_one(self, mut flush: impl FnMut(Self)) {
         let mut waiters = self.waiters.into_iter();
         for (place, is_awaited) in self.requests {
+            // A request without statements only waits for those before it.
+            let is_empty = place.is_empty();
             let mut payload = [b"[", &self.payload[place], b"]"].concat();
-            let (statements, _) = parse_statements(&payload).expect("it was read before");
+            let read = || parse_statements(&payload).expect("it was read before").0;
+            let statements = if is_empty { Vec::new() } else { read() };
             payload.pop();
             let waiter = is_awaited.then(|| waiters.next()).flatten();
             let waiter = waiter.map(|waiter| Waiter { statements: 0..statements.len(), ..waiter });
@@ -283,5 +286,16 @@ mod tests {
         assert_eq!(pending.payload, b"[\"a\"\r,[\"b\", [1]], \"c\" ]");
         assert_eq!(parse_statements(&pending.payload).unwrap().0, pending.statements);
         assert_eq!(pending.requests.len(), 3);
+    }
+
+    #[test]
+    fn a_request_that_only_waits_survives_the_split_of_its_batch() {
+        let write = parse_json(b"[\"a\"]"[..].into(), &Limits::default()).ok().unwrap();
+        let (mut pending, mut counts) = (Pending::default(), Vec::new());
+        for submission in [write, Submission::without_body(Vec::new(), crate::memory::work())] {
+            pending.add(Item { submission, credentials: None, is_alone: false, waiter: None });
+        }
+        pending.one_by_one(|alone| counts.push(alone.statements.len()));
+        assert_eq!(counts, [1, 0]);
     }
 }

@@ -8,15 +8,15 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Instant;
 
-use crate::api::body::Submission;
+use crate::api::body::{self, Submission};
+use crate::api::call::{Call, Routed};
 use crate::api::encode::json::{indent, push_array, push_double, push_string};
 use crate::api::encode::reply;
 use crate::api::guards::memory::{READ_BYTES, refusal};
 use crate::api::params::{Flag, Params};
-use crate::api::{Api, body};
 use crate::command::Statement;
 use crate::db::lexer::{Kind, Token, Tokens};
-use crate::http::{Method, Reply, Request};
+use crate::http::Method;
 use crate::node::ReadError;
 use crate::os;
 
@@ -28,44 +28,32 @@ const JULIAN_DAY_1970: f64 = 2_440_587.5;
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
 /// Returns the rewritten form of each statement, or its syntax error.
-pub(in crate::api) fn sql(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+pub(in crate::api) fn sql(call: &mut Call<'_, '_>) -> Routed {
     let started = Instant::now();
-    let Submission { statements, held: _held, .. } = if request.method == Method::Get {
-        let Some(sql) = &params.sql else { return reply::text(400, "query not specified") };
-        Submission::without_body(vec![Statement::plain(sql.clone())], &api.memory)
+    let Submission { statements, held: _held, .. } = if call.request.method == Method::Get {
+        call.params.sql.as_ref().ok_or_else(|| reply::text(400, "query not specified"))?;
+        call.sql_in_query()
     } else {
-        let body = match api.body(request, params) {
-            Ok(body) => body,
-            Err(refusal) => return refusal,
-        };
-        match api.parse(request, params, body, body::Form::Json) {
-            Ok(submission) => submission,
-            Err(refusal) => return refusal,
-        }
+        let body = call.body()?;
+        call.parse(body, body::Form::Json)?
     };
-    let mut job = match api.job(READ_BYTES, request, params) {
-        Ok(job) => job,
-        Err(refusal) => return refusal,
-    };
-    let errors: Result<Vec<_>, ReadError> = job
-        .run(|| statements.iter().map(|statement| api.node.syntax_error(&statement.sql)).collect());
-    if let Some(short) = job.shortage() {
-        return refusal(short);
-    }
-    let errors = match errors {
-        Ok(errors) => errors,
-        Err(error) => return api.fail(error.into(), request, params),
-    };
-    let mut out = b"{\"results\":".to_vec();
-    push_array(&mut out, statements.iter().zip(&errors), |out, (statement, error)| {
-        push_analysis(out, statement, error.as_deref(), params);
+    let mut job = call.job(READ_BYTES)?;
+    let errors: Result<Vec<_>, ReadError> = job.run(|| {
+        statements.iter().map(|statement| call.node.syntax_error(&statement.sql)).collect()
     });
-    if params.has(Flag::Timings) {
+    if let Some(short) = job.shortage() {
+        return Ok(refusal(short));
+    }
+    let mut out = b"{\"results\":".to_vec();
+    push_array(&mut out, statements.iter().zip(&errors?), |out, (statement, error)| {
+        push_analysis(out, statement, error.as_deref(), call.params);
+    });
+    if call.has(Flag::Timings) {
         out.extend(b",\"time\":");
         push_double(&mut out, started.elapsed().as_secs_f64());
     }
     out.push(b'}');
-    reply::bytes(if params.has(Flag::Pretty) { indent(&out) } else { out })
+    Ok(reply::bytes(if call.has(Flag::Pretty) { indent(&out) } else { out }))
 }
 
 fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, params: &Params) {
@@ -75,12 +63,11 @@ fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, 
         out.extend(b",\"error\":");
         push_string(out, error);
     } else {
-        let mut random = || RandomState::new().build_hasher().finish();
         let mut rewriter = Rewriter {
             replaces_random: !params.has(Flag::KeepRandom),
             replaces_time: !params.has(Flag::KeepTime),
             julian_day: os::wall_clock().as_secs_f64() / SECONDS_PER_DAY + JULIAN_DAY_1970,
-            random: &mut random,
+            random: &mut || RandomState::new().build_hasher().finish(),
         };
         out.extend(b",\"rewritten\":");
         push_string(out, &rewriter.rewrite(&statement.sql));
@@ -101,7 +88,7 @@ struct Rewriter<'r> {
 }
 
 /// An open parenthesis, with the word before it and the current argument's index.
-struct Call {
+struct Bracket {
     name: String,
     argument: usize,
     is_ordering: bool,
@@ -113,8 +100,8 @@ impl Rewriter<'_> {
         let solid: Vec<usize> =
             (0..all.len()).filter(|place| all[*place].kind != Kind::Blank).collect();
         let at = |n: usize| solid.get(n).map(|place| all[*place]);
-        let mut edits: Vec<(usize, usize, String)> = Vec::new();
-        let mut calls = vec![Call { name: String::new(), argument: 0, is_ordering: false }];
+        let (mut out, mut copied) = (String::new(), 0);
+        let mut brackets = vec![Bracket { name: String::new(), argument: 0, is_ordering: false }];
         let mut defines = false;
         let mut n = 0;
         while let Some(token) = at(n) {
@@ -122,19 +109,21 @@ impl Rewriter<'_> {
             if before.is_none_or(|before| before.is_sign(";")) {
                 defines = token.is_word("create");
             }
-            let call = calls.last_mut().expect("the outermost is never closed");
+            let bracket = brackets.last_mut().expect("the outermost is never closed");
             let ahead = [at(n + 1), at(n + 2), at(n + 3)];
-            if let Some((width, text)) = self.replacement(token, before, ahead, call)
+            if let Some((width, text)) = self.replacement(token, before, ahead, bracket)
                 && !defines
             {
-                edits.push((solid[n], solid[n + width - 1], text));
+                out.extend(all[copied..solid[n]].iter().map(|token| token.text).chain([&*text]));
+                copied = solid[n + width - 1] + 1;
                 n += width;
                 continue;
             }
-            track(&mut calls, token, before);
+            track(&mut brackets, token, before);
             n += 1;
         }
-        splice(&all, &edits)
+        out.extend(all[copied..].iter().map(|token| token.text));
+        out
     }
 
     /// Returns the number of tokens to replace and their replacement.
@@ -143,12 +132,12 @@ impl Rewriter<'_> {
         token: Token<'_>,
         before: Option<Token<'_>>,
         ahead: [Option<Token<'_>>; 3],
-        call: &Call,
+        bracket: &Bracket,
     ) -> Option<(usize, String)> {
         let is = |token: Option<Token<'_>>, sign| token.is_some_and(|t| t.is_sign(sign));
         if self.replaces_random && is(ahead[0], "(") {
-            if token.is_word("random") && is(ahead[1], ")") && !call.is_ordering {
-                return Some((3, self.random_integer()));
+            if token.is_word("random") && is(ahead[1], ")") && !bracket.is_ordering {
+                return Some((3, (self.random)().cast_signed().to_string()));
             }
             if token.is_word("randomblob") && is(ahead[2], ")") {
                 let length = ahead[1]?.text.parse().ok().filter(|n| *n <= BLOB_BYTES_MAX)?;
@@ -158,12 +147,8 @@ impl Rewriter<'_> {
         let is_whole_argument =
             (is(before, "(") || is(before, ",")) && (is(ahead[0], ")") || is(ahead[0], ","));
         let is_now = token.name().is_some_and(|name| name.eq_ignore_ascii_case("now"));
-        (self.replaces_time && is_now && is_whole_argument && takes_time(call))
+        (self.replaces_time && is_now && is_whole_argument && takes_time(bracket))
             .then(|| (1, format!("{:.6}", self.julian_day)))
-    }
-
-    fn random_integer(&mut self) -> String {
-        (self.random)().cast_signed().to_string()
     }
 
     fn random_blob(&mut self, length: usize) -> String {
@@ -176,46 +161,33 @@ impl Rewriter<'_> {
     }
 }
 
-fn takes_time(call: &Call) -> bool {
-    match call.name.as_str() {
-        "date" | "time" | "datetime" | "julianday" | "unixepoch" => call.argument == 0,
-        "strftime" => call.argument == 1,
-        "timediff" => call.argument <= 1,
+fn takes_time(bracket: &Bracket) -> bool {
+    match bracket.name.as_str() {
+        "date" | "time" | "datetime" | "julianday" | "unixepoch" => bracket.argument == 0,
+        "strftime" => bracket.argument == 1,
+        "timediff" => bracket.argument <= 1,
         _ => false,
     }
 }
 
 /// Tracks parentheses, commas and ORDER BY.
-fn track(calls: &mut Vec<Call>, token: Token<'_>, before: Option<Token<'_>>) {
-    let call = calls.last_mut().expect("the outermost is never closed");
+fn track(brackets: &mut Vec<Bracket>, token: Token<'_>, before: Option<Token<'_>>) {
+    let bracket = brackets.last_mut().expect("the outermost is never closed");
     if token.is_sign("(") {
         let name = before.filter(|t| t.kind == Kind::Word).map(|t| t.text.to_ascii_lowercase());
-        let is_ordering = call.is_ordering;
-        calls.push(Call { name: name.unwrap_or_default(), argument: 0, is_ordering });
+        let is_ordering = bracket.is_ordering;
+        brackets.push(Bracket { name: name.unwrap_or_default(), argument: 0, is_ordering });
     } else if token.is_sign(")") {
-        if calls.len() > 1 {
-            calls.pop();
+        if brackets.len() > 1 {
+            brackets.pop();
         }
     } else if token.is_sign(",") {
-        call.argument += 1;
+        bracket.argument += 1;
     } else if token.is_word("by") && before.is_some_and(|before| before.is_word("order")) {
-        call.is_ordering = true;
+        bracket.is_ordering = true;
     } else if token.is_word("limit") || token.is_sign(";") {
-        call.is_ordering = false;
+        bracket.is_ordering = false;
     }
-}
-
-/// Joins the tokens, applying each `(first, last, text)` edit.
-fn splice(all: &[Token<'_>], edits: &[(usize, usize, String)]) -> String {
-    let mut out = String::new();
-    let mut next = 0;
-    for (first, last, text) in edits {
-        out.extend(all[next..*first].iter().map(|token| token.text));
-        out.push_str(text);
-        next = last + 1;
-    }
-    out.extend(all[next..].iter().map(|token| token.text));
-    out
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
+use crate::api::call::Call;
 use crate::api::encode::reply;
-use crate::api::params::{Flag, Params};
+use crate::api::params::Flag;
 use crate::command::Batch;
 use crate::db::once::{
     AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, Key, PLACES_MAX, TABLE, Unrun, is_key,
@@ -44,20 +45,17 @@ pub(super) fn is_keyed(request: &Request<'_>) -> bool {
 }
 
 /// Refuses a key that is malformed, or that the route could not honour.
-pub(in crate::api) fn refusal(
-    request: &Request<'_>,
-    params: &Params,
-    writes: bool,
-) -> Option<Reply> {
+pub(in crate::api) fn check(call: &Call<'_, '_>, writes: bool) -> Result<(), Reply> {
+    let request = &*call.request;
     let text = match is_keyed(request) {
-        true if params.has(Flag::Queue) => ELSEWHERE,
+        true if call.has(Flag::Queue) => ELSEWHERE,
         true if name(request).is_none() => {
             &format!("this request needs one {HEADER}, and {KEY_RULE}; nothing was done")
         }
         false if writes && request.header(HEADER).is_some() => ELSEWHERE,
-        _ => return None,
+        _ => return Ok(()),
     };
-    Some(reply::text(400, text))
+    Err(reply::text(400, text))
 }
 
 /// Explains the response of a leader that does not know the path.

@@ -1,3 +1,5 @@
+//! `/db/query`: chooses the format, and whether the read waits for a change.
+//!
 //! `/db/query?watch`: a read that waits until its result differs from the client's.
 //!
 //! A request waits on the node that the client called, and runs again after each change there. A
@@ -7,19 +9,19 @@
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
-use super::statements::{Call, Unread};
-use crate::api::Api;
+use super::statements::{Mode, begin_read, level, read_once};
 use crate::api::body::{Form as BodyForm, Submission};
+use crate::api::call::{Call, Routed};
 use crate::api::copies::conditions::is_known;
-use crate::api::encode::reply::SQL_FAILED;
-use crate::api::encode::sink::Sink;
+use crate::api::encode::reply::{self, SQL_FAILED};
+use crate::api::encode::results::{Endpoint, Form, Sink};
 use crate::api::encode::tag::Tag;
-use crate::api::encode::{behind, reply};
+use crate::api::encode::text::Text;
+use crate::api::guards::limits::Places;
 use crate::api::guards::memory::{FORWARD_BYTES, refusal};
-use crate::api::params::{Origin, Params};
-use crate::command::Statement;
-use crate::db::scan::disallowed_pragma;
-use crate::http::{Content, Method, Reply, Request};
+use crate::api::params::{Flag, Origin};
+use crate::auth::{Needed, Permission};
+use crate::http::{Method, Reply};
 use crate::node::{Level, ReadError};
 use crate::{memory, os};
 
@@ -45,156 +47,124 @@ const TOO_MANY: &str =
 
 const BEHIND: &str = "a long write keeps the leader from applying the newest change: try again";
 
+/// Of three connections, two may wait. The third is for the writes that they wait for. The usual
+/// 320 connections of a small box then allow 213 waiters.
+const WAITERS_OF_CONNECTIONS: (usize, usize) = (2, 3);
+
+/// The limit until that of the listener is known.
+pub(in crate::api) const WAITERS_DEFAULT: usize = 200;
+
+/// A waiter rests this many times as long as all would need for a query like its own. So a flood of
+/// writes costs a tenth of one core at most.
+const REST_PER_WORK: u32 = 10;
+
+/// The least rest. It covers the work on a request that is not measured.
+const REST_MIN: Duration = Duration::from_millis(10);
+
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
-pub(super) fn watch(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
-    call: Call,
-    wait: Duration,
-) -> Reply {
-    let submission = match watched(api, request, params, call) {
-        Ok(submission) => submission,
-        Err(refusal) => return refusal,
-    };
+fn watch(call: &mut Call<'_, '_>, mode: Mode, wait: Duration) -> Routed {
+    let submission = watched(call, mode)?;
+    let is_forwarded = call.params.origin == Origin::Node;
     // A follower may have applied a change before its leader has. It asks only once for each.
-    if params.origin == Origin::Node && api.node.wait_applied(params.timeout / 2).is_err() {
-        return reply::busy(BEHIND);
+    if is_forwarded && call.node.wait_applied(call.params.timeout() / 2).is_err() {
+        return Ok(reply::busy(BEHIND));
     }
-    let look = |request: &mut Request<'_>| look(api, request, params, &submission, call);
-    if request.header("If-None-Match").is_none() {
-        return look(request);
+    if call.request.header("If-None-Match").is_none() {
+        return look(call, &submission, mode);
     }
-    let is_forwarded = params.origin == Origin::Node;
-    let Some(waiter) = api.waiters.enter() else {
-        return if is_forwarded { look(request) } else { reply::busy(TOO_MANY) };
+    let Some(_place) = call.api.waiters.enter() else {
+        return if is_forwarded {
+            look(call, &submission, mode)
+        } else {
+            Ok(reply::busy(TOO_MANY))
+        };
     };
     // A follower waits for the leader's response until `timeout`.
-    let wait = if is_forwarded { wait.min(params.timeout / 2) } else { wait };
+    let wait = if is_forwarded { wait.min(call.params.timeout() / 2) } else { wait };
     let (deadline, mut is_first) = (os::now() + wait.min(WAIT_MAX), true);
     loop {
-        let (seen, worked) = (api.node.standing(), os::thread_time());
-        let reply = look(request);
+        let (seen, worked) = (call.node.standing(), os::thread_time());
+        let reply = look(call, &submission, mode)?;
         let is_unchanged = reply.status == UNCHANGED;
         // A client that is outdated on arrival will ask again at once, so it rests too.
         let is_outdated = reply.status == 200 && is_first && !is_forwarded;
         let is_over = !is_unchanged || is_forwarded || os::now() >= deadline;
         if is_unchanged || is_outdated {
             let work = os::thread_time().saturating_sub(worked);
-            rest(api, request, deadline.min(os::now() + waiter.rest_after(work)));
+            rest(call, deadline.min(os::now() + rest_after(work, &call.api.waiters)));
         }
         if is_over {
-            return reply;
+            return Ok(reply);
         }
         drop(reply);
         is_first = false;
         loop {
             let left = deadline.saturating_duration_since(os::now());
-            match api.node.await_change(seen, left.min(CHECK_EVERY)) {
-                Err(error) => return api.fail(error.into(), request, params),
-                Ok(_) if request.client.is_gone() => {
-                    return api.fail(ReadError::ClientGone.into(), request, params);
-                }
-                Ok(has_changed) if has_changed || left.is_zero() => break,
-                Ok(_) => {}
+            let has_changed = call.node.await_change(seen, left.min(CHECK_EVERY))?;
+            if call.request.client.is_gone() {
+                return Err(ReadError::ClientGone.into());
+            } else if has_changed || left.is_zero() {
+                break;
             }
         }
         // The user may have lost the permission meanwhile.
-        if let Some(refusal) = api.refusal_of_query(request) {
-            return refusal;
-        }
+        call.api.authorize(call.request, Needed::All(&[Permission::Query]))?;
     }
 }
 
 /// Reads and checks the statements.
-fn watched(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
-    call: Call,
-) -> Result<Submission, Reply> {
-    let submission = if request.method == Method::Get {
-        let statements = params.sql.clone().map(Statement::plain).into_iter().collect();
-        Submission::without_body(statements, &api.memory)
+fn watched(call: &mut Call<'_, '_>, mode: Mode) -> Result<Submission, Reply> {
+    let submission = if call.request.method == Method::Get {
+        call.sql_in_query()
     } else {
-        let body = api.body(request, params)?;
+        let body = call.body()?;
         if body.bytes.len() > BODY_BYTES_MAX {
-            let kib = BODY_BYTES_MAX >> 10;
-            return Err(reply::text(
-                413,
-                &format!("watch takes up to {kib} KiB of SQL: use a view"),
-            ));
+            let text = format!("watch takes up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
+            return Err(reply::text(413, &text));
         }
-        api.parse(request, params, body, BodyForm::JsonOrText)?
+        call.parse(body, BodyForm::JsonOrText)?
     };
     if submission.statements.is_empty() {
         return Err(reply::text(400, "watch needs a statement, in q or in the body"));
     }
-    if submission.statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
-        return Err(api.disallowed(call.form));
-    }
+    call.check_pragmas(&submission.statements, mode.form)?;
     Ok(submission)
 }
 
 /// Sleeps through all changes, unless the client leaves or the node stops.
-fn rest(api: &Api, request: &Request<'_>, until: Instant) {
-    while os::now() < until && !request.client.is_gone() && !api.node.has_ended_watches() {
+fn rest(call: &Call<'_, '_>, until: Instant) {
+    while os::now() < until && !call.request.client.is_gone() && !call.node.changes().is_ended() {
         std::thread::sleep(until.saturating_duration_since(os::now()).min(CHECK_EVERY));
     }
 }
 
 /// Runs the statements once, here or on the leader.
-fn look(
-    api: &Api,
-    request: &mut Request<'_>,
-    params: &Params,
-    submission: &Submission,
-    call: Call,
-) -> Reply {
-    let call = Call { started: Instant::now(), ..call };
-    let begun = if call.level == Level::None || api.node.is_leader() {
-        api.begin_read(request, params, submission.statements.clone(), call)
-    } else {
-        Err(Unread::NotLeader)
-    };
-    let (answering, mut job, unapplied) = match begun {
-        Ok(begun) => begun,
-        Err(Unread::Refused(refusal)) => return refusal,
-        Err(Unread::NotLeader) => {
-            return match api.job(FORWARD_BYTES, request, params) {
-                Ok(job) => {
-                    let reply =
-                        api.retry_elsewhere(request, params, &submission.payload, call.form);
-                    reply::holding(reply, job)
-                }
-                Err(refusal) => refusal,
-            };
-        }
+fn look(call: &mut Call<'_, '_>, submission: &Submission, mode: Mode) -> Routed {
+    let mode = Mode { started: Instant::now(), ..mode };
+    let is_here = mode.level == Level::None || call.node.is_leader();
+    let begun = if is_here { begin_read(call, submission.statements.clone(), mode)? } else { None };
+    let Some((answering, mut job, unapplied)) = begun else {
+        let job = call.job(FORWARD_BYTES)?;
+        return Ok(reply::holding(call.retry_elsewhere(&submission.payload, mode.form), job));
     };
     let (mut whole, mut tag) = (Whole::default(), Tag::default());
-    let ran = job.run(|| answering.run_tagged(&mut whole, Some(&mut tag), drop));
+    let ran = job.run(|| answering.run(&mut whole, Some(&mut tag), drop));
     let Whole { mut bytes, status, refused } = whole;
-    match (refused, ran) {
-        (Some(refusal), _) => return refusal,
-        (None, Err(error)) => return reply::text(status.unwrap_or(SQL_FAILED), &error.to_string()),
-        (None, Ok(rest)) => bytes.extend(rest),
-    }
+    refused.map_or(Ok(()), Err)?;
+    bytes.extend(ran.map_err(|why| reply::text(status.unwrap_or(SQL_FAILED), &why.to_string()))?);
     let (status, tag) = (status.unwrap_or(200), tag.finish());
-    let mut reply = if status == 200 && is_known(request, &tag) {
+    let mut reply = if status == 200 && is_known(call.request, &tag) {
         reply::empty(UNCHANGED)
     } else {
-        let (length, source) = (Some(bytes.len() as u64), Box::new(Cursor::new(bytes)));
-        let reply = Reply { content: Content::Stream { length, source }, ..reply::empty(status) };
-        reply::holding(call.form.labelled(reply), job)
+        let reply = reply::stream(Some(bytes.len() as u64), Box::new(Cursor::new(bytes)));
+        reply::holding(mode.form.labelled(Reply { status, ..reply }), job)
     };
     if status == 200 {
-        reply.headers.push(("ETag", tag.into()));
-        reply.headers.push(("Cache-Control", "no-store".into()));
-        let ago = api.node.replaced_ago().map(|ago| ago.as_millis().to_string());
+        reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
+        let ago = call.node.replaced_ago().map(|ago| ago.as_millis().to_string());
         reply.headers.extend(ago.map(|ago| (REPLACED, ago.into())));
     }
-    behind::note(&mut reply, unapplied);
-    api.served(reply)
+    Ok(call.served(reply::lacking(reply, unapplied)))
 }
 
 /// A response in memory, charged to the thread's job.
@@ -227,5 +197,55 @@ impl Sink for Whole {
 
     fn set_status(&mut self, status: u16) {
         self.status = Some(status);
+    }
+}
+
+pub(in crate::api) fn waiters_max(connections_max: usize) -> usize {
+    let (waiters, connections) = WAITERS_OF_CONNECTIONS;
+    connections_max * waiters / connections
+}
+
+/// How long to rest after a query that took this much processor time.
+fn rest_after(work: Duration, waiters: &Places) -> Duration {
+    let waiters = u32::try_from(waiters.figures().0).unwrap_or(u32::MAX);
+    work.saturating_mul(waiters.saturating_mul(REST_PER_WORK)).max(REST_MIN)
+}
+
+/// Runs statements that only read.
+pub(in crate::api) fn query(call: &mut Call<'_, '_>) -> Routed {
+    let text = Text::named(call.params.text.as_deref());
+    let text = text.map_err(|bad| reply::text(400, &bad.to_string()))?;
+    let fails = call.has(Flag::Fail) || text.is_some() || call.params.watch.is_some();
+    let form = Form { fails, text, ..Form::new(Endpoint::Query, call.params) };
+    let mode = Mode::new(form, level(call));
+    // A follower's route ends early with the leader's response, which must be checked too.
+    let reply = call.run(|call| match call.params.watch {
+        Some(wait) => watch(call, mode, wait),
+        None => read_once(call, mode),
+    });
+    // An older leader ignores the parameters that it does not know.
+    let header = |wanted| reply.headers.iter().find(|(name, _)| *name == wanted);
+    let lacks_text = text.is_some() && header("Content-Type").is_none_or(|it| it.1 == reply::JSON);
+    let lacks_tag = call.params.watch.is_some() && header("ETag").is_none();
+    if reply.status == 200 && (lacks_text || lacks_tag) {
+        let sentence = "the leader is too old for watch and format: upgrade it, or use level=none";
+        return Ok(reply::text(501, sentence));
+    }
+    Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_box_takes_two_hundred_waiters_and_they_share_a_tenth_of_a_core() {
+        let (waiters, work) = (Places::new(WAITERS_DEFAULT), Duration::from_millis(1));
+        waiters.set_max(waiters_max(320));
+        let mut all: Vec<_> = std::iter::from_fn(|| waiters.enter()).collect();
+        assert_eq!(waiters.figures(), (213, 213));
+        assert_eq!(rest_after(work, &waiters), 10 * 213 * work);
+        all.truncate(1);
+        assert_eq!(rest_after(work, &waiters), REST_MIN);
     }
 }

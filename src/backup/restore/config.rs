@@ -1,19 +1,26 @@
 //! Parses the `-auto-restore` file: rqlite's format, plus the types `file` and `exec`.
 //!
 //! The file may be a list of targets. A moment in one of them holds for all.
+//!
+//! A command that would store a backup instead of printing one is refused.
 
 use std::path::Path;
 use std::time::Duration;
 
-use crate::backup::config::{self, FileError};
-use crate::encrypt::Keys;
+use super::{Restore, USED};
+use crate::backup::config;
+use crate::encrypt::Identities;
 use crate::fields::expand::Lookup;
-use crate::fields::{ConfigError, Fields};
-use crate::past::{Location, Moment, Shelf, Store, TimeError};
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::past::{Location, Moment, Shelf, TimeError};
+use crate::places::{Purpose, command};
 use crate::stop::Stop;
 
 /// Default idle timeout of a source.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Words that give away a command that stores: it gets these variables, or saves its input.
+const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 
 /// The restore settings.
 pub(in crate::backup) struct Plan {
@@ -33,11 +40,6 @@ pub(super) enum Wanted {
     Moment(Vec<Location>, Result<Moment, TimeError>),
 }
 
-/// Reads the file and expands variables from the process environment.
-pub(super) fn read(path: &Path, stop: &Stop) -> Result<Plan, FileError> {
-    config::read_file("auto-restore", path, |text, lookup| parse(text, lookup, stop))
-}
-
 pub(in crate::backup) fn parse(
     text: &str,
     lookup: Lookup<'_>,
@@ -48,18 +50,14 @@ pub(in crate::backup) fn parse(
     let timeline = targets.iter().find_map(|target| target.timeline.clone());
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
     moments.dedup();
+    let locations = targets.iter().map(|target| target.location.clone()).collect();
     let wanted = match &moments[..] {
         [] => {
             let open = |target: Target| Shelf::new(target.location, target.timeout, stop);
             Wanted::Copy(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
-        [moment] => {
-            let moment = match moment {
-                Asked::At(time) => Moment::read(time),
-                Asked::Before(entry) => Ok(Moment::Before(*entry)),
-            };
-            Wanted::Moment(targets.into_iter().map(|it| it.location).collect(), moment)
-        }
+        [Asked::At(time)] => Wanted::Moment(locations, Moment::read(time)),
+        [Asked::Before(entry)] => Wanted::Moment(locations, Ok(Moment::Before(*entry))),
         _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
     Ok(Plan { wanted, timeline, continues_on_failure })
@@ -86,24 +84,61 @@ impl Target {
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
         let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
-        let moment = match (fields.text("at")?, fields.count("before")?) {
-            (Some(_), Some(_)) => {
-                return Err(ConfigError::rule("at and before exclude each other"));
-            }
-            (at, before) => at.map(Asked::At).or(before.map(Asked::Before)),
-        };
+        let (at, before) = (fields.text("at")?, fields.count("before")?);
+        forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
+        let moment = at.map(Asked::At).or(before.map(Asked::Before));
         let timeline = fields.text("timeline")?;
-        if fields.take("encrypt").is_some() {
-            return Err(ConfigError::rule(
-                "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
-            ));
-        }
+        forbid(
+            fields.take("encrypt").is_some(),
+            "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
+        )?;
         fields.finish()?;
         if moment.is_some() {
-            Store::new(&location.address, Keys::default(), stop)?;
+            location.address.open(Purpose::Archive, stop)?;
         }
         Ok(Self { location, timeout, continues_on_failure, moment, timeline })
     }
+}
+
+/// The `command` of a restore file would replace the backup with nothing.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "\"command\" in sub stores a backup, so it is not run: it would overwrite the copy. Give sub a \
+     \"fetch\" command that prints the copy"
+)]
+pub(crate) struct StoringCommand;
+
+impl Restore {
+    /// Fails if a restore from `file` would run a command that stores. `backup` is the file of
+    /// `-auto-backup`. A node with data restores nothing, so it gets only a warning.
+    pub(crate) fn check_command(
+        file: &Path,
+        backup: Option<&Path>,
+        directory: &Path,
+    ) -> Result<(), StoringCommand> {
+        let storing = backup.map(commands_in).unwrap_or_default();
+        let has_sign = |word: &String| SIGNS_OF_STORING.iter().any(|sign| word.contains(sign));
+        let stores = |(words, has_fetch): &(Vec<String>, bool)| {
+            !has_fetch && (storing.iter().any(|it| it.0 == *words) || words.iter().any(has_sign))
+        };
+        if !commands_in(file).iter().any(stores) {
+            return Ok(());
+        }
+        if USED.iter().any(|name| directory.join(name).exists()) {
+            log::warn!("auto-restore will fail on an empty data directory: {StoringCommand}");
+            return Ok(());
+        }
+        Err(StoringCommand)
+    }
+}
+
+/// Each `command` of a configuration, and whether it has `fetch`. Its own parser reports errors.
+fn commands_in(file: &Path) -> Vec<(Vec<String>, bool)> {
+    let command = |mut sub: Fields| {
+        Some((command::parse("command", sub.take("command")).ok()??, sub.take("fetch").is_some()))
+    };
+    let targets = Location::read(file, &Identities::default()).unwrap_or_default();
+    targets.into_iter().filter_map(|(target, _)| command(target.address.sub)).collect()
 }
 
 #[cfg(test)]

@@ -59,10 +59,14 @@ enum Attempt {
     NoCopy(String),
 }
 
-pub(super) fn start(restore: Restore, node: Handle, stop: Stop) -> io::Result<Installing> {
-    let seen = stop.clone();
-    let work = move |sleeper: &Sleeper| run(&restore, &node, &seen, sleeper);
-    Ok(Installing { stop, worker: Worker::spawn("restore", Duration::MAX, work)? })
+impl Restore {
+    /// Starts a thread that loads the copy once this node leads, unless the cluster has data by
+    /// then.
+    pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
+        let seen = stop.clone();
+        let work = move |sleeper: &Sleeper| run(&self, &node, &seen, sleeper);
+        Ok(Installing { stop, worker: Worker::spawn("restore", Duration::MAX, work)? })
+    }
 }
 
 fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Option<String> {
@@ -88,11 +92,8 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Opti
                 sleeper.sleep(RETRY_AFTER);
             }
             Attempt::TooEarly => {
-                if node.has_leader()
-                    && !node.is_leader()
-                    && began.is_some_and(|began| began.elapsed() > PATIENCE)
-                {
-                    began = None;
+                let follows = node.has_leader() && !node.is_leader();
+                if follows && began.take_if(|began| began.elapsed() > PATIENCE).is_some() {
                     log::warn!(
                         "auto-restore waits for the leader to restore its copy; if the \
                          leader has none, start this node without -auto-restore"
@@ -106,6 +107,7 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Opti
 }
 
 fn attempt(restore: &Restore, node: &Handle) -> Attempt {
+    use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
     let is_leader = node.is_leader();
     if is_leader && node.wait_applied(WAIT_MAX).is_err() {
         return Attempt::TooEarly;
@@ -126,22 +128,14 @@ fn attempt(restore: &Restore, node: &Handle) -> Attempt {
     };
     match node.restore_from(&mut copy, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => Attempt::Done(outcome),
-        // The current leader takes over. If our entry is applied after all, the data shows it.
-        Err(LoadError::Propose(
-            ProposeError::NotLeader | ProposeError::OutcomeUnknown(_) | ProposeError::Stopped,
-        )) => Attempt::TooEarly,
-        Err(LoadError::Propose(ProposeError::Refused(why)))
-            if Short::named_in(&why) == Some(Short::Never) =>
-        {
-            Attempt::NoCopy(why)
-        }
+        Err(LoadError::Propose(error)) => match error {
+            // The current leader takes over. If our entry is applied after all, the data shows it.
+            NotLeader | OutcomeUnknown(_) | Stopped => Attempt::TooEarly,
+            Refused(why) if Short::named_in(&why) == Some(Short::Never) => Attempt::NoCopy(why),
+            Refused(why) | NoRoom(why) | NotReady(why) => Attempt::Failed(why),
+        },
         Err(
-            LoadError::Propose(
-                ProposeError::Refused(why)
-                | ProposeError::NoRoom(why)
-                | ProposeError::NotReady(why),
-            )
-            | LoadError::Failed(why)
+            LoadError::Failed(why)
             | LoadError::Upload(why)
             | LoadError::BadFile(why)
             | LoadError::NoSpace(why),
@@ -152,7 +146,7 @@ fn attempt(restore: &Restore, node: &Handle) -> Attempt {
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     // An adopted database may be the only one.
     if !restore.folder.join(ADOPTED).exists() {
-        node.note_restored();
+        node.desk().note_restored();
     }
     // Not fatal: the next start finds that the copy is not needed.
     if let Err(error) = remove(&restore.folder) {

@@ -14,25 +14,21 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `config` | the configuration file |
-//! | `error` | why a restore fails |
-//! | `storing` | refusing a command that would overwrite the copy |
+//! | `config` | the configuration file; refusing a command that would overwrite the copy |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
 
 pub(super) mod config;
-mod error;
 mod install;
-mod storing;
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use self::config::Wanted;
-use self::error::{RestoreError, as_fields};
+use crate::backup::config::{FileError, read_file};
 use crate::db::lineage::Lineage;
-use crate::node::Handle;
-use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Step, Wish};
+use crate::past::{
+    self, ArchiveError, Choice, Copies, FetchError, Location, Moment, Step, TimeError, Wish,
+};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::lock::DirectoryLock;
@@ -80,23 +76,17 @@ pub struct Restore {
 
 impl Restore {
     /// Fetches the copy if this data directory needs one. `file` is the configuration. A failure
-    /// leaves no data in the directory.
-    pub fn begin(
-        file: Option<&Path>,
-        directory: &Path,
-        stop: &Stop,
-    ) -> Result<Option<Self>, String> {
-        Self::begin_as(false, file, directory, stop).map_err(|error| error.to_string())
-    }
-
-    /// Like [`Self::begin`]. `joins` says whether the node may find a cluster that has data.
+    /// leaves no data in the directory. `joins` says whether the node may find a cluster with data.
     pub(crate) fn begin_as(
         joins: bool,
         file: Option<&Path>,
         directory: &Path,
         stop: &Stop,
     ) -> Result<Option<Self>, RestoreError> {
-        let plan = file.map(|file| config::read(file, stop)).transpose()?;
+        let read = |file| {
+            read_file("auto-restore", file, |text, lookup| config::parse(text, lookup, stop))
+        };
+        let plan = file.map(read).transpose()?;
         let restore = Self { folder: directory.join(FOLDER), failure: None };
         if plan.is_none() && !restore.folder.exists() {
             return Ok(None);
@@ -140,10 +130,7 @@ impl Restore {
     /// The `origin` of an [adopted](Self::adopt) copy that waits to be loaded.
     pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
         let path = directory.join(FOLDER).join(ADOPTED);
-        match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(|error| durable::at(&path, &error)),
-        }
+        durable::optional(&path, fs::read_to_string(&path))
     }
 
     fn fetch(
@@ -154,56 +141,40 @@ impl Restore {
     ) -> Result<Option<Self>, RestoreError> {
         let is_moment = matches!(plan.wanted, Wanted::Moment(..));
         let way = if is_moment { "--at latest" } else { "--newest-copy" };
-        let wish = Wish {
-            timeline: plan.timeline,
-            command: format!("{ADVICE} with {way}:"),
-            takes_any: false,
-        };
+        let command = format!("{ADVICE} with {way}:");
+        let wish = Wish { timeline: plan.timeline, command, takes_any: false };
         let fetched = match plan.wanted {
             Wanted::Copy(shelves) => self.fetch_copy(Copies::new(shelves, wish, stop)),
-            Wanted::Moment(locations, moment) => moment
-                .map_err(RestoreError::from)
-                .and_then(|moment| self.rebuild(&locations, wish, moment, stop)),
+            Wanted::Moment(locations, Ok(moment)) => self.rebuild(&locations, wish, moment, stop),
+            Wanted::Moment(_, Err(why)) => Err(why.into()),
         };
         let why = if let Err(RestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let needs_user = why.is_some_and(FetchError::needs_user);
         // Rival histories must not keep a member with a new disk from its cluster.
         let is_open = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
         let may_wait = joins && (is_moment && !plan.continues_on_failure || is_open);
-        match fetched {
-            Ok(()) => {
-                stats::add(Stat::DownloadsOk, 1);
-                Ok(Some(self))
-            }
-            Err(why) if may_wait => {
-                stats::add(Stat::DownloadsFailed, 1);
-                log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
-                sweep(&self.folder.join(SCRATCH))
-                    .and_then(|()| durable::create_folder(&self.folder.join(POSTPONED)))?;
-                Ok(Some(Self { failure: Some(why.to_string()), ..self }))
-            }
-            Err(why) => {
-                stats::add(Stat::DownloadsFailed, 1);
-                remove(&self.folder)?;
-                if !plan.continues_on_failure || needs_user || stop.is_set() {
-                    return Err(why);
-                }
-                log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
-                Ok(None)
-            }
+        stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
+        let Err(why) = fetched else { return Ok(Some(self)) };
+        if may_wait {
+            log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
+            durable::remove_folder(&self.folder.join(SCRATCH))?;
+            durable::create_folder(&self.folder.join(POSTPONED))?;
+            return Ok(Some(Self { failure: Some(why.to_string()), ..self }));
         }
+        remove(&self.folder)?;
+        if !plan.continues_on_failure || needs_user || stop.is_set() {
+            return Err(why);
+        }
+        log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
+        Ok(None)
     }
 
     fn fetch_copy(&self, copies: Copies) -> Result<(), RestoreError> {
         log::info!("auto-restore: fetching {}", copies.describe());
         let staged = self.folder.join(FETCHED);
-        let fetched = copies.fetch(&staged)?;
-        log::info!(
-            "auto-restore: a database of {} bytes was fetched from {}",
-            fetched.bytes,
-            fetched.place
-        );
-        Ok(self.keep(&staged, &fetched.origin)?)
+        let past::Fetched { bytes, place, origin } = copies.fetch(&staged)?;
+        log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
+        Ok(self.keep(&staged, &origin)?)
     }
 
     /// Makes a file the copy that is to be loaded.
@@ -224,35 +195,26 @@ impl Restore {
         moment: Moment,
         stop: &Stop,
     ) -> Result<(), RestoreError> {
-        locations
-            .iter()
-            .try_for_each(|location| location.identities().map(drop))
-            .map_err(FetchError::from)?;
+        for location in locations {
+            location.identities().map_err(FetchError::from)?;
+        }
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
         let is_named = wish.timeline.is_some();
         let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
         let origin = past::origin(locations, archive.timeline(), is_named, stop);
-        let (point, _) = archive.locate(moment)?;
+        let (point, _) = archive.locate_asking(moment, |_, _| false)?;
         archive.others().into_iter().for_each(&mut *warn);
-        log::info!(
-            "auto-restore: building the state after {point} from the archive{}",
-            archive.origin()
-        );
+        let place = archive.origin();
+        log::info!("auto-restore: building the state after {point} from the archive{place}");
         let scratch = self.folder.join(SCRATCH);
-        sweep(&scratch).and_then(|()| durable::create_folder(&scratch))?;
+        durable::remove_folder(&scratch).and_then(|()| durable::create_folder(&scratch))?;
         let tell = &mut |step| match step {
             Step::Skipped(why) => log::error!("{why}; an older one is tried"),
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
         let built = archive.rebuild_anywhere(point, &scratch, tell, warn)?;
         self.keep(&built, &origin)?;
-        Ok(sweep(&scratch)?)
-    }
-
-    /// Starts a thread that loads the copy once this node leads, unless the cluster has data by
-    /// then.
-    pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
-        install::start(self, node, stop)
+        Ok(durable::remove_folder(&scratch)?)
     }
 
     fn copy(&self) -> PathBuf {
@@ -263,16 +225,51 @@ impl Restore {
 /// Ends the restore by removing its folder. Renames it first, since the removal is not atomic.
 fn remove(folder: &Path) -> io::Result<()> {
     let done = folder.with_file_name(DONE);
-    sweep(&done)?;
+    durable::remove_folder(&done)?;
     if folder.exists() {
         durable::rename(folder, &done)?;
     }
-    sweep(&done)
+    durable::remove_folder(&done)
 }
 
-fn sweep(done: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(done) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(durable::at(done, &error)),
-        _ => Ok(()),
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error(transparent)]
+    Config(#[from] FileError),
+    #[error(transparent)]
+    Time(#[from] TimeError),
+    #[error("{}", as_fields(&.0.to_string()))]
+    Fetch(#[from] FetchError),
+    /// The data directory is locked, full or broken.
+    #[error(transparent)]
+    Local(#[from] io::Error),
+}
+
+impl RestoreError {
+    /// Whether a list of the backups would help the user.
+    pub(crate) const fn points_to_backups(&self) -> bool {
+        matches!(self, Self::Fetch(_))
     }
+}
+
+impl From<ArchiveError> for RestoreError {
+    fn from(error: ArchiveError) -> Self {
+        Self::Fetch(error.into())
+    }
+}
+
+/// Turns advice about the client's options into advice about the configuration.
+fn as_fields(text: &str) -> String {
+    let field = |word: &str| match word.trim_end().strip_prefix("--timeline=") {
+        Some(name) => format!("\"timeline\": \"{name}\",{}", &word[word.trim_end().len()..]),
+        None => word.to_owned(),
+    };
+    let text: String = text.split_inclusive([' ', '\n']).map(field).collect();
+    text.replace("with restore --newest-copy", "by leaving out \"at\"")
+        .replace("use restore --newest-copy", "leave out the moment")
+        .replace("with --newest-copy", "without \"at\"")
+        .replace("--before", "\"before\":")
+        .replace("--at latest", "\"at\": \"latest\"")
+        .replace("--identity", "\"identity_file\"")
+        .replace("--timeline", "\"timeline\"")
 }

@@ -5,17 +5,17 @@
 //! name, so later runs neither count nor remove it.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::source::is_dump;
-use super::tag::cluster_in;
+use super::source::{cluster_in, is_dump};
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
+use crate::db::mirror::beside;
 use crate::db::upload;
 use crate::encrypt::is_encrypted;
 
@@ -62,11 +62,6 @@ impl Reason {
             Reason::Unknown => "of-unknown-origin",
         }
     }
-
-    /// Whether the file's sidecar describes it, and so stays with it.
-    fn is_described(self, path: &Path) -> bool {
-        self != Reason::Changed && Sidecar::read(path).is_some()
-    }
 }
 
 impl Old {
@@ -74,17 +69,14 @@ impl Old {
     /// `cluster` is `None` if the server is not quorlited.
     pub(super) fn examine(path: &Path, cluster: Option<&str>, terminal: Terminal) -> Old {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
-        let reason = found.as_ref().and_then(|found| reason(path, found, cluster, terminal));
+        let reason = found.as_ref().and_then(|found| reason(path, found.len(), cluster, terminal));
         Old { path: path.to_owned(), found, reason }
     }
 
-    /// Whether the file was replaced or modified since `look`.
+    /// Whether the file was replaced or modified since `examine`.
     pub(super) fn has_changed(&self) -> bool {
-        let identity = |found: &Metadata| {
-            (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec())
-        };
         let now = fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file);
-        now.as_ref().map(identity) != self.found.as_ref().map(identity)
+        now.as_ref().map(inspect::Mark::of) != self.found.as_ref().map(inspect::Mark::of)
     }
 
     /// Hard-links the file to its new name if it must be kept, so that the target is never missing.
@@ -107,12 +99,8 @@ impl Old {
         let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
         let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
         let named = |number: u64| {
-            let mut name = self.path.as_os_str().to_owned();
-            name.push(format!(".{}-{date}", reason.word()));
-            if number > 1 {
-                name.push(format!("-{number}"));
-            }
-            PathBuf::from(name)
+            let count = if number > 1 { format!("-{number}") } else { String::new() };
+            beside(&self.path, &format!(".{}-{date}{count}", reason.word()))
         };
         let is_free = |path: &PathBuf| {
             let beside = sidecar::path_of(path);
@@ -141,7 +129,8 @@ impl Kept {
             return Err(io::Error::other(text));
         }
         name_also(&self.old, &self.path)?;
-        if self.reason.is_described(&self.old) {
+        // A sidecar stays with the file that it describes.
+        if self.reason != Reason::Changed && Sidecar::read(&self.old).is_some() {
             let (old, new) = self.sidecars();
             name_also(&old, &new).inspect_err(|_| self.take_back())?;
         }
@@ -162,16 +151,11 @@ impl Kept {
 }
 
 /// Why this file must be kept, if it must.
-fn reason(
-    path: &Path,
-    found: &Metadata,
-    cluster: Option<&str>,
-    terminal: Terminal,
-) -> Option<Reason> {
+fn reason(path: &Path, bytes: u64, cluster: Option<&str>, terminal: Terminal) -> Option<Reason> {
     let Some(sidecar) = Sidecar::read(path) else {
         return may_hold_database(path).then_some(Reason::Unknown);
     };
-    if !sidecar.fits(found.len()) || !sidecar.describes(path, terminal).unwrap_or(false) {
+    if !sidecar.fits(bytes) || !sidecar.describes(path, terminal).unwrap_or(false) {
         return may_hold_database(path).then_some(Reason::Changed);
     }
     match (sidecar.etag().and_then(cluster_in), cluster) {
@@ -183,20 +167,15 @@ fn reason(
 
 /// Whether the file starts like a database, gzip, a dump or age. True if it is unreadable.
 fn may_hold_database(path: &Path) -> bool {
-    let mut start = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start));
-    read.is_err() || upload::may_be_file(&start) || is_dump(&start) || is_encrypted(&start)
+    let Ok(start) = inspect::start_of(path, START_BYTES) else { return true };
+    upload::may_be_file(&start) || is_dump(&start) || is_encrypted(&start)
 }
 
 /// Hard-links `old` to `new`, or renames it if linking fails. Never overwrites another file.
 fn name_also(old: &Path, new: &Path) -> io::Result<()> {
     match fs::hard_link(old, new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            if is_same(old, new) {
-                Ok(())
-            } else {
-                Err(error)
-            }
+            is_same(old, new).then_some(()).ok_or(error)
         }
         Err(_) => {
             File::create_new(new)?;

@@ -67,11 +67,9 @@ impl Names {
 
     /// Removes this user's leftover at the plain name. On failure the random name still works.
     pub(super) fn clear(&self) {
-        match fs::symlink_metadata(&self.plain) {
-            Ok(found) if is_own(&found) && found.is_dir() => fs::remove_dir_all(&self.plain).ok(),
-            Ok(found) if is_own(&found) => fs::remove_file(&self.plain).ok(),
-            Ok(_) | Err(_) => None,
-        };
+        let Some(found) = fs::symlink_metadata(&self.plain).ok().filter(is_own) else { return };
+        let remove = if found.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+        remove(&self.plain).ok();
     }
 
     /// Like `clear`, but returns `WouldBlock` if another run still holds the file's lock.
@@ -129,7 +127,7 @@ pub(super) fn stranger_in(path: &Path) -> io::Result<Option<PathBuf>> {
     while let Some(part) = left.pop() {
         if part == Path::new("..") {
             // `at` contains no unresolved symlinks.
-            at = if at.as_os_str().is_empty() { PathBuf::from("..") } else { at.join("..") };
+            at.push(part);
             continue;
         }
         let next = at.join(&part);

@@ -5,20 +5,20 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _, Seek as _};
+use std::io::{self, ErrorKind, Seek as _};
 use std::path::PathBuf;
 
 use jiff::Timestamp;
 
-use super::download::{self, BUFFER_BYTES, Broken, Copied, START_BYTES};
-use super::fetch::{Request, check_room};
+use super::download::{self, BUFFER_BYTES, Broken, Copied, START_BYTES, Sink};
+use super::fetch::Request;
 use super::retention::Backups;
-use super::run::FileOrder;
 use super::source::Form;
 use super::target::Place;
 use crate::client::connection::{Answer, Opened};
 use crate::client::failure::{Failure, Status};
 use crate::db::delta::{self, Patched};
+use crate::streams;
 
 /// The old copy that a delta builds on.
 pub(super) struct Base {
@@ -52,8 +52,7 @@ impl Base {
         let unreadable = |error| NoBase::Unreadable(path.clone(), error);
         let file = File::open(&path).map_err(unreadable)?;
         let bytes = file.metadata().map_err(unreadable)?.len();
-        let mut start = Vec::new();
-        (&file).take(START_BYTES as u64).read_to_end(&mut start).map_err(unreadable)?;
+        let start = streams::start(&file, START_BYTES as u64).map_err(unreadable)?;
         if !form.may_begin_with(&start) {
             return Err(NoBase::NotPlain(path));
         }
@@ -99,8 +98,8 @@ impl Request<'_> {
         &self,
         base: &Base,
         answer: &mut Answer,
-        order: &FileOrder,
-        write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+        place: &Place,
+        write: Sink<'_>,
     ) -> Result<Copied, Broken> {
         let name = base.path.display();
         let broken = |error: io::Error| match error.kind() {
@@ -112,7 +111,7 @@ impl Request<'_> {
         let old = base.rewound().map_err(broken)?;
         let mut new = Patched::new(old, answer.reader()).map_err(broken)?;
         let bytes = new.length();
-        check_room(order, bytes).map_err(Broken::Failed)?;
+        self.check_room(place, bytes).map_err(Broken::Failed)?;
         let progress = self.terminal.progress("copying", Some(bytes));
         let (mut buffer, mut start) = (vec![0; BUFFER_BYTES], Vec::new());
         let sha256 = loop {

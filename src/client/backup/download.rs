@@ -11,8 +11,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::source::Form;
 use crate::client::connection::Answer;
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
+use crate::streams;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
@@ -24,6 +25,9 @@ const END_BYTES: usize = 16;
 
 /// Headers that announce the SHA-256 of the body (RFC 9530; `Digest` is their ancestor).
 const DIGEST_HEADERS: [&str; 3] = ["repr-digest", "content-digest", "digest"];
+
+/// Takes the next piece of a backup.
+pub(super) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>;
 
 /// The size and hash of a complete download.
 pub(super) struct Copied {
@@ -47,14 +51,15 @@ pub(super) fn copy(
     answer: &mut Answer,
     form: &Form,
     terminal: Terminal,
-    write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+    write: Sink<'_>,
 ) -> Result<Copied, Broken> {
+    let bad = |text: &str| Err(Broken::Failed(Failure::bad_file(text)));
     let announced = answer.length();
     if announced.is_none() && answer.header("transfer-encoding").is_none() {
-        let text = "the server does not say where the copy ends, so it may be incomplete";
-        return Err(Broken::Failed(bad(text.to_owned())));
+        return bad("the server does not say where the copy ends, so it may be incomplete");
     }
-    let digests = announced_digests(answer);
+    let headers = DIGEST_HEADERS.iter().filter_map(|name| answer.header(name));
+    let digests: Vec<String> = headers.flat_map(digests_in).collect();
     let progress = terminal.progress("copying", announced);
     let mut reader = answer.reader();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -69,10 +74,7 @@ pub(super) fn copy(
             start.extend_from_slice(&piece[..count.min(START_BYTES)]);
             let is_cut = count == 0 && announced.is_some_and(|announced| announced > 0);
             if !is_cut && !form.may_begin_with(&start) {
-                return Err(Broken::Failed(bad(format!(
-                    "the server did not send {}",
-                    form.noun()
-                ))));
+                return bad(&format!("the server did not send {}", form.noun()));
             }
         }
         if count == 0 {
@@ -89,51 +91,30 @@ pub(super) fn copy(
         return Err(Broken::Cut(bytes, format!("{bytes} of {announced} bytes came")));
     }
     if !form.may_end_with(&end) {
-        let text = "the copy is cut short: SQL text of a server ends with COMMIT;";
-        return Err(Broken::Failed(bad(text.to_owned())));
+        return bad("the copy is cut short: SQL text of a server ends with COMMIT;");
     }
-    let copied = Copied { bytes, sha256: hash.finalize().into(), transferred: None };
-    copied.check(form, &start, &digests).map_err(Broken::Failed)?;
-    Ok(copied)
-}
-
-impl Copied {
-    fn check(&self, form: &Form, start: &[u8], digests: &[String]) -> Result<(), Failure> {
-        if let Some(fault) = form.length_fault(start, self.bytes) {
-            return Err(bad(format!("the copy is bad: {fault}")));
-        }
-        let found = STANDARD.encode(self.sha256);
-        match digests.iter().find(|announced| **announced != found) {
-            None => Ok(()),
-            Some(announced) => Err(bad(format!(
-                "the copy is not what the server announced: its SHA-256 is {found}, not {announced}"
-            ))),
-        }
+    if let Some(fault) = form.length_fault(&start, bytes) {
+        return bad(&format!("the copy is bad: {fault}"));
     }
-}
-
-fn bad(text: String) -> Failure {
-    Failure::new(Status::BadFile, text)
+    let sha256: [u8; 32] = hash.finalize().into();
+    let found = STANDARD.encode(sha256);
+    match digests.iter().find(|announced| **announced != found) {
+        None => Ok(Copied { bytes, sha256, transferred: None }),
+        Some(announced) => bad(&format!(
+            "the copy is not what the server announced: its SHA-256 is {found}, not {announced}"
+        )),
+    }
 }
 
 /// Fills the buffer unless the end comes first.
 pub(super) fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
-    while filled < buffer.len() {
-        match reader.read(&mut buffer[filled..]) {
-            Ok(0) => break,
-            Ok(count) => filled += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
+    while filled < buffer.len()
+        && let count @ 1.. = streams::read(reader, &mut buffer[filled..])?
+    {
+        filled += count;
     }
     Ok(filled)
-}
-
-/// Returns every SHA-256 in the response headers, in base64.
-fn announced_digests(answer: &Answer) -> Vec<String> {
-    let headers = DIGEST_HEADERS.iter().filter_map(|name| answer.header(name));
-    headers.flat_map(digests_in).collect()
 }
 
 /// Extracts `sha-256=:BASE64:`, or the older `SHA-256=BASE64`, from a header.

@@ -12,11 +12,10 @@ use serde_json::{Value, json};
 
 use super::delta::Base;
 use super::download::{self, Broken, Copied};
-use super::run::FileOrder;
+use super::options::Options;
 use super::seal::Sealer;
-use super::source::Form;
-use super::tag::cluster_in;
-use super::target::Part;
+use super::source::{Form, cluster_in};
+use super::target::{Part, Place};
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
@@ -63,13 +62,9 @@ impl Head {
 pub(super) struct Request<'a> {
     pub(super) client: &'a mut Client,
     pub(super) terminal: Terminal,
+    pub(super) options: &'a Options,
     pub(super) form: &'a Form,
     pub(super) recipients: Option<&'a Recipients>,
-    /// Whether `--max-age` was given.
-    pub(super) is_bounded: bool,
-    pub(super) target: String,
-    /// The read level that sees the same data as the backup. `None` is the server's default.
-    pub(super) level: Option<&'static str>,
     /// The old copy, while the request asks for a delta.
     pub(super) base: Option<Base>,
 }
@@ -78,14 +73,13 @@ impl Request<'_> {
     /// Checks that the requested tables exist. A dump silently omits missing tables, and a streamed
     /// dump is not verified afterwards. Skipped if the server refuses the query.
     pub(super) fn check_tables(&mut self) -> Result<(), Failure> {
-        let target = match self.level {
-            Some(level) => format!("db/query?level={level}"),
-            None => "db/query".to_owned(),
-        };
+        // This read level sees the same data as the backup.
+        let target =
+            if self.options.needs_no_leader() { "db/query?level=none" } else { "db/query" };
         for name in &self.form.tables {
             let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?";
             let body = json!([[sql, name]]).to_string();
-            let answer = self.client.post(&target, body.as_bytes(), Effect::None)?;
+            let answer = self.client.post(target, body.as_bytes(), Effect::None)?;
             if answer.status != 200 {
                 return Ok(());
             }
@@ -102,19 +96,16 @@ impl Request<'_> {
         let headers: Vec<_> =
             known.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
         let answer_max = if self.form.vacuum { VACUUM_MAX } else { ANSWER_MAX };
-        let call = Call {
-            method: "GET",
-            target: &self.target,
-            headers: &headers,
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Moving(answer_max),
-        };
+        let mut target = self.form.request(self.options.from.as_ref(), self.options.max_age);
+        if self.options.incomplete {
+            target += if target.contains('?') { "&incomplete" } else { "?incomplete" };
+        }
+        let call = Call::get(&target).with(&headers).waiting(Patience::Moving(answer_max));
         let answer = match &self.base {
             None => self.client.send(call),
             Some(base) => self.client.send(Call {
                 method: "POST",
-                target: &self.target.replacen("db/backup", "db/delta", 1),
+                target: &target.replacen("db/backup", "db/delta", 1),
                 body: Body::Stream(&mut || base.checksums()),
                 ..call
             }),
@@ -124,17 +115,15 @@ impl Request<'_> {
             return self.ask(known);
         }
         let answer = answer?.successful()?;
+        let is_bounded = self.options.max_age.is_some();
         match answer.status {
-            200 | 304 if self.is_bounded && answer.header(INDEX_HEADER).is_none() => {
+            200 | 304 if is_bounded && answer.header(INDEX_HEADER).is_none() => {
                 let text = "the server has no bound on backup age (--max-age): it is no quorlited";
                 Err(Failure::refused(text))
             }
             200 => Ok(answer),
             304 if known.is_some() => Ok(answer),
-            other => {
-                let text = format!("the server answered {other} and no copy");
-                Err(Failure::new(Status::BadFile, text))
-            }
+            other => Err(Failure::bad_file(format!("the server answered {other} and no copy"))),
         }
     }
 
@@ -154,7 +143,7 @@ impl Request<'_> {
     pub(super) fn download(
         &mut self,
         part: &mut Part,
-        order: &FileOrder,
+        place: &Place,
         known: Option<&str>,
     ) -> Result<Option<(Head, Copied)>, Failure> {
         let mut attempt = 1;
@@ -164,9 +153,9 @@ impl Request<'_> {
             if answer.status == 304 {
                 return Ok(None);
             }
-            self.check_target(part, &order.place.target(taken_at))?;
+            self.check_target(part, &place.target(taken_at))?;
             let head = self.head(&answer, taken_at);
-            match self.fill(part, &mut answer, order) {
+            match self.fill(part, &mut answer, place) {
                 Ok(copied) => return Ok(Some((head, copied))),
                 Err(Broken::Cut(_, why)) if attempt < ATTEMPTS => {
                     let text = format!("the server ended the copy early ({why}); once more");
@@ -195,22 +184,18 @@ impl Request<'_> {
         part.check_target(target, self.form)
     }
 
-    fn fill(
-        &self,
-        part: &mut Part,
-        answer: &mut Answer,
-        order: &FileOrder,
-    ) -> Result<Copied, Broken> {
+    fn fill(&self, part: &mut Part, answer: &mut Answer, place: &Place) -> Result<Copied, Broken> {
         let path = part.path().to_owned();
-        let failed = |error| Failure::local(format!("cannot write {}", path.display()), &error);
+        let failed = |error| Failure::unwritable(&path, &error);
         part.sealer = None;
         let Part { file, sealer, .. } = part;
         let emptied = file.set_len(0).and_then(|()| file.rewind());
         emptied.map_err(|error| Broken::Failed(failed(error)))?;
-        let room = |bytes: u64| check_room(order, bytes);
+        let room = |bytes: u64| self.check_room(place, bytes);
         room(answer.length().unwrap_or(0)).map_err(Broken::Failed)?;
         if let Some(recipients) = self.recipients {
-            let clear = order.verify.then(|| private::make_file(answer.length().unwrap_or(0)));
+            let clear =
+                (!self.options.no_verify).then(|| private::make_file(answer.length().unwrap_or(0)));
             let clear = clear.transpose().map_err(Broken::Failed)?;
             let output = file.try_clone().map_err(|error| Broken::Failed(failed(error)))?;
             let started = Sealer::start(recipients, output, Some(&path), clear);
@@ -229,11 +214,27 @@ impl Request<'_> {
             }
         };
         let copied = match &self.base {
-            Some(base) => self.patch(base, answer, order, &mut write),
+            Some(base) => self.patch(base, answer, place, &mut write),
             None => download::copy(answer, self.form, self.terminal, &mut write),
         }?;
         sealer.as_mut().map_or(Ok(()), Sealer::end).map_err(Broken::Failed)?;
         Ok(copied)
+    }
+
+    /// Checks that `bytes` fit on the disk and leave `--min-free` free.
+    pub(super) fn check_room(&self, place: &Place, bytes: u64) -> Result<(), Failure> {
+        let folder = place.folder();
+        let what = || format!("cannot tell the free space of the disk of {}", place.shown());
+        let free = os::free_bytes(folder).map_err(|error| Failure::local(what(), &error))?;
+        if free >= bytes.saturating_add(self.free_min()) {
+            return Ok(());
+        }
+        Err(Failure::local_file(no_room(place.shown(), free, bytes, self.free_min())))
+    }
+
+    /// Bytes that must stay free on the disk.
+    pub(super) fn free_min(&self) -> u64 {
+        self.options.min_free.unwrap_or(0)
     }
 
     fn head(&self, answer: &Answer, taken_at: Timestamp) -> Head {
@@ -254,25 +255,13 @@ pub(super) fn no_such_table(name: &str) -> Failure {
 }
 
 pub(super) fn cut(why: &str) -> Failure {
-    Failure::new(Status::Unreachable, format!("the server ended the copy early: {why}"))
+    Failure::unreachable(format!("the server ended the copy early: {why}"))
 }
 
 fn now() -> Timestamp {
     let seconds = i64::try_from(os::wall_clock().as_secs()).unwrap_or(0);
     // A clock beyond the year 9999 is treated as unset.
     Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH)
-}
-
-/// Checks that `bytes` fit on the disk and leave `--min-free` free.
-pub(super) fn check_room(order: &FileOrder, bytes: u64) -> Result<(), Failure> {
-    let folder = order.place.folder();
-    let what = || format!("cannot tell the free space of the disk of {}", order.place.shown());
-    let free = os::free_bytes(folder).map_err(|error| Failure::local(what(), &error))?;
-    if free >= bytes.saturating_add(order.free_min) {
-        return Ok(());
-    }
-    let text = no_room(order.place.shown(), free, bytes, order.free_min);
-    Err(Failure::new(Status::LocalFile, text))
 }
 
 /// Describes a lack of space. `bytes` is 0 if the size of the rest of the copy is unknown.

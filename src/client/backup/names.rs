@@ -2,14 +2,15 @@
 //!
 //! Every field has a fixed width. Names of sidecars and temporary files are longer and never match.
 
-use jiff::tz::TimeZone;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use jiff::Timestamp;
 
-/// Each `%` field: letter, digits, minimum and maximum.
-const FIELDS: [(u8, usize, u32, u32); 6] = [
+/// A `%` field: letter, digits, minimum and maximum.
+type Field = (u8, usize, u32, u32);
+
+const FIELDS: [Field; 6] = [
     (b'Y', 4, 0, 9999),
     (b'm', 2, 1, 12),
     (b'd', 2, 1, 31),
@@ -27,15 +28,14 @@ pub(super) fn mentions_fields(text: &OsStr) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Literal(u8),
-    /// The letter of [`FIELDS`].
-    Field(u8),
+    Field(Field),
 }
 
 /// A pattern for backup file names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     /// The original text, used to name temporary files.
-    text: OsString,
+    pub(super) text: OsString,
     parts: Vec<Part>,
 }
 
@@ -60,10 +60,10 @@ impl Pattern {
             }
             match bytes.next() {
                 Some(b'%') => parts.push(Part::Literal(b'%')),
-                Some(&letter) if FIELDS.iter().any(|field| field.0 == letter) => {
-                    parts.push(Part::Field(letter));
+                Some(&letter) => {
+                    let field = FIELDS.into_iter().find(|field| field.0 == letter);
+                    parts.push(Part::Field(field.ok_or(BadField::Unknown(letter))?));
                 }
-                Some(&letter) => return Err(BadField::Unknown(letter)),
                 None => return Err(BadField::Unfinished),
             }
         }
@@ -74,10 +74,6 @@ impl Pattern {
     pub(super) fn literal(name: &OsStr) -> Pattern {
         let parts = name.as_bytes().iter().map(|&byte| Part::Literal(byte)).collect();
         Pattern { text: name.to_owned(), parts }
-    }
-
-    pub(super) fn text(&self) -> &OsStr {
-        &self.text
     }
 
     /// Whether the pattern contains a time field.
@@ -91,9 +87,8 @@ impl Pattern {
         for part in &self.parts {
             match *part {
                 Part::Literal(byte) => name.push(byte),
-                Part::Field(letter) => {
-                    let digits = if letter == b'Y' { 4 } else { 2 };
-                    name.extend(format!("{:0digits$}", value(letter, at)).into_bytes());
+                Part::Field((letter, ..)) => {
+                    name.extend(at.strftime(&[b'%', letter]).to_string().bytes());
                 }
             }
         }
@@ -103,37 +98,17 @@ impl Pattern {
     /// Whether `name` matches the pattern.
     pub(super) fn has(&self, name: &OsStr) -> bool {
         let mut rest = name.as_bytes();
-        for part in &self.parts {
-            let length = match *part {
-                Part::Literal(byte) => (rest.first() == Some(&byte)).then_some(1),
-                Part::Field(letter) => FIELDS
-                    .iter()
-                    .find(|field| field.0 == letter)
-                    .and_then(|field| matches(rest, field).then_some(field.1)),
-            };
-            let Some(length) = length else { return false };
-            rest = &rest[length..];
-        }
-        rest.is_empty()
-    }
-}
-
-fn matches(rest: &[u8], &(_, digits, least, greatest): &(u8, usize, u32, u32)) -> bool {
-    let Some(text) = rest.get(..digits) else { return false };
-    let is_number = text.iter().all(u8::is_ascii_digit);
-    let value = text.iter().fold(0, |value, digit| value * 10 + u32::from(digit & 15));
-    is_number && (least..=greatest).contains(&value)
-}
-
-fn value(letter: u8, at: Timestamp) -> i16 {
-    let at = TimeZone::UTC.to_datetime(at);
-    match letter {
-        b'Y' => at.year(),
-        b'm' => at.month().into(),
-        b'd' => at.day().into(),
-        b'H' => at.hour().into(),
-        b'M' => at.minute().into(),
-        _ => at.second().into(),
+        let take = |part: &Part| match *part {
+            Part::Literal(byte) => rest.split_off_first() == Some(&byte),
+            Part::Field((_, digits, least, greatest)) => {
+                rest.split_off(..digits).is_some_and(|text| {
+                    let value =
+                        text.iter().fold(0, |value, digit| value * 10 + u32::from(digit & 15));
+                    text.iter().all(u8::is_ascii_digit) && (least..=greatest).contains(&value)
+                })
+            }
+        };
+        self.parts.iter().all(take) && rest.is_empty()
     }
 }
 

@@ -4,18 +4,17 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::pipe;
-use super::run::{self, FileOrder, Order, Output, Telling};
+use super::run;
 use super::source::{Form, Format, Origin};
-use super::target::Place;
+use super::target::{Output, Place, stream_at};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::values::{BadValue, read_duration, read_size};
 use crate::encrypt::Recipients;
 
 /// Options shared by backup and dump.
-#[derive(Debug, clap::Args)]
-struct Options {
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct Options {
     /// Compress the copy with gzip
     #[arg(long)]
     compress: bool,
@@ -25,34 +24,40 @@ struct Options {
     /// The node that makes the copy: the leader, any (the node you connect to), or the node at URL.
     /// By default the request is forwarded to the leader
     #[arg(long, value_name = "leader|any|URL")]
-    from: Option<Origin>,
+    pub(super) from: Option<Origin>,
     /// With --from any or a URL: the node refuses when its copy may be staler than this
     #[arg(long, value_name = "DURATION", value_parser = read_age)]
-    max_age: Option<Duration>,
+    pub(super) max_age: Option<Duration>,
     /// Accept a copy from a node that has not yet applied the log it started with. The copy may
     /// lack acknowledged writes
     #[arg(long, conflicts_with = "keep")]
-    incomplete: bool,
+    pub(super) incomplete: bool,
     /// Do nothing if nothing changed since the newest backup, as recorded in FILE.json
     #[arg(long)]
-    if_changed: bool,
+    pub(super) if_changed: bool,
     /// With --if-changed: exit with status 10, not 0, if nothing changed
     #[arg(long, requires = "if_changed")]
-    exit_unchanged: bool,
+    pub(super) exit_unchanged: bool,
     /// With a pattern: keep the newest N backups, and always the newest verified one. Removes only
     /// unmodified files that this command wrote. Copies of other clusters are neither counted nor
     /// removed
     #[arg(long, value_name = "N", value_parser = read_count)]
-    keep: Option<usize>,
+    pub(super) keep: Option<usize>,
     /// Fail rather than leave less than this free on the file's disk: 500M, 2G
     #[arg(long, value_name = "BYTES", value_parser = read_size)]
-    min_free: Option<u64>,
+    pub(super) min_free: Option<u64>,
     /// Do not verify the contents; length, digest and first bytes are still checked
     #[arg(long)]
-    no_verify: bool,
+    pub(super) no_verify: bool,
     /// Print what was done as a JSON object
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
+    /// Whether to transfer only what the old copy lacks. `dump` has no such option.
+    #[arg(skip)]
+    pub(super) is_delta: bool,
+    /// Whether to leave out the summary line.
+    #[arg(skip)]
+    pub(super) is_silent: bool,
 }
 
 /// Help text below the options of `backup`.
@@ -136,26 +141,9 @@ pub(in crate::client) fn to_file(
 ) -> Result<(), Failure> {
     let format = if sql_of.is_some() { Format::Sql } else { Format::Binary };
     let tables = sql_of.unwrap_or_default();
-    let file = FileOrder {
-        place: Place::literal(path)?,
-        keep: None,
-        free_min: 0,
-        if_changed: false,
-        exit_unchanged: false,
-        verify: true,
-        delta: false,
-        telling: Telling::Nothing,
-    };
     let form = Form { format, vacuum: false, compress: false, tables };
-    let order = Order {
-        form,
-        from: None,
-        age_max: None,
-        may_be_incomplete: false,
-        recipients: None,
-        output: Output::File(file),
-    };
-    run::run(&order, session)
+    let options = Options { is_silent: true, ..Options::default() };
+    run::run(&options, &form, &Output::File(Place::literal(path)?), session)
 }
 
 impl Backup {
@@ -163,12 +151,6 @@ impl Backup {
         let Some(output) = self.file.as_ref().or(self.output.as_ref()) else {
             let text = "say where the copy goes: -o FILE, or -o - for standard output";
             return Err(Failure::usage(text));
-        };
-        let form = Form {
-            format: self.fmt,
-            vacuum: self.vacuum,
-            compress: self.options.compress,
-            tables: self.tables.clone(),
         };
         if self.delta && (self.fmt == Format::Sql || stream_at(output).is_some()) {
             let text = "--delta builds on an old database file: use -o FILE, and no --fmt sql";
@@ -179,51 +161,43 @@ impl Backup {
                 "--delta builds on a clear old copy, and --recipient leaves none: omit --delta";
             return Err(Failure::usage(text));
         }
-        let mut order = self.options.order(form, output)?;
-        if let Output::File(file) = &mut order.output {
-            file.delta = self.delta;
-        }
-        run::run(&order, session)
+        let (compress, tables) = (self.options.compress, self.tables.clone());
+        let form = Form { format: self.fmt, vacuum: self.vacuum, compress, tables };
+        Options { is_delta: self.delta, ..self.options.clone() }.run(&form, output, session)
     }
 }
 
 impl Dump {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let form = Form {
-            format: Format::Sql,
-            vacuum: false,
-            compress: self.options.compress,
-            tables: self.tables.clone(),
-        };
-        run::run(&self.options.order(form, &self.output)?, session)
+        let (compress, tables) = (self.options.compress, self.tables.clone());
+        let form = Form { format: Format::Sql, vacuum: false, compress, tables };
+        self.options.run(&form, &self.output, session)
     }
 }
 
 impl Options {
-    fn order(&self, form: Form, output: &Path) -> Result<Order, Failure> {
+    /// Whether the copy is to come from a node in any role.
+    pub(super) fn needs_no_leader(&self) -> bool {
+        matches!(self.from, Some(Origin::Any | Origin::Node(..)))
+    }
+
+    fn run(&self, form: &Form, output: &Path, session: &mut Session) -> Result<(), Failure> {
         if let Some(fault) = form.fault() {
             return Err(Failure::usage(fault));
         }
-        if self.max_age.is_some() && !matches!(self.from, Some(Origin::Any | Origin::Node(..))) {
+        if self.max_age.is_some() && !self.needs_no_leader() {
             let text = "--max-age goes with --from any or a URL only: the leader is never stale";
             return Err(Failure::usage(text));
         }
         let output = match stream_at(output) {
-            Some(stream) => self.stream(&form, stream)?,
+            Some(stream) => self.stream(form, stream)?,
             None => self.file(output)?,
         };
-        Ok(Order {
-            form,
-            from: self.from.clone(),
-            age_max: self.max_age,
-            may_be_incomplete: self.incomplete,
-            recipients: self.recipients()?,
-            output,
-        })
+        run::run(self, form, &output, session)
     }
 
     /// Reads the keys and tries them, so that a bad one fails before anything is written.
-    fn recipients(&self) -> Result<Option<Recipients>, Failure> {
+    pub(super) fn recipients(&self) -> Result<Option<Recipients>, Failure> {
         if self.recipients.is_empty() {
             return Ok(None);
         }
@@ -245,14 +219,9 @@ impl Options {
             (self.min_free.is_some(), "--min-free"),
             (self.json, "--json"),
         ];
-        match needing_a_file.iter().find(|(is_given, _)| *is_given) {
-            Some((_, name)) => {
-                let text =
-                    format!("{name} needs a file: -o FILE rather than standard output or a pipe");
-                Err(Failure::usage(text))
-            }
-            None => Ok(output),
-        }
+        let Some((_, name)) = needing_a_file.iter().find(|it| it.0) else { return Ok(output) };
+        let text = format!("{name} needs a file: -o FILE rather than standard output or a pipe");
+        Err(Failure::usage(text))
     }
 
     fn file(&self, path: &Path) -> Result<Output, Failure> {
@@ -261,22 +230,8 @@ impl Options {
             let text = "--keep needs a pattern, such as -o app-%Y%m%d.db: a fixed name is reused";
             return Err(Failure::usage(text));
         }
-        Ok(Output::File(FileOrder {
-            place,
-            keep: self.keep,
-            free_min: self.min_free.unwrap_or(0),
-            if_changed: self.if_changed,
-            exit_unchanged: self.exit_unchanged,
-            verify: !self.no_verify,
-            delta: false,
-            telling: if self.json { Telling::LineAndObject } else { Telling::Line },
-        }))
+        Ok(Output::File(place))
     }
-}
-
-/// Returns the output for the value of `-o`, unless it is to be a file.
-fn stream_at(path: &Path) -> Option<Output> {
-    if path == Path::new("-") { Some(Output::Stdout) } else { pipe::output_at(path) }
 }
 
 fn read_age(text: &str) -> Result<Duration, BadValue> {

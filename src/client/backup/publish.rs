@@ -11,8 +11,12 @@
 //! | remove the old sidecar            | the new backup, and a leftover             |
 //!
 //! A sidecar is never beside a file that it does not describe. The next run restores a missing one
-//! from its hidden name (`recover`). If there is no old backup, the sidecar is renamed first,
+//! from its hidden name. If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
+//!
+//! Restores sidecars that a killed run left under hidden names.
+//!
+//! A backup without its sidecar would count as a foreign file and never be removed.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -22,13 +26,13 @@ use std::path::{Path, PathBuf};
 use super::aside::{Kept, Old};
 use super::claim::MODE;
 use super::target::{Folder, Part, Place};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
-use crate::client::terminal::warn;
+use crate::client::terminal::{Terminal, warn};
 use crate::storage::{copies, durable};
 
 /// Suffixes of the hidden names of the new and the old sidecar.
-pub(super) const NEW_SIDECAR: &str = ".json.part";
+const NEW_SIDECAR: &str = ".json.part";
 pub(super) const OLD_SIDECAR: &str = ".json.old";
 
 /// The paths involved in publishing.
@@ -52,33 +56,30 @@ impl Part {
         target: &Path,
         sidecar: &Sidecar,
     ) -> Result<Option<PathBuf>, Failure> {
-        let failed =
-            |what: &str, error: &io::Error| Failure::local(format!("cannot {what}"), error);
+        let failed = |what: &str, error| Failure::local(format!("cannot {what}"), &error);
         if let Some(mut remote) = self.remote.take() {
             let sent =
                 File::open(self.path()).and_then(|mut it| io::copy(&mut it, &mut remote.file));
-            sent.map_err(|error| failed(&format!("write {}", remote.path().display()), &error))?;
+            sent.map_err(|error| Failure::unwritable(remote.path(), &error))?;
             self = *remote;
         }
         let found = fs::symlink_metadata(target).ok();
         if found.as_ref().is_some_and(|found| !found.is_file()) {
-            let text = format!("{} is no regular file", target.display());
-            return Err(Failure::new(Status::LocalFile, text));
+            return Err(Failure::local_file(format!("{} is no regular file", target.display())));
         }
         let what = || format!("set the permissions of {}", self.path().display());
         let given = self.give_access(found.as_ref(), place.folder());
-        let given = given.map_err(|error| failed(&what(), &error))?;
+        let given = given.map_err(|error| failed(&what(), error))?;
         let names = place.unfinished(NEW_SIDECAR);
         names.clear();
-        let (description, mut file) = names
-            .make_file()
-            .map_err(|error| failed(&format!("write {}", names.plain.display()), &error))?;
+        let (description, mut file) =
+            names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
         // The sidecar gets the backup's permissions, plus owner access for the next run.
         durable::sync_open(&self.file, self.path())
             .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
             .and_then(|()| file.write_all(sidecar.text().as_bytes()))
             .and_then(|()| durable::sync_open(&file, description.path()))
-            .map_err(|error| failed("finish the copy", &error))?;
+            .map_err(|error| failed("finish the copy", error))?;
         let part = self.path().to_owned();
         let steps = Steps {
             part: &part,
@@ -91,7 +92,7 @@ impl Part {
             if found.is_none() { steps.place_first() } else { steps.replace(old) }
         });
         let (kept, is_described) =
-            is_placed.map_err(|error| failed(&format!("replace {}", target.display()), &error))?;
+            is_placed.map_err(|error| failed(&format!("replace {}", target.display()), error))?;
         if let Some(kept) = &kept {
             warn(kept.sentence());
         }
@@ -136,8 +137,8 @@ impl Steps<'_> {
     /// Replaces the old backup. On error the old backup is unchanged.
     fn replace(&self, old: &Old) -> io::Result<Outcome> {
         let kept = old.keep()?;
-        let replaced = self
-            .hide_old_sidecar()
+        let replaced = fs::rename(self.sidecar, self.old_sidecar)
+            .or_else(|why| if why.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(why) })
             .and_then(|()| copies::sync_folder_of(self.target))
             .and_then(|()| fs::rename(self.part, self.target));
         if let Err(error) = replaced {
@@ -154,11 +155,29 @@ impl Steps<'_> {
         fs::remove_file(self.old_sidecar).ok();
         Ok((kept, is_described))
     }
+}
 
-    fn hide_old_sidecar(&self) -> io::Result<()> {
-        match fs::rename(self.sidecar, self.old_sidecar) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            hidden => hidden,
+impl Place {
+    /// Restores hidden sidecars and removes stale ones. The caller must exclude other runs.
+    pub(super) fn recover_sidecars(&self, terminal: Terminal) {
+        for kind in [NEW_SIDECAR, OLD_SIDECAR] {
+            let names = self.unfinished(kind);
+            let Some(hidden) = names.left() else { continue };
+            let _folder = Folder::lock(self.folder());
+            if let Some(sidecar) = Sidecar::read_at(hidden)
+                && let Some(name) = sidecar.name().filter(|name| self.pattern.has(name.as_ref()))
+            {
+                let backup = self.beside(name);
+                let described = sidecar::path_of(&backup);
+                let is_missing = fs::symlink_metadata(&described).is_err();
+                let fits = fs::metadata(&backup).is_ok_and(|found| sidecar.fits(found.len()));
+                if is_missing && fits && sidecar.describes(&backup, terminal).unwrap_or(false) {
+                    // If this fails the backup is never pruned, which only costs disk space.
+                    fs::rename(hidden, described).ok();
+                }
+            }
+            // The file may have been renamed above.
+            fs::remove_file(hidden).ok();
         }
     }
 }

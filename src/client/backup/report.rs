@@ -10,11 +10,10 @@ use serde_json::{Value, json};
 use super::download::Copied;
 use super::fetch::{Head, Request};
 use super::retention::Pruning;
-use super::run::{FileOrder, Telling};
-use super::source::Format;
 use crate::client::failure::Failure;
 use crate::client::sidecar::{Sidecar, stamp};
 use crate::client::terminal::warn;
+use crate::client::values::name_of;
 use crate::db::load;
 use crate::duration::Span;
 use crate::hex;
@@ -41,16 +40,8 @@ impl Done {
 }
 
 impl Request<'_> {
-    pub(super) fn describe(
-        &self,
-        order: &FileOrder,
-        Done { target, head, copied, sequence, took, index_damage }: &Done,
-    ) -> Sidecar {
-        let format = match self.form.format {
-            Format::Binary => "binary",
-            Format::Delete => "delete",
-            Format::Sql => "sql",
-        };
+    pub(super) fn describe(&self, done: &Done) -> Sidecar {
+        let Done { target, head, copied, sequence, took, index_damage } = done;
         let mut object = json!({
             "name": target.file_name().map(|name| name.to_string_lossy()),
             "bytes": copied.bytes,
@@ -59,14 +50,14 @@ impl Request<'_> {
             "raft_term": head.term,
             "etag": head.etag,
             "taken_at": stamp(head.taken_at),
-            "verified": order.verify && index_damage.is_none(),
-            "fmt": format,
+            "verified": !self.options.no_verify && index_damage.is_none(),
+            "fmt": name_of(&self.form.format),
             "vacuum": self.form.vacuum,
             "compressed": self.form.compress,
             "tables": self.form.tables,
             "sequence": sequence,
             "node": head.node,
-            "duration_seconds": seconds(*took),
+            "duration_seconds": (took.as_secs_f64() * 1000.0).round() / 1000.0,
         });
         if let Some(recipients) = self.recipients {
             object["recipients"] = json!(recipients.short_names());
@@ -76,13 +67,22 @@ impl Request<'_> {
         Sidecar::new(object)
     }
 
-    pub(super) fn report(
+    /// Prints the JSON report if `--json` was given.
+    pub(super) fn print(
         &self,
-        order: &FileOrder,
-        done: &Done,
+        path: &Path,
         sidecar: &Sidecar,
-        pruning: &Pruning,
-    ) {
+        mut more: Value,
+        output: &mut impl Write,
+    ) -> Result<(), Failure> {
+        if self.options.json {
+            more["path"] = json!(path.to_string_lossy());
+            writeln!(output, "{}", sidecar.with(more))?;
+        }
+        Ok(output.flush()?)
+    }
+
+    pub(super) fn report(&self, done: &Done, sidecar: &Sidecar, pruning: &Pruning) {
         let index = sidecar.raft_index().map(|index| format!("raft index {index}, "));
         let delta =
             done.copied.transferred.map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
@@ -94,7 +94,7 @@ impl Request<'_> {
             delta.unwrap_or_default(),
             index.unwrap_or_default(),
             if self.recipients.is_some() { "encrypted, " } else { "" },
-            if order.verify && done.index_damage.is_none() { "verified" } else { "not verified" },
+            if sidecar.is_verified() { "verified" } else { "not verified" },
             Span::from(took),
             in_words(pruning),
         ));
@@ -113,23 +113,4 @@ pub(super) fn in_words(Pruning { removed, others }: &Pruning) -> String {
         _ => format!("; {others} copies of other clusters stay"),
     };
     removed + &others
-}
-
-fn seconds(took: Duration) -> f64 {
-    (took.as_secs_f64() * 1000.0).round() / 1000.0
-}
-
-/// Prints the JSON report if `--json` was given.
-pub(super) fn print(
-    order: &FileOrder,
-    path: &Path,
-    sidecar: &Sidecar,
-    mut more: Value,
-    output: &mut impl Write,
-) -> Result<(), Failure> {
-    if order.telling == Telling::LineAndObject {
-        more["path"] = json!(path.to_string_lossy());
-        writeln!(output, "{}", sidecar.with(more))?;
-    }
-    Ok(output.flush()?)
 }

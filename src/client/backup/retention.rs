@@ -2,16 +2,18 @@
 //!
 //! Only regular files that match the pattern and have a sidecar count. A file is removed only if it
 //! still matches its sidecar.
+//!
+//! Selects the old backups to remove. The newest verified backup is always kept.
+//!
+//! Backups are ordered by the sequence numbers in their sidecars, so clock changes do not matter.
 
 use std::borrow::Cow;
-use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
-use super::keep::{Found, surplus};
-use super::tag::cluster_in;
+use super::source::cluster_in;
 use super::target::{Folder, Place};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
@@ -28,7 +30,6 @@ pub(super) struct Backups<'a> {
 
 struct Backup {
     path: PathBuf,
-    name: OsString,
     bytes: u64,
     modified: SystemTime,
     sidecar: Sidecar,
@@ -65,15 +66,10 @@ impl Backup {
 impl<'a> Backups<'a> {
     /// Lists the folder.
     pub(super) fn read(place: &'a Place) -> Result<Backups<'a>, Failure> {
-        let read = || -> io::Result<Backups<'a>> {
-            let mut found = Backups { place, backups: Vec::new(), orphans: Vec::new() };
-            for entry in fs::read_dir(place.folder())? {
-                found.take(&entry?.file_name())?;
-            }
-            Ok(found)
-        };
-        let what = || format!("cannot read {}", place.folder().display());
-        read().map_err(|error| Failure::local(what(), &error))
+        let mut found = Backups { place, backups: Vec::new(), orphans: Vec::new() };
+        let take = |entry: io::Result<fs::DirEntry>| found.take(&entry?.file_name());
+        let read = fs::read_dir(place.folder()).and_then(|mut all| all.try_for_each(take));
+        read.map(|()| found).map_err(|error| Failure::unreadable(place.folder().display(), &error))
     }
 
     fn take(&mut self, name: &OsStr) -> io::Result<()> {
@@ -84,13 +80,8 @@ impl<'a> Backups<'a> {
             if metadata.is_file()
                 && let Some(sidecar) = Sidecar::read(&path)
             {
-                self.backups.push(Backup {
-                    sidecar,
-                    bytes: metadata.len(),
-                    modified: metadata.modified()?,
-                    name: name.to_owned(),
-                    path,
-                });
+                let (bytes, modified) = (metadata.len(), metadata.modified()?);
+                self.backups.push(Backup { path, bytes, modified, sidecar });
             }
         } else if let Some(of) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
             let of = PathBuf::from(of);
@@ -142,17 +133,9 @@ impl<'a> Backups<'a> {
         let fitting = self.backups.iter().filter(|backup| backup.sidecar.fits(backup.bytes));
         let (own, others): (Vec<_>, Vec<_>) = fitting.partition(|backup| backup.is_of(cluster));
         pruning.others = others.len();
-        let found = own.into_iter().map(|backup| Found {
-            name: backup.name.clone(),
-            sequence: backup.sidecar.sequence(),
-            is_verified: backup.sidecar.is_verified(),
-            modified: backup.modified,
-        });
-        let surplus = surplus(found.collect(), keep);
-        let named = |name: &OsString| self.backups.iter().find(|backup| backup.name == *name);
+        let mut old = surplus(own, keep);
         // Hash the files before taking the lock.
-        let old = surplus.iter().filter_map(named).filter(|backup| backup.is_described(terminal));
-        let old: Vec<&Backup> = old.collect();
+        old.retain(|backup| backup.is_described(terminal));
         let _folder = Folder::lock(self.place.folder());
         let remove = |path: &Path| {
             copies::remove(path)
@@ -172,5 +155,57 @@ impl<'a> Backups<'a> {
             remove(orphan)?;
         }
         Ok(())
+    }
+}
+
+/// Returns the backups to remove when the newest `keep` are kept, oldest first.
+fn surplus(mut found: Vec<&Backup>, keep: usize) -> Vec<&Backup> {
+    // The name breaks ties.
+    crate::sorting::by_key(&mut found, |it| (it.sidecar.sequence(), it.modified, it.path.clone()));
+    let newest_verified = found.iter().rposition(|backup| backup.sidecar.is_verified());
+    let old = found.len().saturating_sub(keep);
+    found.truncate(old);
+    let numbered = found.into_iter().enumerate();
+    numbered.filter(|(at, _)| Some(*at) != newest_verified).map(|(_, backup)| backup).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> Backup {
+        let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let sidecar =
+            Sidecar::new(serde_json::json!({ "sequence": sequence, "verified": is_verified }));
+        Backup { path: name.into(), bytes: 0, modified, sidecar }
+    }
+
+    fn removed(found: &[Backup], keep: usize) -> Vec<&OsStr> {
+        surplus(found.iter().collect(), keep).iter().map(|it| it.path.as_os_str()).collect()
+    }
+
+    #[test]
+    fn the_sequence_decides_and_not_the_clock() {
+        let found = [
+            backup("2030", Some(1), true, 900),
+            backup("1970", Some(3), true, 1),
+            backup("2029", Some(2), true, 800),
+        ];
+        assert_eq!(removed(&found, 1), ["2030", "2029"]);
+        assert_eq!(removed(&found, 2), ["2030"]);
+        assert!(removed(&found, 3).is_empty());
+    }
+
+    #[test]
+    fn the_newest_verified_one_stays() {
+        let found = [
+            backup("a", Some(1), true, 1),
+            backup("b", Some(2), true, 2),
+            backup("c", Some(3), false, 3),
+            backup("d", Some(4), false, 4),
+        ];
+        assert_eq!(removed(&found, 1), ["a", "c"]);
     }
 }

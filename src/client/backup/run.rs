@@ -4,22 +4,21 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::Instant;
 
 use serde_json::json;
 
 use super::aside::Old;
 use super::delta::Base;
-use super::download::{self, Broken};
-use super::fetch::{ATTEMPTS, Request, check_room, cut, no_such_table};
-use super::pipe;
-use super::report::{Done, in_words, print};
+use super::download::{self, Broken, Sink};
+use super::fetch::{ATTEMPTS, Request, cut, no_such_table};
+use super::options::Options;
+use super::report::{Done, in_words};
 use super::retention::{Backups, Pruning};
 use super::seal::{self, Sealer};
-use super::source::{Form, Format, Origin};
-use super::tag::cluster_in;
-use super::target::{Folder, Part, Place};
+use super::source::{Form, Format, cluster_in};
+use super::target::{Folder, Output, Part, Place, open_pipe};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect::{self, Found};
 use crate::client::session::Session;
@@ -31,89 +30,35 @@ use crate::encrypt::Recipients;
 use crate::os;
 use crate::storage::{copies, durable};
 
-/// The validated options of a backup.
-pub(super) struct Order {
-    pub(super) form: Form,
-    pub(super) from: Option<Origin>,
-    pub(super) age_max: Option<Duration>,
-    /// Whether the copy may lack acknowledged writes.
-    pub(super) may_be_incomplete: bool,
-    pub(super) recipients: Option<Recipients>,
-    pub(super) output: Output,
-}
-
-pub(super) enum Output {
-    Stdout,
-    Pipe(PathBuf),
-    File(FileOrder),
-}
-
-/// Options that apply only to a backup to a file.
-pub(super) struct FileOrder {
-    pub(super) place: Place,
-    pub(super) keep: Option<usize>,
-    /// Bytes that must stay free on the disk.
-    pub(super) free_min: u64,
-    pub(super) if_changed: bool,
-    pub(super) exit_unchanged: bool,
-    pub(super) verify: bool,
-    /// Whether to transfer only what the old copy lacks.
-    pub(super) delta: bool,
-    pub(super) telling: Telling,
-}
-
-/// How the result is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Telling {
-    Nothing,
-    /// A summary line on standard error.
-    Line,
-    /// The summary line, and JSON on standard output.
-    LineAndObject,
-}
-
-impl Order {
-    /// Path and query of the request.
-    fn request(&self) -> String {
-        let target = self.form.request(self.from.as_ref(), self.age_max);
-        if !self.may_be_incomplete {
-            return target;
-        }
-        let separator = if target.contains('?') { '&' } else { '?' };
-        format!("{target}{separator}incomplete")
-    }
-}
-
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
-pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
+pub(super) fn run(
+    options: &Options,
+    form: &Form,
+    to: &Output,
+    session: &mut Session,
+) -> Result<(), Failure> {
     let Session { client, terminal, output, .. } = session;
-    let named = order.from.as_ref().map(|from| from.client(client.settings())).transpose()?;
-    let mut named = named.flatten();
-    let mut request = Request {
-        client: named.as_mut().unwrap_or(client),
-        terminal: *terminal,
-        form: &order.form,
-        recipients: order.recipients.as_ref(),
-        is_bounded: order.age_max.is_some(),
-        level: order.from.as_ref().and_then(Origin::level),
-        target: order.request(),
-        base: None,
-    };
-    match &order.output {
-        Output::Stdout if order.recipients.is_some() => {
+    let recipients = options.recipients()?;
+    let mut named =
+        options.from.as_ref().map_or(Ok(None), |from| from.client(client.settings()))?;
+    let (client, recipients) = (named.as_mut().unwrap_or(client), recipients.as_ref());
+    let mut request =
+        Request { client, terminal: *terminal, options, form, recipients, base: None };
+    match to {
+        Output::Stdout if recipients.is_some() => {
             request.pour(io::stdout().as_fd().try_clone_to_owned()?.into())
         }
         Output::Stdout => {
             request.stream(&mut |piece| Ok(output.write_all(piece)?))?;
             Ok(output.flush()?)
         }
-        Output::Pipe(path) => request.pour(pipe::open(path)?).map_err(|mut failure| {
+        Output::Pipe(path) => request.pour(open_pipe(path)?).map_err(|mut failure| {
             if failure.text.is_empty() {
                 failure.text = format!("the reader of {} ended before the copy", path.display());
             }
             failure
         }),
-        Output::File(file) => request.keep(file, output),
+        Output::File(place) => request.keep(place, output),
     }
 }
 
@@ -130,10 +75,7 @@ impl Request<'_> {
     }
 
     /// Writes the backup as it arrives. Retries only if nothing was written yet.
-    fn stream(
-        &mut self,
-        write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    fn stream(&mut self, write: Sink<'_>) -> Result<(), Failure> {
         self.check_tables()?;
         // A progress bar would mix with the output on a terminal.
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
@@ -151,51 +93,50 @@ impl Request<'_> {
     }
 
     /// Writes the backup to a file.
-    fn keep(&mut self, order: &FileOrder, output: &mut impl Write) -> Result<(), Failure> {
+    fn keep(&mut self, place: &Place, output: &mut impl Write) -> Result<(), Failure> {
         let began = Instant::now();
-        if self.recipients.is_some() && order.verify {
-            seal::prepare_check(order.place.folder())?;
+        if self.recipients.is_some() && !self.options.no_verify {
+            seal::prepare_check(place.folder())?;
         }
-        let mut part = order.place.begin()?;
-        order.place.recover_sidecars(self.terminal);
-        let known = if order.if_changed {
-            Backups::read(&order.place)?.newest_whole(order.verify, self.terminal)
+        let mut part = place.begin()?;
+        place.recover_sidecars(self.terminal);
+        let known = if self.options.if_changed {
+            Backups::read(place)?.newest_whole(!self.options.no_verify, self.terminal)
         } else {
             None
         };
         let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
         let known = known.filter(|(_, sidecar)| sidecar.recipients() == names);
         let etag = known.as_ref().and_then(|(_, sidecar)| sidecar.etag());
-        if order.delta {
-            match Base::find(&order.place, self.form) {
+        if self.options.is_delta {
+            match Base::find(place, self.form) {
                 Ok(base) => self.base = Some(base),
                 Err(why) => self.give_up_delta(why),
             }
         }
-        let Some((head, mut copied)) = self.download(&mut part, order, etag)? else {
+        let Some((head, mut copied)) = self.download(&mut part, place, etag)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
-            return self.unchanged(order, &path, &sidecar, output);
+            return self.unchanged(place, &path, &sidecar, output);
         };
-        let target = order.place.target(head.taken_at);
+        let target = place.target(head.taken_at);
         // Hash the old file before taking the lock.
-        let (mut old, index_damage) = self.examine(&part, order, &target, head.cluster())?;
+        let (mut old, index_damage) = self.examine(&part, place, &target, head.cluster())?;
         if let Some(mut sealer) = part.sealer.take() {
             copied = sealer.wait()?;
             // The clear copy may be on the same disk.
             drop(sealer);
-            check_room(order, 0)?;
+            self.check_room(place, 0)?;
         }
-        let folder = Folder::lock(order.place.folder());
+        let folder = Folder::lock(place.folder());
         if old.has_changed() {
             old = Old::examine(&target, head.cluster(), self.terminal);
         }
-        let cluster = head.cluster().map(str::to_owned);
-        let backups = Backups::read(&order.place)?;
+        let backups = Backups::read(place)?;
         let sequence = backups.next_sequence();
         let done = Done { target, head, copied, sequence, took: began.elapsed(), index_damage };
-        let sidecar = self.describe(order, &done);
+        let sidecar = self.describe(&done);
         self.check_target(&part, &done.target)?;
-        let kept = part.publish(&order.place, &folder, &old, &done.target, &sidecar)?;
+        let kept = part.publish(place, &folder, &old, &done.target, &sidecar)?;
         drop(folder);
         done.warn_of_indexes();
         if let Some(last) = backups.newest_path().filter(|_| self.recipients.is_none())
@@ -204,54 +145,51 @@ impl Request<'_> {
             let (last, new) = (last.display(), done.target.display());
             warn(format_args!("{last} is encrypted, but {new} is not: is --recipient missing?"));
         }
-        let mut pruning = Pruning::default();
-        let pruned = self.prune(order, cluster.as_deref(), &mut pruning);
-        if !copies::can_sync(order.place.folder()) {
-            let folder = order.place.folder().display();
+        let (pruning, pruned) = self.prune(place, done.head.cluster());
+        if !copies::can_sync(place.folder()) {
+            let folder = place.folder().display();
             self.terminal.remark(format_args!("{folder}: {}", copies::NOT_SYNCED));
         }
-        if order.telling != Telling::Nothing {
-            self.report(order, &done, &sidecar, &pruning);
+        if !self.options.is_silent {
+            self.report(&done, &sidecar, &pruning);
         }
         let kept = kept.as_ref().map(|path| path.to_string_lossy());
         let mut more = json!({ "removed": pruning.removed_as_text(), "kept_aside": kept });
-        if order.delta {
+        if self.options.is_delta {
             more["delta_bytes"] = json!(done.copied.transferred);
         }
-        let printed = print(order, &done.target, &sidecar, more, output);
+        let printed = self.print(&done.target, &sidecar, more, output);
         printed.and(pruned).map_err(|failure| but("written", &done.target, &failure))
     }
 
     fn unchanged(
         &self,
-        order: &FileOrder,
+        place: &Place,
         path: &Path,
         sidecar: &Sidecar,
         output: &mut impl Write,
     ) -> Result<(), Failure> {
-        let mut pruning = Pruning::default();
-        let cluster = sidecar.etag().and_then(cluster_in);
-        let pruned = self.prune(order, cluster, &mut pruning);
+        let (pruning, pruned) = self.prune(place, sidecar.etag().and_then(cluster_in));
         let index = sidecar.raft_index().map(|index| format!(" (raft index {index})"));
         let index = index.unwrap_or_default();
         let removal = in_words(&pruning);
         self.terminal.remark(format!("unchanged: {}{index}{removal}", path.display()));
         let removed = pruning.removed_as_text();
         let more = json!({ "unchanged": true, "removed": removed, "kept_aside": null });
-        print(order, path, sidecar, more, output)?;
+        self.print(path, sidecar, more, output)?;
         pruned.map_err(|failure| but("unchanged", path, &failure))?;
-        if order.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
+        if self.options.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
     }
 
     /// Verifies the new file and looks at the old one. Also returns what `verify` does.
     fn examine(
         &self,
         part: &Part,
-        order: &FileOrder,
+        place: &Place,
         target: &Path,
         cluster: Option<&str>,
     ) -> Result<(Old, Option<String>), Failure> {
-        let verify = || if order.verify { self.verify(part, order) } else { Ok(None) };
+        let verify = || if self.options.no_verify { Ok(None) } else { self.verify(part, place) };
         if self.base.is_none() {
             return verify().map(|damage| (Old::examine(target, cluster, self.terminal), damage));
         }
@@ -271,28 +209,27 @@ impl Request<'_> {
 
     /// Checks a database, or runs every statement of a dump. Returns how indexes are broken, if any
     /// are. Such a copy is worth keeping, because it has all rows.
-    fn verify(&self, part: &Part, order: &FileOrder) -> Result<Option<String>, Failure> {
-        let bad = |text: String| Failure::new(Status::BadFile, text);
+    fn verify(&self, part: &Part, place: &Place) -> Result<Option<String>, Failure> {
         let scratch;
         let found = if let Some(clear) = part.sealer.as_ref().and_then(Sealer::clear_path) {
-            self.check_privately(clear, order)
+            self.check_privately(clear, place)
         } else if part.remote.is_some() {
             inspect::check_leaving(part.path(), &inspect::scratch_folder(), 0, self.terminal)
         } else {
-            scratch = order.place.make_scratch()?;
-            inspect::check_leaving(part.path(), scratch.path(), order.free_min, self.terminal)
+            scratch = place.make_scratch()?;
+            inspect::check_leaving(part.path(), scratch.path(), self.free_min(), self.terminal)
         };
         let found = found.map_err(|failure| match failure.status {
-            Status::BadFile => bad(format!("the copy is bad: {failure}")),
+            Status::BadFile => Failure::bad_file(format!("the copy is bad: {failure}")),
             _ => failure,
         })?;
         let is_text = self.form.format == Format::Sql;
         if (found.kind == Kind::Script) != is_text || found.is_packed != self.form.compress {
-            return Err(bad("the server sent a copy of another kind".to_owned()));
+            return Err(Failure::bad_file("the server sent a copy of another kind"));
         }
         if self.form.format == Format::Delete && found.form.is_wal {
             let text = "the server sent a database in WAL mode: it does not know --fmt delete";
-            return Err(bad(text.to_owned()));
+            return Err(Failure::bad_file(text));
         }
         if self.form.tables.is_empty() {
             return Ok(found.index_damage);
@@ -308,10 +245,10 @@ impl Request<'_> {
     }
 
     /// Checks the clear copy of an encrypted backup, far from the target.
-    fn check_privately(&self, clear: &Path, order: &FileOrder) -> Result<Found, Failure> {
+    fn check_privately(&self, clear: &Path, place: &Place) -> Result<Found, Failure> {
         let folder = private::enter()?;
         let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        let free_min = if disk(&folder) == disk(order.place.folder()) { order.free_min } else { 0 };
+        let free_min = if disk(&folder) == disk(place.folder()) { self.free_min() } else { 0 };
         inspect::check_leaving(clear, &folder, free_min, self.terminal).map_err(|mut failure| {
             if failure.status == Status::LocalFile {
                 failure.text += "; set TMPDIR to a folder with room";
@@ -320,17 +257,12 @@ impl Request<'_> {
         })
     }
 
-    /// Applies `--keep` to this cluster's backups and records the result in `pruning`.
-    fn prune(
-        &self,
-        order: &FileOrder,
-        cluster: Option<&str>,
-        pruning: &mut Pruning,
-    ) -> Result<(), Failure> {
-        match order.keep {
-            Some(keep) => Backups::read(&order.place)?.prune(keep, cluster, self.terminal, pruning),
-            None => Ok(()),
-        }
+    /// Applies `--keep` to this cluster's backups. Some may be removed even if it fails.
+    fn prune(&self, place: &Place, cluster: Option<&str>) -> (Pruning, Result<(), Failure>) {
+        let mut pruning = Pruning::default();
+        let prune = |keep| Backups::read(place)?.prune(keep, cluster, self.terminal, &mut pruning);
+        let pruned = self.options.keep.map_or(Ok(()), prune);
+        (pruning, pruned)
     }
 }
 

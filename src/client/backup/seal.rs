@@ -15,7 +15,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use sha2::{Digest as _, Sha256};
 
 use super::download::Copied;
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::interrupt::Unfinished;
 use crate::client::local::unwritable;
 use crate::client::{inspect, private};
@@ -73,13 +73,12 @@ pub(super) fn prepare_check(target: &Path) -> Result<(), Failure> {
     {
         let is_inside = |it: &PathBuf| fs::canonicalize(it).is_ok_and(|it| it.starts_with(&real));
         if let Some(folder) = folder.filter(is_inside) {
-            let text = format!(
+            return Err(Failure::usage(format!(
                 "the check of an encrypted backup needs a clear copy in {}, which is in the \
                  backup's folder: set {name} to a folder outside {}, or give --no-verify",
                 folder.display(),
                 real.display()
-            );
-            return Err(Failure::new(Status::Usage, text));
+            )));
         }
     }
     private::enter().map(drop)
@@ -129,7 +128,7 @@ impl Sealer {
         self.pieces = None;
         let ended = self.thread.take().and_then(|thread| thread.join().ok());
         ended.unwrap_or_else(|| Err(abandoned())).map_err(|error| match &self.path {
-            Some(path) => Failure::local(format!("cannot write {}", path.display()), &error),
+            Some(path) => Failure::unwritable(path, &error),
             None => error.into(),
         })
     }

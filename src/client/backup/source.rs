@@ -1,12 +1,18 @@
 //! The format of a backup and the node that makes it.
+//!
+//! Extracts the cluster id from a backup's ETag.
+//!
+//! quorlited's tag is `CLUSTER-TERM-INDEX`, followed by the format. The cluster id may contain
+//! dashes, and the index may have a suffix after a dot.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::client::connection::{BadAddress, Client, Scheme, Settings, read_url};
+use crate::client::connection::{BadAddress, Client, Scheme, Settings, read_url, with_query};
 use crate::client::failure::Failure;
+use crate::client::values::name_of;
 use crate::db::load::LoadError;
 use crate::db::upload;
 
@@ -72,16 +78,6 @@ impl Origin {
     }
 }
 
-impl Origin {
-    /// The read level that sees the backup's data. `None` is the default, which asks the leader.
-    pub(super) fn level(&self) -> Option<&'static str> {
-        match self {
-            Origin::Leader => None,
-            Origin::Any | Origin::Node(..) => Some("none"),
-        }
-    }
-}
-
 impl Form {
     /// Returns an error message if the options are invalid or conflict.
     pub(super) fn fault(&self) -> Option<&'static str> {
@@ -104,17 +100,11 @@ impl Form {
     /// Path and query of the request.
     pub(super) fn request(&self, from: Option<&Origin>, age_max: Option<Duration>) -> String {
         let mut words = Vec::new();
-        match self.format {
-            Format::Binary => {}
-            Format::Delete => words.push("fmt=delete".to_owned()),
-            Format::Sql => words.push("fmt=sql".to_owned()),
+        if self.format != Format::Binary {
+            words.push(format!("fmt={}", name_of(&self.format)));
         }
-        if self.vacuum {
-            words.push("vacuum".to_owned());
-        }
-        if self.compress {
-            words.push("compress".to_owned());
-        }
+        words.extend(self.vacuum.then(|| "vacuum".to_owned()));
+        words.extend(self.compress.then(|| "compress".to_owned()));
         if !self.tables.is_empty() {
             let names = self.tables.iter().map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC));
             let names: Vec<String> = names.map(|name| name.to_string()).collect();
@@ -128,8 +118,7 @@ impl Form {
         if let Some(age_max) = age_max {
             words.push(format!("freshness={}ns&freshness_strict", age_max.as_nanos()));
         }
-        let query = words.join("&");
-        if query.is_empty() { "db/backup".to_owned() } else { format!("db/backup?{query}") }
+        with_query("db/backup", &words)
     }
 
     /// Names the expected file type, for error messages.
@@ -172,6 +161,26 @@ pub(super) fn is_dump(start: &[u8]) -> bool {
     first.and(lines.next()).unwrap_or(start).starts_with(TEXT_START)
 }
 
+/// Returns the cluster id, or `None` if the tag is not from quorlited.
+pub(in crate::client) fn cluster_in(tag: &str) -> Option<&str> {
+    // The tag of a compressed backup or of a delta is weak.
+    let tag = tag.strip_prefix("W/").unwrap_or(tag);
+    let bare = tag.strip_prefix('"')?.strip_suffix('"')?;
+    let parts: Vec<&str> = bare.split('-').collect();
+    let is_entry = |pair: &[&str]| {
+        let index = pair[1].split('.').next().unwrap_or_default();
+        is_number(pair[0]) && is_number(index)
+    };
+    let at = parts.windows(2).rposition(is_entry)?;
+    let behind: usize = parts[at..].iter().map(|part| part.len() + 1).sum();
+    let cluster = &bare[..bare.len().checked_sub(behind)?];
+    (!cluster.is_empty()).then_some(cluster)
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,5 +220,28 @@ mod tests {
         assert_eq!(form.fault(), None);
         form.vacuum = true;
         assert!(form.fault().is_some());
+    }
+
+    #[test]
+    fn the_cluster_is_found_in_tags_of_every_form() {
+        for tag in [
+            "\"c0-ffee-2-17\"",
+            "\"c0-ffee-2-17.5f3a\"",
+            "\"c0-ffee-2-17-binary\"",
+            "\"c0-ffee-2-17.5f3a-delete-gzip\"",
+            "\"c0-ffee-2-17-sql-12345678\"",
+            "\"c0-ffee-2-17-sql-12345678.3.51.3\"",
+            "W/\"c0-ffee-2-17-sql-12345678-gzip\"",
+        ] {
+            assert_eq!(cluster_in(tag), Some("c0-ffee"), "{tag}");
+        }
+        assert_eq!(cluster_in("\"7-8-2-17-binary\""), Some("7-8"));
+    }
+
+    #[test]
+    fn tags_of_others_name_no_cluster() {
+        for tag in ["", "\"", "\"\"", "\"5f3a\"", "\"2-17\"", "\"-2-17\"", "c-2-17", "\"c-2-x\""] {
+            assert_eq!(cluster_in(tag), None, "{tag}");
+        }
     }
 }

@@ -5,8 +5,9 @@
 //! other's leftovers. If another user owns that name, `claim` picks a random one.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,12 +15,13 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 
 use super::claim::{self, Names};
 use super::names::{Pattern, mentions_fields};
 use super::seal::Sealer;
 use super::source::{Form, Format};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::Unfinished;
 use crate::client::sidecar;
@@ -37,6 +39,16 @@ const FOLDER_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Polling interval for the folder lock.
 const FOLDER_POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// Names of standard output. It may be a socket or a file that is appended to, so none is opened.
+const STDOUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
+
+pub(super) enum Output {
+    Stdout,
+    /// A shell turns `>(command)` into a name such as `/dev/fd/63`. Nothing can be renamed there.
+    Pipe(PathBuf),
+    File(Place),
+}
 
 /// Where the backups of a command go.
 #[derive(Debug)]
@@ -67,17 +79,13 @@ pub(super) struct Folder {
 
 impl Folder {
     pub(super) fn lock(folder: &Path) -> Folder {
-        let Ok(file) = File::open(folder) else { return Folder { _lock: None } };
-        let began = Instant::now();
-        loop {
-            match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) => return Folder { _lock: Some(file) },
-                Err(Errno::WOULDBLOCK) if began.elapsed() < FOLDER_WAIT_MAX => {
-                    thread::sleep(FOLDER_POLL_EVERY);
-                }
-                Err(_) => return Folder { _lock: None },
-            }
+        let (file, began) = (File::open(folder).ok(), Instant::now());
+        let is_held =
+            |file| flock(file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
+        while file.as_ref().is_some_and(is_held) && began.elapsed() < FOLDER_WAIT_MAX {
+            thread::sleep(FOLDER_POLL_EVERY);
         }
+        Folder { _lock: file }
     }
 }
 
@@ -135,11 +143,10 @@ impl Place {
             return Place::new(folder.to_owned(), Pattern::literal(name)).resolved();
         }
         if !found.is_file() {
-            let text = format!(
+            return Err(Failure::usage(format!(
                 "-o {}: this is no regular file or pipe; - is standard output",
                 path.display()
-            );
-            return Err(Failure::usage(text));
+            )));
         }
         Ok(self)
     }
@@ -166,7 +173,7 @@ impl Place {
     pub(super) fn unfinished(&self, kind: &str) -> Names {
         let named = |token: &str| {
             let mut name = OsString::from(".");
-            name.push(self.pattern.text());
+            name.push(&self.pattern.text);
             name.push(token);
             name.push(kind);
             self.beside(name)
@@ -177,22 +184,19 @@ impl Place {
     /// Creates and locks the temporary file. Fails at once if another run holds it.
     pub(super) fn begin(&self) -> Result<Part, Failure> {
         let names = self.unfinished(".part");
-        let shown = names.plain.display();
+        let (shown, folder) = (names.plain.display(), self.folder.display());
         let failed = |error: &io::Error| Failure::local(format!("cannot write {shown}"), error);
         for _ in 0..TRIES_MAX {
             let made = names.clear_unlocked().and_then(|()| names.make_file());
-            let (unfinished, file) = match made {
-                Ok(made) => made,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let text = format!("another backup to {} is running", self.shown());
-                    return Err(Failure::new(Status::LocalFile, text));
+            let (unfinished, file) = made.map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock => {
+                    Failure::local_file(format!("another backup to {} is running", self.shown()))
                 }
-                Err(error) if error.kind() == io::ErrorKind::NotFound && !self.folder.exists() => {
-                    let text = format!("the folder {} does not exist", self.folder.display());
-                    return Err(Failure::new(Status::LocalFile, text));
+                io::ErrorKind::NotFound if !self.folder.exists() => {
+                    Failure::local_file(format!("the folder {folder} does not exist"))
                 }
-                Err(error) => return Err(failed(&error)),
-            };
+                _ => failed(&error),
+            })?;
             if claim::keep(&file, unfinished.path()).map_err(|error| failed(&error))? {
                 self.unfinished(SCRATCH).clear();
                 let part = Part { unfinished, file, sealer: None, remote: None };
@@ -205,7 +209,7 @@ impl Place {
             // The other run removes the file.
             unfinished.forget();
         }
-        Err(Failure::new(Status::LocalFile, format!("{shown} vanishes each time it is made")))
+        Err(Failure::local_file(format!("{shown} vanishes each time it is made")))
     }
 
     /// Creates the scratch folder for verification. It is on the target's disk, where space is
@@ -218,22 +222,21 @@ impl Place {
 
     /// Returns the unexpanded path, for messages.
     pub(super) fn shown(&self) -> String {
-        self.beside(self.pattern.text()).display().to_string()
+        self.beside(&self.pattern.text).display().to_string()
     }
 }
 
 /// Fails if `path` goes through another user's symlink.
-pub(super) fn refuse_strangers(path: &Path) -> Result<(), Failure> {
+fn refuse_strangers(path: &Path) -> Result<(), Failure> {
     let found = claim::stranger_in(path);
     let found = found.map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
     let Some(link) = found else { return Ok(()) };
-    let text = format!(
+    Err(Failure::local_file(format!(
         "-o {}: {} is another user's link, and could redirect the write: name the file that \
          it leads to, if that is right",
         path.display(),
         link.display()
-    );
-    Err(Failure::new(Status::LocalFile, text))
+    )))
 }
 
 impl Part {
@@ -246,12 +249,11 @@ impl Part {
     pub(super) fn check_target(&self, target: &Path, form: &Form) -> Result<(), Failure> {
         if !sidecar::is_replaceable(target) {
             let (path, target) = (sidecar::path_of(target), target.display());
-            let text = format!(
+            return Err(Failure::local_file(format!(
                 "{} would describe {target}, but is not quorlite's: move it away, or give {target} \
                  another name",
                 path.display()
-            );
-            return Err(Failure::new(Status::LocalFile, text));
+            )));
         }
         if form.compress || form.format == Format::Sql {
             return Ok(());
@@ -260,9 +262,36 @@ impl Part {
             return Ok(());
         };
         let (path, target) = (path.display(), target.display());
-        let text = format!(
+        Err(Failure::local_file(format!(
             "{path} would damage the new {target}: a program uses the old one, or did not close it"
-        );
-        Err(Failure::new(Status::LocalFile, text))
+        )))
     }
+}
+
+/// Returns the output for `path`, unless it is to be a file.
+pub(super) fn stream_at(path: &Path) -> Option<Output> {
+    if STDOUT.iter().any(|name| path == Path::new(name)) {
+        return Some(Output::Stdout);
+    }
+    let is_pipe = fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo());
+    is_pipe.then(|| Output::Pipe(path.to_owned()))
+}
+
+/// Opens a pipe, and waits for its reader. Refuses one that another user may have planted.
+pub(super) fn open_pipe(path: &Path) -> Result<File, Failure> {
+    let failed = |error| Failure::unwritable(path, &error);
+    let check = |found: Metadata| {
+        if found.file_type().is_fifo() && [0, geteuid().as_raw()].contains(&found.uid()) {
+            return Ok(());
+        }
+        Err(Failure::local_file(format!(
+            "-o {0}: this is another user's pipe; if that user may have the copy, use -o - > {0}",
+            path.display()
+        )))
+    };
+    refuse_strangers(path)?;
+    check(fs::metadata(path).map_err(failed)?)?;
+    let pipe = OpenOptions::new().write(true).open(path).map_err(failed)?;
+    // The name may lead elsewhere by now.
+    check(pipe.metadata().map_err(failed)?).map(|()| pipe)
 }

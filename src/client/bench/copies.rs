@@ -7,10 +7,10 @@ use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::time::{Duration, Instant};
 
-use super::http::{self, Broken};
+use super::http::{self, Broken, Connection, Head};
 use super::sample::{Errors, median};
 use super::server::{Server, describe, has_error, refusal};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::inspect;
 
 /// Transfers per result line, which shows their median.
@@ -46,21 +46,12 @@ struct Copy {
 }
 
 /// A failed transfer.
+#[derive(Debug, thiserror::Error)]
 enum Refusal {
+    #[error("{}", describe(*.0, .1))]
     Reply(u16, Vec<u8>),
-    Broken(Broken),
-}
-
-impl From<Broken> for Refusal {
-    fn from(broken: Broken) -> Refusal {
-        Refusal::Broken(broken)
-    }
-}
-
-impl From<io::Error> for Refusal {
-    fn from(error: io::Error) -> Refusal {
-        Refusal::Broken(error.into())
-    }
+    #[error(transparent)]
+    Broken(#[from] Broken),
 }
 
 /// Fetches backups with the given parameters.
@@ -72,12 +63,8 @@ pub(super) fn measure_backup(server: &Server, parameters: &str) -> Result<Figure
 pub(super) fn measure_load(server: &Server) -> Result<Figures, Failure> {
     let (mut file, _kept) = inspect::make_scratch(&inspect::scratch_folder())?;
     fetch(server, "fmt=binary", &mut file)?.map_err(|why| match why {
-        Refusal::Reply(status, body) => {
-            refusal(status, format!("no backup to load: {}", describe(status, &body)))
-        }
-        Refusal::Broken(broken) => {
-            Failure::new(Status::Unreachable, format!("no backup to load: {broken}"))
-        }
+        Refusal::Reply(status, _) => refusal(status, format!("no backup to load: {why}")),
+        Refusal::Broken(_) => Failure::unreachable(format!("no backup to load: {why}")),
     })?;
     repeat(|| send(server, &mut file))
 }
@@ -87,25 +74,14 @@ fn repeat(
 ) -> Result<Figures, Failure> {
     let (mut copies, mut errors) = (Vec::new(), Errors::default());
     for _ in 0..COPIES {
-        let refusal = match copy()? {
-            Ok(copy) => {
-                copies.push(copy);
-                continue;
-            }
-            Err(refusal) => refusal,
-        };
-        let text = match refusal {
-            Refusal::Reply(status, body) => {
-                let counter = if status == 200 { &mut errors.sql } else { &mut errors.status };
-                *counter += 1;
-                describe(status, &body)
-            }
-            Refusal::Broken(broken) => {
-                errors.broken += 1;
-                broken.to_string()
-            }
-        };
-        errors.first.get_or_insert(text);
+        let copied = copy()?;
+        match copied {
+            Ok(copy) => copies.push(copy),
+            Err(Refusal::Reply(200, _)) => errors.sql += 1,
+            Err(Refusal::Reply(..)) => errors.status += 1,
+            Err(Refusal::Broken(_)) => errors.broken += 1,
+        }
+        errors.first = errors.first.or(copied.err().map(|why| why.to_string()));
     }
     let over = |figure: fn(&Copy) -> f64| median(copies.iter().map(figure).collect());
     Ok(Figures {
@@ -128,33 +104,25 @@ fn fetch(
     let mut full = None;
     let mut attempt = || -> Result<Copy, Refusal> {
         let begun = Instant::now();
-        connection.stream.write_all(&request)?;
+        connection.stream.write_all(&request).map_err(Broken::Io)?;
         let head = connection.receive_head()?;
-        let (mut first, mut bytes, mut refused) = (None, 0, Vec::new());
-        connection.receive_body(&head, |piece| {
+        if head.status != 200 {
+            return Err(Refusal::Reply(head.status, start_of_body(&mut connection, &head)?));
+        }
+        let (mut first, mut bytes) = (None, 0);
+        connection.receive_body(&head, &mut |piece| {
             first.get_or_insert_with(|| begun.elapsed());
             bytes += piece.len() as u64;
-            if head.status != 200 {
-                let room = REPLY_BYTES_MAX - refused.len();
-                refused.extend_from_slice(&piece[..piece.len().min(room)]);
-                return Ok(());
-            }
             sink.write_all(piece).map_err(|error| {
                 full = Some(error);
                 Broken::Malformed("it could not be kept")
             })
         })?;
-        if head.status != 200 {
-            return Err(Refusal::Reply(head.status, refused));
-        }
         let total = begun.elapsed();
         Ok(Copy { bytes, wait: first.unwrap_or(total), total })
     };
     let copy = attempt();
-    match full {
-        Some(error) => Err(Failure::local("cannot keep the backup", &error)),
-        None => Ok(copy),
-    }
+    full.map_or(Ok(copy), |error| Err(Failure::local("cannot keep the backup", &error)))
 }
 
 /// Sends one file as a load.
@@ -165,25 +133,27 @@ fn send(server: &Server, file: &mut File) -> Result<Result<Copy, Refusal>, Failu
     let mut connection = server.connect(TIMEOUT, BUFFER_BYTES)?;
     let mut attempt = || -> Result<Copy, Refusal> {
         let begun = Instant::now();
-        connection.stream.write_all(&http::head(&server.url, "POST", "/db/load", bytes))?;
+        let request = http::head(&server.url, "POST", "/db/load", bytes);
+        connection.stream.write_all(&request).map_err(Broken::Io)?;
         let sent = io::copy(file, &mut connection.stream);
         let waiting = Instant::now();
         // A server that refuses may answer and close before it has taken everything.
-        let head = match (sent, connection.receive_head()) {
-            (_, Ok(head)) => head,
-            (Err(error), Err(_)) => return Err(error.into()),
-            (Ok(_), Err(broken)) => return Err(broken.into()),
-        };
-        let mut reply = Vec::new();
-        connection.receive_body(&head, |piece| {
-            let room = REPLY_BYTES_MAX - reply.len();
-            reply.extend_from_slice(&piece[..piece.len().min(room)]);
-            Ok(())
-        })?;
+        let head = connection.receive_head().map_err(|why| sent.err().map_or(why, Broken::Io))?;
+        let reply = start_of_body(&mut connection, &head)?;
         if head.status != 200 || has_error(&reply) {
             return Err(Refusal::Reply(head.status, reply));
         }
         Ok(Copy { bytes, wait: waiting.elapsed(), total: begun.elapsed() })
     };
     Ok(attempt())
+}
+
+/// Receives a whole body, and keeps enough to describe it.
+fn start_of_body(connection: &mut Connection, head: &Head) -> Result<Vec<u8>, Broken> {
+    let mut start = Vec::new();
+    connection.receive_body(head, &mut |piece| {
+        start.extend(piece.iter().take(REPLY_BYTES_MAX - start.len()));
+        Ok(())
+    })?;
+    Ok(start)
 }

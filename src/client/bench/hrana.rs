@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::http;
-use super::url::Url;
+use super::http::{self, Url};
 
 /// A request that ends a session.
 pub(super) const CLOSE: &[u8] = br#"[{"type":"close"}]"#;

@@ -2,13 +2,20 @@
 //!
 //! It must be cheap, because `bench` often shares the machine with the server. Requests are
 //! prebuilt, replies take as few reads as possible, and neither allocates.
+//!
+//! The address of a server: `http://[user:password@]host[:port]`, or just `host:port`.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::url::Url;
-use crate::client::failure::{Failure, Status};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+
+use crate::client::connection::{PORT, Scheme, Settings, host_and_port, without_user};
+use crate::client::failure::Failure;
+use crate::streams;
 
 /// Applies to each address of a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,6 +25,11 @@ const HEADERS_MAX: usize = 64;
 
 /// Size limit of a buffered reply. Bulk results are far smaller.
 const BODY_BYTES_MAX: usize = 64 << 20;
+
+/// A larger size of a chunk is taken for noise.
+const CHUNK_BYTES_MAX: u64 = (1 << 60) - 1;
+
+const UNFRAMED: Broken = Broken::Malformed("the reply's chunks are not framed");
 
 /// Why an exchange failed. The connection cannot be reused.
 #[derive(Debug, thiserror::Error)]
@@ -51,40 +63,23 @@ pub(super) struct Head {
     body: Body,
 }
 
-/// The state of the body parser.
+/// Where a body ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Body {
-    /// Bytes left. Zero marks the end, also of a chunked body.
     Bytes(u64),
-    /// The body ends when the connection closes.
     UntilClosed,
-    /// Inside a chunk's size line.
-    ChunkSize { size: u64, digits: u8, ignoring: bool },
-    /// The bytes of a chunk and the line end after them.
-    Chunk { left: u64 },
-    /// Lines after the last chunk. An empty line ends the body.
-    Trailer { is_empty: bool },
+    Chunks,
 }
 
-/// Resolves the server's host name.
-pub(super) fn resolve(url: &Url) -> Result<Vec<SocketAddr>, Failure> {
-    let found = (url.host.as_str(), url.port).to_socket_addrs();
-    let found: Vec<_> = found
-        .map_err(|error| {
-            Failure::new(Status::Unreachable, format!("cannot find {}: {error}", url.host))
-        })?
-        .collect();
-    if found.is_empty() {
-        return Err(Failure::new(Status::Unreachable, format!("{} has no address", url.host)));
-    }
-    Ok(found)
-}
+/// A part of a reply and its length, or `None` if it is incomplete.
+type Parsed<T> = Result<Option<(T, usize)>, Broken>;
+
+/// Takes the next piece of a body.
+type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Broken>;
 
 /// The bytes of a request.
 pub(super) fn request(url: &Url, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
-    let mut bytes = head(url, method, target, body.len() as u64);
-    bytes.extend_from_slice(body);
-    bytes
+    [&head(url, method, target, body.len() as u64), body].concat()
 }
 
 /// The bytes of a request up to its body of `length` bytes.
@@ -108,20 +103,13 @@ impl Connection {
         timeout: Duration,
         buffer_bytes: usize,
     ) -> io::Result<Connection> {
-        let mut failure = io::ErrorKind::AddrNotAvailable.into();
-        for address in addresses {
-            match TcpStream::connect_timeout(address, CONNECT_TIMEOUT) {
-                Ok(stream) => {
-                    stream.set_nodelay(true)?;
-                    stream.set_read_timeout(Some(timeout))?;
-                    stream.set_write_timeout(Some(timeout))?;
-                    let buffer = vec![0; buffer_bytes];
-                    return Ok(Connection { stream, buffer, start: 0, end: 0 });
-                }
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
+        let connect = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT);
+        let none = Err(io::ErrorKind::AddrNotAvailable.into());
+        let stream = addresses.iter().fold(none, |last, next| last.or_else(|_| connect(next)))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        Ok(Connection { stream, buffer: vec![0; buffer_bytes], start: 0, end: 0 })
     }
 
     /// Sends a request and receives the whole reply, whose body replaces what is in `body`.
@@ -129,12 +117,12 @@ impl Connection {
         self.stream.write_all(request)?;
         let head = self.receive_head()?;
         body.clear();
-        self.receive_body(&head, |bytes| {
-            let fits = body.len() + bytes.len() <= BODY_BYTES_MAX;
-            if fits {
-                body.extend_from_slice(bytes);
+        self.receive_body(&head, &mut |bytes| {
+            if body.len() + bytes.len() > BODY_BYTES_MAX {
+                return Err(Broken::Malformed("the reply is too large"));
             }
-            if fits { Ok(()) } else { Err(Broken::Malformed("the reply is too large")) }
+            body.extend_from_slice(bytes);
+            Ok(())
         })?;
         Ok(head)
     }
@@ -142,68 +130,71 @@ impl Connection {
     /// Receives a reply up to its body; interim replies are skipped.
     pub(super) fn receive_head(&mut self) -> Result<Head, Broken> {
         loop {
-            if let Some((head, length)) = parse_head(&self.buffer[self.start..self.end])? {
+            let head = self.receive(parse_head)?;
+            if head.status >= 200 {
+                return Ok(head);
+            }
+        }
+    }
+
+    /// Receives until `parse` has enough.
+    fn receive<T>(&mut self, parse: fn(&[u8]) -> Parsed<T>) -> Result<T, Broken> {
+        loop {
+            if let Some((part, length)) = parse(&self.buffer[self.start..self.end])? {
                 self.start += length;
-                if head.status >= 200 {
-                    return Ok(head);
-                }
-                continue;
+                return Ok(part);
             }
-            if self.start > 0 {
-                self.buffer.copy_within(self.start..self.end, 0);
-                self.end -= self.start;
-                self.start = 0;
-            }
-            if self.end == self.buffer.len() {
+            if self.end - self.start == self.buffer.len() {
                 return Err(Broken::Malformed("the head of the reply is too large"));
             }
-            if self.fill(self.end)? == 0 {
-                return Err(Broken::CutShort);
-            }
+            self.fill()?;
         }
     }
 
     /// Receives the body that belongs to `head`, giving each piece to `take`.
-    pub(super) fn receive_body(
-        &mut self,
-        head: &Head,
-        mut take: impl FnMut(&[u8]) -> Result<(), Broken>,
-    ) -> Result<(), Broken> {
-        let mut body = head.body;
-        while !body.is_over() {
-            if self.start == self.end {
-                self.start = 0;
-                if self.fill(0)? == 0 {
-                    return if body == Body::UntilClosed { Ok(()) } else { Err(Broken::CutShort) };
+    pub(super) fn receive_body(&mut self, head: &Head, take: Sink<'_>) -> Result<(), Broken> {
+        match head.body {
+            Body::Bytes(count) => self.pass_on(count, take)?,
+            Body::UntilClosed => match self.pass_on(u64::MAX, take) {
+                Err(Broken::CutShort) => {}
+                passed => passed?,
+            },
+            Body::Chunks => {
+                while let count @ 1.. = self.receive(parse_chunk_size)? {
+                    self.pass_on(count, take)?;
+                    self.receive(is_empty_line)?.then_some(()).ok_or(UNFRAMED)?;
                 }
+                // Trailers may follow the last chunk.
+                while !self.receive(is_empty_line)? {}
             }
-            self.start += body.advance(&self.buffer[self.start..self.end], &mut take)?;
         }
-        if self.start == self.end {
-            (self.start, self.end) = (0, 0);
-            Ok(())
-        } else {
-            Err(Broken::Malformed("bytes follow the reply"))
-        }
+        (self.start == self.end).then_some(()).ok_or(Broken::Malformed("bytes follow the reply"))
     }
 
-    /// Reads once into `buffer[at..]` and returns the byte count.
-    fn fill(&mut self, at: usize) -> io::Result<usize> {
-        loop {
-            match self.stream.read(&mut self.buffer[at..]) {
-                Ok(count) => {
-                    self.end = at + count;
-                    return Ok(count);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+    fn pass_on(&mut self, mut left: u64, take: Sink<'_>) -> Result<(), Broken> {
+        while left > 0 {
+            if self.start == self.end {
+                self.fill()?;
             }
+            let count = usize::try_from(left).unwrap_or(usize::MAX).min(self.end - self.start);
+            take(&self.buffer[self.start..][..count])?;
+            self.start += count;
+            left -= count as u64;
         }
+        Ok(())
+    }
+
+    /// Moves what is not yet parsed to the front, and reads once.
+    fn fill(&mut self) -> Result<(), Broken> {
+        self.buffer.copy_within(self.start..self.end, 0);
+        (self.start, self.end) = (0, self.end - self.start);
+        let count = streams::read(&mut self.stream, &mut self.buffer[self.end..])?;
+        self.end += count;
+        if count == 0 { Err(Broken::CutShort) } else { Ok(()) }
     }
 }
 
-/// Returns a reply's head and its length, or `None` if it is incomplete.
-fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Broken> {
+fn parse_head(bytes: &[u8]) -> Parsed<Head> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
     let parsed = response.parse(bytes).map_err(|_| Broken::Malformed("the reply is not HTTP"))?;
@@ -218,7 +209,7 @@ fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Broken> {
             if !header.value.eq_ignore_ascii_case(b"chunked") {
                 return Err(Broken::Malformed("the reply has an unknown transfer encoding"));
             }
-            body = Body::NEXT_CHUNK;
+            body = Body::Chunks;
         } else if header.name.eq_ignore_ascii_case("connection") {
             closes |= header.value.eq_ignore_ascii_case(b"close");
         }
@@ -235,74 +226,16 @@ fn parse_length(value: &[u8]) -> Result<u64, Broken> {
     text.parse().map_err(|_| Broken::Malformed("the reply's Content-Length is no number"))
 }
 
-impl Body {
-    const NEXT_CHUNK: Body = Body::ChunkSize { size: 0, digits: 0, ignoring: false };
-
-    fn is_over(self) -> bool {
-        self == Body::Bytes(0)
-    }
-
-    /// Consumes at least one byte of `input` and returns the count.
-    fn advance(
-        &mut self,
-        input: &[u8],
-        take: &mut impl FnMut(&[u8]) -> Result<(), Broken>,
-    ) -> Result<usize, Broken> {
-        match self {
-            Body::UntilClosed => {
-                take(input)?;
-                Ok(input.len())
-            }
-            Body::Bytes(left) => {
-                let piece = &input[..shorter(*left, input.len())];
-                take(piece)?;
-                *left -= piece.len() as u64;
-                Ok(piece.len())
-            }
-            Body::Chunk { left } if *left > 2 => {
-                let piece = &input[..shorter(*left - 2, input.len())];
-                take(piece)?;
-                *left -= piece.len() as u64;
-                Ok(piece.len())
-            }
-            Body::Chunk { .. } | Body::ChunkSize { .. } | Body::Trailer { .. } => {
-                *self = self.after(input[0])?;
-                Ok(1)
-            }
-        }
-    }
-
-    /// Returns the state after one byte of chunk framing.
-    fn after(self, byte: u8) -> Result<Body, Broken> {
-        let bad = Err(Broken::Malformed("the reply's chunks are not framed"));
-        Ok(match (self, byte) {
-            (Body::Chunk { left: 2 }, b'\r') => Body::Chunk { left: 1 },
-            (Body::Chunk { left: 1 }, b'\n') => Body::NEXT_CHUNK,
-            (Body::ChunkSize { digits: 0, .. }, b'\r' | b'\n' | b';') => return bad,
-            (Body::ChunkSize { size: 0, .. }, b'\n') => Body::Trailer { is_empty: true },
-            (Body::ChunkSize { size, .. }, b'\n') => Body::Chunk { left: size + 2 },
-            (Body::ChunkSize { size, digits, .. }, b'\r' | b';' | b' ') => {
-                Body::ChunkSize { size, digits, ignoring: true }
-            }
-            (Body::ChunkSize { ignoring: true, .. }, _) => self,
-            (Body::ChunkSize { size, digits, .. }, _) => {
-                let Some(digit) = char::from(byte).to_digit(16).filter(|_| digits < 15) else {
-                    return bad;
-                };
-                let size = size * 16 + u64::from(digit);
-                Body::ChunkSize { size, digits: digits + 1, ignoring: false }
-            }
-            (Body::Trailer { is_empty: true }, b'\n') => Body::Bytes(0),
-            (Body::Trailer { .. }, b'\n') => Body::Trailer { is_empty: true },
-            (Body::Trailer { is_empty }, b'\r') => Body::Trailer { is_empty },
-            (Body::Trailer { .. }, _) => Body::Trailer { is_empty: false },
-            (Body::Chunk { .. } | Body::Bytes(_) | Body::UntilClosed, _) => return bad,
-        })
-    }
+fn parse_chunk_size(bytes: &[u8]) -> Parsed<u64> {
+    let parsed = httparse::parse_chunk_size(bytes).or(Err(UNFRAMED))?;
+    let httparse::Status::Complete((length, size)) = parsed else { return Ok(None) };
+    // httparse takes a line without digits for the size 0.
+    let is_size = bytes[0].is_ascii_hexdigit() && size <= CHUNK_BYTES_MAX;
+    if is_size { Ok(Some((size, length))) } else { Err(UNFRAMED) }
 }
 
-fn shorter(left: u64, length: usize) -> usize {
-    usize::try_from(left).map_or(length, |left| left.min(length))
+fn is_empty_line(bytes: &[u8]) -> Parsed<bool> {
+    Ok(memchr::memchr(b'\n', bytes).map(|at| (matches!(bytes[..at], [] | [b'\r']), at + 1)))
 }
 
 fn in_words(error: &io::Error) -> String {
@@ -314,10 +247,76 @@ fn in_words(error: &io::Error) -> String {
     }
 }
 
+/// A server's address and credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Url {
+    /// A name or an IP address, without brackets.
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// The value of `Host`.
+    pub(super) authority: String,
+    /// The value of `Authorization`, if the URL has credentials.
+    pub(super) authorization: Option<String>,
+}
+
+impl Url {
+    /// Parses a URL without resolving the host.
+    pub(super) fn parse(text: &str) -> Result<Url, Failure> {
+        let bad = |what: &str| Failure::usage(format!("{}: {what}", without_user(text)));
+        let rest = match text.split_once("://") {
+            None => text,
+            Some(("http", rest)) => rest,
+            Some(("https", _)) => {
+                return Err(Failure::usage("a benchmark connects by http:// only"));
+            }
+            Some(_) => return Err(bad("only http:// is known")),
+        };
+        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        if rest.contains(['/', '?', '#']) {
+            return Err(bad("the URL ends with the port; a path is not part of it"));
+        }
+        let (user, place) = (rest.rsplit_once('@').map(|it| it.0), without_user(rest));
+        let (host, port) = host_and_port(place).ok_or_else(|| bad("not of the form host:port"))?;
+        let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
+        let port = port.unwrap_or(PORT);
+        let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '[' | ']' | '"');
+        if host.is_empty() || !host.chars().all(is_plain) {
+            return Err(bad("the host is missing or not valid"));
+        }
+        let authority =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Ok(Url { host: host.to_owned(), port, authority, authorization: user.map(basic) })
+    }
+
+    /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
+    pub(super) fn of(settings: &Settings) -> Result<Url, Failure> {
+        if settings.scheme != Scheme::Http || settings.prefix != "/" || settings.socket.is_some() {
+            let text = "a benchmark connects by http:// only, and without a prefix";
+            return Err(Failure::usage(text));
+        }
+        let url = Url::parse(&settings.nodes[0])?;
+        let encode = |(name, password): &(String, String)| {
+            format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
+        };
+        Ok(Url { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
+    }
+}
+
+/// Converts a percent-encoded `user:password` to a Basic header value (RFC 7617).
+fn basic(user: &str) -> String {
+    let (name, password) = user.split_once(':').unwrap_or((user, ""));
+    let mut plain: Vec<u8> = percent_decode_str(name).collect();
+    plain.push(b':');
+    plain.extend(percent_decode_str(password));
+    format!("Basic {}", STANDARD.encode(plain))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::net::TcpListener;
+
+    use super::*;
+    use crate::client::failure::Status;
 
     /// Receives `reply`, sent in pieces of `step` bytes on a real connection that then ends.
     fn receive(reply: &[u8], step: usize) -> Result<(Head, Vec<u8>), Broken> {
@@ -399,5 +398,33 @@ mod tests {
         }
         let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(300));
         assert!(matches!(receive(endless.as_bytes(), 1000), Err(Broken::Malformed(_))), "head");
+    }
+
+    #[test]
+    fn urls_are_taken_apart() {
+        for (text, authority, authorization) in [
+            ("http://localhost:4001", "localhost:4001", None),
+            ("http://localhost:4001/", "localhost:4001", None),
+            ("localhost:80", "localhost:80", None),
+            ("db.example", "db.example:4001", None),
+            ("http://[::1]:7", "[::1]:7", None),
+            ("[::1]", "[::1]:4001", None),
+            ("http://a:b@h:1", "h:1", Some("Basic YTpi")),
+            ("http://a%40b:c%3Ad@h:1", "h:1", Some("Basic YUBiOmM6ZA==")),
+        ] {
+            let url = Url::parse(text).unwrap();
+            assert_eq!(url.authority, authority, "{text}");
+            assert_eq!(url.authorization.as_deref(), authorization, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_url_is_refused() {
+        for text in ["", "http://", ":4001", "ftp://a", "a:b", "a:70000", "http://a/db", "::1"] {
+            assert!(
+                Url::parse(text).is_err_and(|failure| failure.status == Status::Usage),
+                "{text:?}"
+            );
+        }
     }
 }

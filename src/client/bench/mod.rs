@@ -14,7 +14,6 @@
 //! | sample   | histograms, percentiles, medians    |
 //! | report   | table and JSON output               |
 
-mod columns;
 mod copies;
 mod hrana;
 mod http;
@@ -23,17 +22,18 @@ mod rounds;
 mod sample;
 mod server;
 mod shop;
-mod url;
 mod workload;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use serde_json::json;
+
+use self::http::Url;
 use self::report::Line;
 use self::rounds::Requests;
 use self::server::Server;
 use self::shop::{CUSTOMERS_MAX, Shop};
-use self::url::Url;
 use self::workload::{Kind, Need, Workload};
 use super::failure::Failure;
 use super::session::Session;
@@ -109,76 +109,66 @@ pub(super) struct Arguments {
 /// More connections would measure the client rather than the server.
 const CLIENTS_MAX: i64 = 4096;
 
-struct Settings {
-    clients: Vec<usize>,
-    time: Duration,
-    workloads: Vec<&'static Workload>,
-    size: u64,
-    shop: Shop,
-}
-
 impl Arguments {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let settings = Settings {
-            clients: self.clients.iter().copied().map(usize::from).collect(),
-            time: self.seconds,
-            workloads: workload::select(self.workload.as_deref())?,
-            size: self.size,
-            shop: Shop { customers: self.customers },
-        };
+        let workloads = workload::select(self.workload.as_deref())?;
         let url = match &self.url {
             Some(text) => Url::parse(text)?,
             None => Url::of(session.client.settings())?,
         };
         let server = Server::find(url)?;
         let mut lines = Vec::new();
-        let progress = Progress(!session.terminal.is_quiet && io::stderr().is_terminal());
-        let measured = measure_all(&server, &settings, &progress, &mut lines);
-        progress.show("");
+        let is_shown = !session.terminal.is_quiet && io::stderr().is_terminal();
+        // Replaces the progress line, as best it can. An empty text removes it.
+        let show = |text: &str| {
+            if is_shown {
+                write!(io::stderr(), "\r\x1b[K{text}").ok();
+            }
+        };
+        let measured = measure_all(&server, self, &workloads, &show, &mut lines);
+        show("");
         // Even after a failure, drop the tables and show the results so far.
-        let cleaned = clean_up(&server, &settings);
+        let cleaned = clean_up(&server, &workloads);
         let output = &mut session.output;
         if self.json {
-            let seconds = settings.time.as_secs_f64();
-            report::write_json(output, &server.url.authority, seconds, &lines)?;
+            let (server, seconds) = (&server.url.authority, self.seconds.as_secs_f64());
+            let lines: Vec<_> = lines.iter().map(report::to_json).collect();
+            let report = json!({ "server": server, "seconds": seconds, "lines": lines });
+            writeln!(output, "{report:#}")?;
         } else {
             report::write_tables(output, &lines)?;
         }
         measured.and(cleaned)?;
         let failed: Vec<_> = lines.iter().filter_map(Line::failed).collect();
-        match failed.first() {
-            None => Ok(()),
-            Some(first) => {
-                let text = format!("nothing succeeded in {} of the lines", failed.len());
-                Err(Failure::new(*first, text))
-            }
-        }
+        let Some(first) = failed.first() else { return Ok(()) };
+        Err(Failure::new(*first, format!("nothing succeeded in {} of the lines", failed.len())))
     }
 }
 
 fn measure_all(
     server: &Server,
-    settings: &Settings,
-    progress: &Progress,
+    settings: &Arguments,
+    workloads: &[&Workload],
+    show: &dyn Fn(&str),
     lines: &mut Vec<Line>,
 ) -> Result<(), Failure> {
     let (mut ready, mut foreign_keys) = (None, None);
-    for workload in &settings.workloads {
+    for workload in workloads {
         let is_copy = matches!(workload.kind, Kind::Backup(_) | Kind::Load);
         let clients = if is_copy { &[1] } else { settings.clients.as_slice() };
-        for &clients in clients {
+        for clients in clients.iter().copied().map(usize::from) {
             let need = workload.need();
             if need == Need::Empty || ready != Some(need) {
-                progress.show(&format!("{}: preparing", workload.name));
+                show(&format!("{}: preparing", workload.name));
                 foreign_keys = if need == Need::Shop {
-                    Some(server.open_shop(settings.shop)?)
+                    Some(server.open_shop(Shop { customers: settings.customers })?)
                 } else {
                     server.prepare(need, settings.size)?;
                     None
                 };
                 ready = Some(need);
             }
-            progress.show(&format!("{}, {clients} clients", workload.name));
+            show(&format!("{}, {clients} clients", workload.name));
             lines.push(measure(server, settings, workload, clients, lines.len(), foreign_keys)?);
         }
     }
@@ -186,8 +176,8 @@ fn measure_all(
 }
 
 /// Drops the tables of the selected workloads, and no others.
-fn clean_up(server: &Server, settings: &Settings) -> Result<(), Failure> {
-    let needs = || settings.workloads.iter().map(|workload| workload.need());
+fn clean_up(server: &Server, workloads: &[&Workload]) -> Result<(), Failure> {
+    let needs = || workloads.iter().map(|workload| workload.need());
     let table = if needs().any(|need| need != Need::Shop) { server.clean_up() } else { Ok(()) };
     let shop = if needs().any(|need| need == Need::Shop) { server.close_shop() } else { Ok(()) };
     table.and(shop)
@@ -196,33 +186,26 @@ fn clean_up(server: &Server, settings: &Settings) -> Result<(), Failure> {
 /// Measures one line. Its `number` keeps it from asking for the rows that earlier ones have cached.
 fn measure(
     server: &Server,
-    settings: &Settings,
+    settings: &Arguments,
     workload: &Workload,
     clients: usize,
     number: usize,
     foreign_keys: Option<bool>,
 ) -> Result<Line, Failure> {
-    let workload_name = workload.name;
+    let shop = Shop { customers: settings.customers };
     let figures = match workload.kind {
         Kind::Backup(parameters) => copies::measure_backup(server, parameters)?,
         Kind::Load => copies::measure_load(server)?,
         kind => {
             let requests = match kind {
                 Kind::Shop(action) => Requests::Made(&move |client, count| {
-                    settings.shop.request(&server.url, action, [number, client, count])
+                    shop.request(&server.url, action, [number, client, count])
                 }),
                 _ => Requests::Prebuilt(&workload.requests(&server.url)),
             };
-            let plan = rounds::Plan {
-                server,
-                requests,
-                is_bulk: matches!(kind, Kind::Bulk | Kind::HranaBulk | Kind::Shop(_)),
-                is_transaction: kind == Kind::HranaTransaction,
-                clients,
-                time: settings.time,
-            };
+            let plan = rounds::Plan { server, requests, kind, clients, time: settings.seconds };
             return Ok(Line::Requests {
-                workload: workload_name,
+                workload: workload.name,
                 clients,
                 rows_per_request: workload.rows_per_request(),
                 foreign_keys,
@@ -230,24 +213,10 @@ fn measure(
             });
         }
     };
-    Ok(Line::Copies { workload: workload_name, figures })
+    Ok(Line::Copies { workload: workload.name, figures })
 }
 
 fn read_seconds(text: &str) -> Result<Duration, BadValue> {
     let seconds = text.parse().ok().filter(|time| (0.1..=3600.0).contains(time));
     seconds.map(Duration::from_secs_f64).ok_or(BadValue::Not("a number from 0.1 to 3600"))
-}
-
-/// The progress line. Enabled on a terminal without `--quiet`.
-struct Progress(bool);
-
-impl Progress {
-    /// Replaces the line; an empty text removes it.
-    fn show(&self, text: &str) {
-        if self.0 {
-            let mut stderr = io::stderr().lock();
-            // Progress is best effort.
-            write!(stderr, "\r\x1b[K{text}").and_then(|()| stderr.flush()).ok();
-        }
-    }
 }

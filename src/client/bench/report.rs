@@ -1,10 +1,9 @@
 //! Prints benchmark results as tables or JSON.
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::columns;
 use super::sample::Errors;
 use super::workload::LOAD;
 use super::{copies, rounds};
@@ -82,14 +81,14 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
     }
     if !requests.is_empty() {
         let headings = ["workload", "clients", "requests/s", "p50 us", "p99 us", "errors"];
-        columns::write(output, &headings, &requests)?;
+        write_columns(output, &headings, &requests)?;
     }
     if !copied.is_empty() {
         if !requests.is_empty() {
             writeln!(output)?;
         }
         let headings = ["workload", "MB", "wait ms", "seconds", "MB/s", "errors"];
-        columns::write(output, &headings, &copied)?;
+        write_columns(output, &headings, &copied)?;
     }
     for line in lines {
         if let Some(first) = &line.errors().first {
@@ -102,27 +101,8 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
     Ok(())
 }
 
-/// Writes everything as one JSON object.
-pub(super) fn write_json(
-    output: &mut dyn Write,
-    server: &str,
-    seconds: f64,
-    lines: &[Line],
-) -> Result<(), Failure> {
-    let lines: Vec<Value> = lines.iter().map(to_json).collect();
-    let report = json!({ "server": server, "seconds": seconds, "lines": lines });
-    writeln!(output, "{report:#}")?;
-    Ok(())
-}
-
-fn to_json(line: &Line) -> Value {
+pub(super) fn to_json(line: &Line) -> Value {
     let errors = line.errors();
-    let errors = json!({
-        "status": errors.status,
-        "sql": errors.sql,
-        "broken": errors.broken,
-        "first": errors.first,
-    });
     let mut fields = match line {
         Line::Requests { workload, clients, rows_per_request, figures, .. } => json!({
             "workload": workload,
@@ -152,6 +132,29 @@ fn to_json(line: &Line) -> Value {
 /// Rounds to one decimal, because further digits are noise.
 fn tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
+}
+
+/// Writes rows under their headings, two blanks apart. The first column is flush left, all
+/// others, which hold numbers, are flush right. Every row has as many cells as `headings`.
+fn write_columns(
+    output: &mut dyn Write,
+    headings: &[&str],
+    rows: &[Vec<String>],
+) -> io::Result<()> {
+    let width = |column: usize| {
+        let cells = rows.iter().map(|row| row[column].chars().count());
+        cells.chain([headings[column].len()]).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..headings.len()).map(width).collect();
+    let headings = headings.iter().map(|&heading| heading.to_owned()).collect();
+    for row in [&headings].into_iter().chain(rows) {
+        write!(output, "{:<1$}", row[0], widths[0])?;
+        for (cell, width) in row.iter().zip(&widths).skip(1) {
+            write!(output, "  {cell:>width$}")?;
+        }
+        writeln!(output)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -191,5 +194,13 @@ insert, 16 clients: first error: 503 leader not found
 ";
         assert_eq!(String::from_utf8(text).unwrap(), expected);
         assert!(lines.iter().all(|line| line.failed().is_some()), "nothing succeeded");
+    }
+
+    #[test]
+    fn columns_are_as_wide_as_their_widest_cell() {
+        let rows = [["a".to_owned(), "1".to_owned()], ["bcd".to_owned(), "2345".to_owned()]];
+        let mut text = Vec::new();
+        write_columns(&mut text, &["x", "n"], &rows.map(Vec::from)).unwrap();
+        assert_eq!(String::from_utf8(text).unwrap(), "x       n\na       1\nbcd  2345\n");
     }
 }

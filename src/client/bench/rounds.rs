@@ -12,6 +12,7 @@ use super::hrana;
 use super::http::{Broken, Connection};
 use super::sample::{Sample, median};
 use super::server::{Server, describe, has_error};
+use super::workload::Kind;
 use crate::client::failure::Failure;
 
 /// Rounds per result line, which shows their median.
@@ -44,10 +45,7 @@ pub(super) enum Requests<'a> {
 pub(super) struct Plan<'a> {
     pub(super) server: &'a Server,
     pub(super) requests: Requests<'a>,
-    /// Whether a request has several results, of which any may have failed.
-    pub(super) is_bulk: bool,
-    /// Whether each of `requests` is a transaction of several requests, which count as one.
-    pub(super) is_transaction: bool,
+    pub(super) kind: Kind,
     pub(super) clients: usize,
     /// The total duration of all rounds.
     pub(super) time: Duration,
@@ -69,20 +67,14 @@ pub(super) struct Figures {
 /// Runs the clients and measures them. Fails if a thread cannot be started.
 pub(super) fn measure(plan: &Plan<'_>) -> Result<Figures, Failure> {
     let round = &AtomicUsize::new(0);
-    let (samples, lengths) = thread::scope(|scope| {
+    let measured = thread::scope(|scope| {
         let mut clients = Vec::new();
-        let mut failure = None;
-        for number in 0..plan.clients {
+        let started = (0..plan.clients).try_for_each(|number| {
             let builder = Builder::new().name(format!("client-{number}")).stack_size(STACK_BYTES);
-            match builder.spawn_scoped(scope, move || run_client(plan, number, round)) {
-                Ok(client) => clients.push(client),
-                Err(error) => {
-                    failure = Some(format!("cannot start {} clients: {error}", plan.clients));
-                    break;
-                }
-            }
-        }
-        let lengths = if failure.is_none() { keep_time(plan.time, round) } else { Vec::new() };
+            let client = builder.spawn_scoped(scope, move || run_client(plan, number, round));
+            client.map(|client| clients.push(client))
+        });
+        let lengths = if started.is_ok() { keep_time(plan.time, round) } else { Vec::new() };
         round.store(ROUNDS + 1, Ordering::Relaxed);
         let mut samples = vec![Sample::default(); ROUNDS + 2];
         for client in clients {
@@ -91,9 +83,10 @@ pub(super) fn measure(plan: &Plan<'_>) -> Result<Figures, Failure> {
                 sum.add(sample);
             }
         }
-        failure.map_or(Ok((samples, lengths)), |text| Err(Failure::refused(text)))
-    })?;
-    Ok(figures(&samples[1..=ROUNDS], &lengths))
+        started.map(|()| figures(&samples[1..=ROUNDS], &lengths))
+    });
+    measured
+        .map_err(|why| Failure::refused(format!("cannot start {} clients: {why}", plan.clients)))
 }
 
 /// Sleeps through warm-up and rounds and returns how long each round really was.
@@ -124,27 +117,23 @@ fn figures(samples: &[Sample], lengths: &[Duration]) -> Figures {
     let good = || samples.iter().filter(|sample| sample.latencies.count() > 0);
     let percentile =
         |percent| median(good().map(|sample| sample.latencies.percentile(percent)).collect());
-    Figures {
-        per_second: median(rounds.clone()),
-        p50: percentile(50),
-        p99: percentile(99),
-        rounds,
-        total,
-    }
+    let per_second = median(rounds.clone());
+    Figures { per_second, p50: percentile(50), p99: percentile(99), rounds, total }
 }
 
 /// Runs one client. Returns samples for the warm-up, each round, and the time after.
 fn run_client(plan: &Plan<'_>, number: usize, round: &AtomicUsize) -> Vec<Sample> {
     let mut samples = vec![Sample::default(); ROUNDS + 2];
     let mut client = Client { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
+    // The requests of a transaction count as one.
+    let send = if plan.kind == Kind::HranaTransaction { Client::transact } else { Client::attempt };
     for count in 0.. {
         let request: &[u8] = &match plan.requests {
             Requests::Prebuilt(all) => Cow::from(&all[(number + count) % all.len()]),
             Requests::Made(make) => Cow::from(make(number, count)),
         };
         let begun = Instant::now();
-        let outcome =
-            if plan.is_transaction { client.transact(request) } else { client.attempt(request) };
+        let outcome = send(&mut client, request);
         let latency = begun.elapsed();
         let current = round.load(Ordering::Relaxed);
         client.note(&mut samples[current], latency, &outcome);
@@ -203,12 +192,10 @@ impl Client<'_> {
             Ok(_) => errors.status += 1,
             Err(_) => errors.broken += 1,
         }
-        if errors.first.is_none() {
-            errors.first = Some(match &outcome {
-                Ok(status) => describe(*status, &self.body),
-                Err(broken) => broken.to_string(),
-            });
-        }
+        errors.first.get_or_insert_with(|| match outcome {
+            Ok(status) => describe(*status, &self.body),
+            Err(broken) => broken.to_string(),
+        });
         if outcome.is_err() {
             thread::sleep(PAUSE);
         }
@@ -216,7 +203,7 @@ impl Client<'_> {
 
     /// Whether the reply holds an error. For a single result only the start is searched.
     fn reply_has_error(&self) -> bool {
-        let is_whole = self.plan.is_bulk || self.plan.is_transaction;
+        let is_whole = self.plan.kind.has_several_results();
         let length = if is_whole { usize::MAX } else { SINGLE_RESULT_BYTES };
         has_error(&self.body[..self.body.len().min(length)])
     }

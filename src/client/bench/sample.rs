@@ -16,11 +16,10 @@ const BUCKETS: usize = (37 - PRECISION_BITS as usize + 1) * PER_OCTAVE;
 #[derive(Clone)]
 pub(super) struct Histogram {
     counts: Vec<u32>,
-    total: u64,
 }
 
 /// Error counts by kind.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Errors {
     /// Replies whose status was not 200.
     pub(super) status: u64,
@@ -41,23 +40,22 @@ pub(super) struct Sample {
 
 impl Default for Histogram {
     fn default() -> Histogram {
-        Histogram { counts: vec![0; BUCKETS], total: 0 }
+        Histogram { counts: vec![0; BUCKETS] }
     }
 }
 
 impl Histogram {
     pub(super) fn record(&mut self, latency: Duration) {
         self.counts[bucket(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX))] += 1;
-        self.total += 1;
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.total
+        self.counts.iter().copied().map(u64::from).sum()
     }
 
     /// The latency, in microseconds, that `percent` of all do not exceed; 0 when there is none.
     pub(super) fn percentile(&self, percent: u64) -> f64 {
-        let rank = (self.total * percent).div_ceil(100);
+        let rank = (self.count() * percent).div_ceil(100);
         let mut seen = 0;
         for (index, count) in self.counts.iter().enumerate() {
             seen += u64::from(*count);
@@ -72,7 +70,6 @@ impl Histogram {
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
         }
-        self.total += other.total;
     }
 }
 
@@ -85,9 +82,7 @@ impl Errors {
         self.status += other.status;
         self.sql += other.sql;
         self.broken += other.broken;
-        if self.first.is_none() {
-            self.first.clone_from(&other.first);
-        }
+        self.first = self.first.take().or_else(|| other.first.clone());
     }
 }
 

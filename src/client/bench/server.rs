@@ -1,13 +1,12 @@
 //! Connects to the server under test and manages the benchmark's tables.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::http::{self, Connection};
+use super::http::{self, Connection, Url};
 use super::shop::{self, Shop};
-use super::url::Url;
 use super::workload::{CREATE, DROP, Need, ROWS};
 use crate::client::failure::{Failure, Status};
 
@@ -35,15 +34,19 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn find(url: Url) -> Result<Server, Failure> {
-        let addresses = http::resolve(&url)?;
+        let host = url.host.as_str();
+        let unknown = |error| Failure::unreachable(format!("cannot find {host}: {error}"));
+        let addresses: Vec<_> = (host, url.port).to_socket_addrs().map_err(unknown)?.collect();
+        if addresses.is_empty() {
+            return Err(Failure::unreachable(format!("{host} has no address")));
+        }
         Ok(Server { url, addresses })
     }
 
     /// Connects without retrying.
     pub(super) fn connect(&self, timeout: Duration, buffer: usize) -> Result<Connection, Failure> {
         Connection::open(&self.addresses, timeout, buffer).map_err(|error| {
-            let text = format!("cannot connect to {}: {error}", self.url.authority);
-            Failure::new(Status::Unreachable, text)
+            Failure::unreachable(format!("cannot connect to {}: {error}", self.url.authority))
         })
     }
 
@@ -108,13 +111,9 @@ impl Server {
     fn exchange(&self, target: &str, statements: &Value) -> Result<(u16, Vec<u8>), Failure> {
         let request = http::request(&self.url, "POST", target, statements.to_string().as_bytes());
         let mut body = Vec::new();
-        let head = self.connect(TIMEOUT, BUFFER_BYTES)?.exchange(&request, &mut body).map_err(
-            |broken| {
-                let text = format!("{}: {broken}", self.url.authority);
-                Failure::new(Status::Unreachable, text)
-            },
-        )?;
-        Ok((head.status, body))
+        let lost = |broken| Failure::unreachable(format!("{}: {broken}", self.url.authority));
+        let head = self.connect(TIMEOUT, BUFFER_BYTES)?.exchange(&request, &mut body);
+        Ok((head.map_err(lost)?.status, body))
     }
 
     fn judge(&self, status: u16, body: &[u8]) -> Result<(), Failure> {

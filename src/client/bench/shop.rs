@@ -4,8 +4,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use super::http;
-use super::url::Url;
+use super::http::{self, Url};
 
 /// About 45 GB. The products in `hexadecimal` stay far below 2^63.
 pub(super) const CUSTOMERS_MAX: u64 = 100_000_000;

@@ -4,9 +4,9 @@
 
 use serde_json::json;
 
+use super::hrana;
+use super::http::{self, Url};
 use super::shop::Action;
-use super::url::Url;
-use super::{hrana, http};
 use crate::client::failure::Failure;
 
 /// Rows in the table that queries read.
@@ -122,6 +122,13 @@ pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failu
     }
     let is_meant = |workload: &&Workload| names.iter().any(|name| workload.is_meant_by(name));
     Ok(ALL.iter().filter(is_meant).collect())
+}
+
+impl Kind {
+    /// Whether a reply has several results, of which any may have failed.
+    pub(super) fn has_several_results(self) -> bool {
+        matches!(self, Kind::Bulk | Kind::HranaBulk | Kind::HranaTransaction | Kind::Shop(_))
+    }
 }
 
 impl Workload {

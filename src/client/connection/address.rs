@@ -158,6 +158,11 @@ pub(in crate::client) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)
     }
 }
 
+/// Appends query parameters to a path.
+pub(in crate::client) fn with_query(path: &str, parameters: &[String]) -> String {
+    if parameters.is_empty() { path.to_owned() } else { format!("{path}?{}", parameters.join("&")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,23 +9,20 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ureq::http::Uri;
+use ureq::http::{self, Uri};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
-use ureq::{Agent, SendBody, Timeout, http};
+use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
-use super::answer::{Answer, TOO_MANY};
+use super::answer::{self, Answer, TOO_MANY};
 use super::lost::{self, Lost};
-use super::redirect;
 use super::settings::{Scheme, Settings};
 use super::wire::{Local, Watch, Wire};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::interrupt::Doubt;
-use crate::duration;
-use crate::outbound;
-use crate::proxy;
-use crate::tls;
+use crate::streams;
+use crate::{duration, outbound, proxy, tls};
 
 /// The connect timeout.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -99,6 +96,24 @@ pub(in crate::client) struct Call<'a> {
     pub(in crate::client) patience: Patience,
 }
 
+impl<'a> Call<'a> {
+    pub(in crate::client) fn get(target: &'a str) -> Self {
+        Self { method: "GET", ..Self::post(target, Body::Empty, Effect::None) }
+    }
+
+    pub(in crate::client) fn post(target: &'a str, body: Body<'a>, effect: Effect) -> Self {
+        Self { method: "POST", target, headers: &[], body, effect, patience: Patience::Whole }
+    }
+
+    pub(in crate::client) fn with(self, headers: &'a [(&'static str, String)]) -> Self {
+        Self { headers, ..self }
+    }
+
+    pub(in crate::client) fn waiting(self, patience: Patience) -> Self {
+        Self { patience, ..self }
+    }
+}
+
 /// An HTTP client that fails over between the nodes of a cluster.
 pub(in crate::client) struct Client {
     settings: Settings,
@@ -132,7 +147,7 @@ impl Client {
         let config =
             outbound::config().timeout_connect(Some(CONNECT_MAX)).max_idle_age(IDLE_MAX).build();
         let wire = Arc::new(Wire::default());
-        let layer = tls::Layer::new(&settings.trust())
+        let layer = tls::Layer::new(&settings.trust)
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
         let chain = Local(settings.socket.clone(), outbound::connector(layer))
             .chain(Watch(Arc::clone(&wire)));
@@ -163,14 +178,12 @@ impl Client {
 
     /// Sends a GET request.
     pub(in crate::client) fn get(&mut self, target: &str) -> Result<Answer, Failure> {
-        self.send(Call {
-            method: "GET",
-            target,
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Whole,
-        })
+        self.send(Call::get(target))
+    }
+
+    /// Sends a GET request, and parses the JSON of a successful response.
+    pub(in crate::client) fn fetch(&mut self, target: &str) -> Result<serde_json::Value, Failure> {
+        self.get(target)?.json()
     }
 
     /// Sends JSON.
@@ -180,8 +193,7 @@ impl Client {
         body: &[u8],
         effect: Effect,
     ) -> Result<Answer, Failure> {
-        let (body, patience) = (Body::Json(body), Patience::Whole);
-        self.send(Call { method: "POST", target, headers: &[], body, effect, patience })
+        self.send(Call::post(target, Body::Json(body), effect))
     }
 
     /// Sends a request to the current node and fails over if that is safe. Retries after status
@@ -189,7 +201,7 @@ impl Client {
     /// same address can cause that status.
     ///
     /// # Errors
-    /// [`Status::Unreachable`] if no node took the request, [`Status::Unknown`] if one may have.
+    /// `Status::Unreachable` if no node took the request, `Status::Unknown` if one may have.
     /// HTTP errors are returned as `Ok`; see [`Answer::successful`].
     pub(in crate::client) fn send(&mut self, mut call: Call<'_>) -> Result<Answer, Failure> {
         let mut left = match call.patience {
@@ -279,7 +291,7 @@ impl Client {
             [reason] => format!("cannot reach {reason}"),
             reasons => format!("cannot reach any node: {}", reasons.join("; ")),
         };
-        Err(Failure::new(Status::Unreachable, text))
+        Err(Failure::unreachable(text))
     }
 
     fn follow(&self, node: &str, call: &mut Call<'_>) -> Result<Answer, Lost> {
@@ -291,7 +303,7 @@ impl Client {
             .map_err(|error| Lost::Here(Failure::usage(format!("{text} is no URL: {error}"))))?;
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.exchange(&url, user, call)?;
-            match redirect::next(&url, &answer) {
+            match answer::redirected(&url, &answer) {
                 None => return Ok(Answer { user: user.map(|(name, _)| name.clone()), ..answer }),
                 Some(Ok(next)) => url = next,
                 Some(Err(why)) => return Err(Lost::Unsent(format!("{}: {why}", place(&url)))),
@@ -310,30 +322,29 @@ impl Client {
         for (name, value) in call.headers {
             request = request.header(*name, value);
         }
-        // Credentials are also sent after a redirect, which normally names the leader. `redirect`
+        // Credentials are also sent after a redirect, which normally names the leader. `answer`
         // refuses a downgrade from https to http.
         if let Some((name, password)) = user {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
             request = request.header("Authorization", format!("Basic {encoded}"));
         }
+        let unread = |error| Lost::Here(Failure::local("cannot read the data to send", &error));
         let terms = (call.patience, call.effect);
         let is_bare = matches!(call.body, Body::Empty) && call.effect == Effect::Some;
         let _doubt = is_bare.then(Doubt::begin);
-        let (kind, mut source) = match &mut call.body {
+        let (kind, inner, length): (_, Box<dyn Read + '_>, _) = match &mut call.body {
             Body::Empty => return self.run(request, SendBody::none(), url, terms),
-            Body::Json(bytes) => (
-                "application/json",
-                self.source(Box::new(*bytes), Some(bytes.len() as u64), call.effect),
-            ),
+            Body::Json(bytes) => ("application/json", Box::new(*bytes), Some(bytes.len() as u64)),
             Body::Stream(open) => {
-                let (opened, length) = open().map_err(|error| {
-                    Lost::Here(Failure::local("cannot read the data to send", &error))
-                })?;
+                let (opened, length) = open().map_err(unread)?;
                 // Lets the server refuse before the upload starts.
                 request = request.header("Expect", "100-continue");
-                ("application/octet-stream", self.source(opened, length, call.effect))
+                ("application/octet-stream", opened, length)
             }
         };
+        let (wire, effect, doubt) = (&*self.wire, call.effect, None);
+        let mut source =
+            Source { inner, length, wire, read: 0, is_whole: false, effect, doubt, failed: None };
         request = request.header("Content-Type", kind);
         if let Some(length) = source.length {
             request = request.header("Content-Length", length);
@@ -352,21 +363,9 @@ impl Client {
         });
         match source.failed {
             // The server cannot have taken a body that ends too early.
-            Some(error) if answered.is_err() => {
-                Err(Lost::Here(Failure::local("cannot read the data to send", &error)))
-            }
+            Some(error) if answered.is_err() => Err(unread(error)),
             _ => answered,
         }
-    }
-
-    fn source<'a>(
-        &'a self,
-        inner: Box<dyn Read + 'a>,
-        length: Option<u64>,
-        effect: Effect,
-    ) -> Source<'a> {
-        let (wire, doubt) = (&*self.wire, None);
-        Source { inner, length, wire, read: 0, is_whole: false, effect, doubt, failed: None }
     }
 
     fn run(
@@ -402,24 +401,18 @@ impl Client {
         };
         self.wire.begin(url.authority());
         let response = self.agent.run(configured.build()).map_err(|error| {
-            let is_late = match (&error, patience) {
-                (ureq::Error::Timeout(Timeout::Connect), Patience::Printing) => {
-                    self.settings.timeout <= CONNECT_MAX
+            let (node, timeout) = (place(url), self.settings.timeout);
+            let late = |time| format!("{NO_ANSWER}{node} within {}", duration::print(time));
+            let passed = if let ureq::Error::Timeout(which) = error { Some(which) } else { None };
+            let why = match (passed, patience) {
+                (Some(Timeout::Connect), _) if timeout > CONNECT_MAX => None,
+                (Some(_), Patience::Printing) | (Some(Timeout::Global), Patience::Whole) => {
+                    Some(late(timeout) + " (--http-timeout)")
                 }
-                (ureq::Error::Timeout(_), Patience::Printing)
-                | (ureq::Error::Timeout(Timeout::Global), Patience::Whole) => true,
-                _ => false,
+                (Some(Timeout::Global), Patience::Within(time)) => Some(late(time)),
+                _ => None,
             };
-            let why = match (&error, patience) {
-                _ if is_late => {
-                    let time = duration::print(self.settings.timeout);
-                    format!("{NO_ANSWER}{} within {time} (--http-timeout)", place(url))
-                }
-                (ureq::Error::Timeout(Timeout::Global), Patience::Within(time)) => {
-                    format!("{NO_ANSWER}{} within {}", place(url), duration::print(time))
-                }
-                (error, _) => format!("{}: {}", place(url), lost::describe(error)),
-            };
+            let why = why.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
             // A server that closed early lacks part of the request and runs none of it.
             let is_whole = self.wire.has_sent() && !self.wire.has_stopped_sending();
             if is_whole && !lost::is_refused_by_tls(&error) {
@@ -443,13 +436,8 @@ impl Read for Source<'_> {
             self.read += count as u64;
             return Ok(count);
         }
-        let count = self.inner.read(buffer).map_err(|error| {
-            let kind = error.kind();
-            if kind != io::ErrorKind::Interrupted {
-                self.failed = Some(error);
-            }
-            io::Error::from(kind)
-        })?;
+        let read = self.inner.read(buffer);
+        let count = read.map_err(|error| streams::set_aside(error, &mut self.failed))?;
         self.read += count as u64;
         self.is_whole |= self.length.map_or(count == 0, |length| self.read >= length);
         if self.is_whole && self.effect == Effect::Some {

@@ -1,5 +1,6 @@
 //! Classifies and describes requests that got no response.
 
+use std::fmt::Display;
 use std::io;
 
 use rustls::{AlertDescription, CertificateError};
@@ -92,25 +93,22 @@ fn describe_tls(error: &rustls::Error) -> String {
 }
 
 fn describe_certificate(error: &CertificateError) -> String {
-    match error {
+    let (what, why): (_, &dyn Display) = match error {
         // A bad signature usually means a different CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the server cannot be trusted: its certificate is of an unknown issuer \
-             (-c FILE names one)"
-                .to_owned()
+            ("is of an unknown issuer", &"-c FILE names one")
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            format!("the server cannot be trusted: its certificate has expired ({error})")
+            ("has expired", error)
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            format!("the server cannot be trusted: its certificate is not valid yet ({error})")
+            ("is not valid yet", error)
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            format!("the server cannot be trusted: its certificate is for another name ({error})")
+            ("is for another name", error)
         }
-        CertificateError::Other(why) => {
-            format!("the server cannot be trusted: its certificate is not valid ({why})")
-        }
-        error => format!("the server cannot be trusted: its certificate is not valid ({error})"),
-    }
+        CertificateError::Other(why) => ("is not valid", why),
+        error => ("is not valid", error),
+    };
+    format!("the server cannot be trusted: its certificate {what} ({why})")
 }

@@ -9,7 +9,6 @@
 //! | client   | requests over `ureq`, with failover          |
 //! | answer   | responses and HTTP errors                    |
 //! | lost     | transport errors                             |
-//! | redirect | resolves redirects                           |
 //! | wire     | tracks whether a request was sent            |
 
 mod address;
@@ -17,14 +16,13 @@ mod answer;
 mod client;
 mod lost;
 mod password;
-mod redirect;
 mod settings;
 mod sources;
 #[cfg(test)]
 mod tests;
 mod wire;
 
-pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url};
+pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url, with_query};
 pub(super) use answer::{Answer, cut_short};
 pub(super) use client::{Body, Call, Client, Effect, Opened, Patience};
 pub(super) use lost::{leaves_open, unknown};

@@ -38,24 +38,18 @@ pub(super) fn complete(
     user: Option<User>,
     file: Option<&Path>,
 ) -> Result<Option<(String, String)>, Failure> {
-    let Some(User { name, password }) = user else {
-        return match file {
-            Some(_) => Err(Failure::usage("--password-file needs a user, -u NAME")),
-            None => Ok(None),
-        };
-    };
-    let password = match (file, password) {
-        (Some(path), _) => read(path)?,
-        (None, Some(password)) => password,
-        (None, None) => ask(&name)?,
-    };
-    Ok(Some((name, password)))
+    match (user, file) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(Failure::usage("--password-file needs a user, -u NAME")),
+        (Some(user), Some(path)) => Ok(Some((user.name, read(path)?))),
+        (Some(User { name, password: Some(password) }), None) => Ok(Some((name, password))),
+        (Some(user), None) => ask(&user.name).map(|password| Some((user.name, password))),
+    }
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
     let what = || format!("cannot read the password from {}", path.display());
-    let file = File::open(path).map_err(|error| Failure::local(what(), &error))?;
-    first_line(file).map_err(|error| Failure::local(what(), &error))
+    File::open(path).and_then(first_line).map_err(|error| Failure::local(what(), &error))
 }
 
 /// Reads the first line, without its line ending.

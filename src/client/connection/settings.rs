@@ -15,7 +15,7 @@ use crate::tls::Trust;
 const HOST: &str = "127.0.0.1";
 
 /// The default timeout of a whole request.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options that every command takes.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -90,10 +90,7 @@ pub(in crate::client) struct Settings {
     /// Name and password. Requests take them from [`Self::user_for`].
     pub(in crate::client) user: Option<(String, String)>,
     pub(in crate::client) audience: Audience,
-    pub(in crate::client) insecure: bool,
-    pub(in crate::client) ca_cert: Option<PathBuf>,
-    /// Certificate and key.
-    pub(in crate::client) identity: Option<(PathBuf, PathBuf)>,
+    pub(in crate::client) trust: Trust,
     /// The files of the secret keys for encrypted backups.
     pub(in crate::client) identity_files: Vec<PathBuf>,
     /// Timeout of a whole request. [`Duration::MAX`] disables it.
@@ -114,12 +111,8 @@ impl Scheme {
 impl From<String> for User {
     /// The first colon ends the name: passwords may hold more of them, names cannot.
     fn from(text: String) -> User {
-        match text.split_once(':') {
-            Some((name, password)) => {
-                User { name: name.to_owned(), password: Some(password.to_owned()) }
-            }
-            None => User { name: text, password: None },
-        }
+        let (name, password) = text.split_once(':').unzip();
+        User { name: name.unwrap_or(&text).to_owned(), password: password.map(str::to_owned) }
     }
 }
 
@@ -212,15 +205,11 @@ impl Settings {
             }
         }
         let identity = match (given.client_cert, given.client_key) {
-            (Some(certificate), Some(key)) => Some((certificate, key)),
-            (None, None) => None,
-            (Some(_), None) => {
-                return Err(Failure::usage("-d needs the certificate's key, -k FILE"));
-            }
-            (None, Some(_)) => {
-                return Err(Failure::usage("-k needs the key's certificate, -d FILE"));
-            }
-        };
+            (Some(_), None) => Err(Failure::usage("-d needs the certificate's key, -k FILE")),
+            (None, Some(_)) => Err(Failure::usage("-k needs the key's certificate, -d FILE")),
+            (certificate, key) => Ok(certificate.zip(key)),
+        }?;
+        let authorities = given.ca_cert;
         Ok(Settings {
             nodes,
             socket,
@@ -228,9 +217,7 @@ impl Settings {
             prefix: prefix_of(given.prefix.as_deref().unwrap_or_default())?,
             user: password::complete(given.user, given.password_file.as_deref())?,
             audience,
-            insecure: given.insecure,
-            ca_cert: given.ca_cert,
-            identity,
+            trust: Trust { trusts_any: given.insecure, authorities, identity, server_name: None },
             identity_files: given.identity,
             timeout: match given.http_timeout {
                 None => TIMEOUT,
@@ -245,50 +232,6 @@ impl Settings {
     pub(in crate::client) fn user_for(&self, node: &str) -> Option<&(String, String)> {
         let (host, _) = node.rsplit_once(':')?;
         self.user.as_ref().filter(|_| self.audience.has(host))
-    }
-
-    /// Returns the TLS settings.
-    pub(super) fn trust(&self) -> Trust {
-        Trust {
-            trusts_any: self.insecure,
-            authorities: self.ca_cert.clone(),
-            identity: self.identity.clone(),
-            server_name: None,
-        }
-    }
-}
-
-#[cfg(test)]
-impl Settings {
-    /// Returns default settings for one node at `host:port`.
-    pub(super) fn of(node: &str) -> Settings {
-        Settings {
-            nodes: vec![node.to_owned()],
-            socket: None,
-            scheme: Scheme::Http,
-            prefix: "/".to_owned(),
-            user: None,
-            audience: Audience::Any,
-            insecure: false,
-            ca_cert: None,
-            identity: None,
-            identity_files: Vec::new(),
-            timeout: TIMEOUT,
-            terminal: Terminal { is_quiet: true },
-        }
-    }
-}
-
-impl fmt::Debug for Settings {
-    /// Omits the password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settings")
-            .field("nodes", &self.nodes)
-            .field("scheme", &self.scheme)
-            .field("prefix", &self.prefix)
-            .field("user", &self.user.as_ref().map(|(name, _)| name))
-            .field("timeout", &self.timeout)
-            .finish_non_exhaustive()
     }
 }
 

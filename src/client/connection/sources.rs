@@ -130,9 +130,7 @@ fn from_file(terminal: Terminal) -> Result<Arguments, Failure> {
                 return Ok(found);
             }
             Err(error) if !is_named && is_absent(&error) => {}
-            Err(error) => {
-                return Err(Failure::local(format!("cannot read {}", path.display()), &error));
-            }
+            Err(error) => return Err(Failure::unreadable(path.display(), &error)),
         }
     }
     Ok(Arguments::default())
@@ -171,27 +169,17 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
         Line::try_parse_from(words(line)).map_err(|error| refused(&sentence(error)))?;
         all.extend(words(line));
     }
+    let refused = |why: &str| Failure::usage(format!("{}: {why}", path.display()));
     // If an option is repeated, the last value wins.
-    let found = Line::try_parse_from(all)
-        .map_err(|error| Failure::usage(format!("{}: {}", path.display(), sentence(error))))?;
-    let mut found = found
-        .connection
-        .split_host()
-        .map_err(|why| Failure::usage(format!("{}: {why}", path.display())))?;
+    let found = Line::try_parse_from(all).map_err(|error| refused(&sentence(error)))?;
+    let mut found = found.connection.split_host().map_err(|why| refused(&why.to_string()))?;
     if found.password_file.is_some() && found.has_password() {
-        let path = path.display();
-        return Err(Failure::usage(format!("{path}: the password is given twice")));
+        return Err(refused("the password is given twice"));
     }
     let folder = path.parent().unwrap_or(Path::new(""));
-    for named in [
-        &mut found.password_file,
-        &mut found.ca_cert,
-        &mut found.client_cert,
-        &mut found.client_key,
-    ] {
-        *named = named.take().map(|named| folder.join(named));
-    }
-    for named in &mut found.identity {
+    let Arguments { password_file, ca_cert, client_cert, client_key, identity, .. } = &mut found;
+    let files = [password_file, ca_cert, client_cert, client_key].into_iter().flatten();
+    for named in files.chain(identity) {
         *named = folder.join(&named);
     }
     Ok(found)

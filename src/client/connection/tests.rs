@@ -4,13 +4,33 @@ use std::io::{self, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::settings::Settings;
+use super::settings::{Scheme, Settings, TIMEOUT};
 use super::{Audience, Body, Call, Client, Effect, Patience};
 use crate::client::failure::Status;
+use crate::client::terminal::Terminal;
 use crate::os;
+use crate::tls::Trust;
 
 /// Upload size, larger than the socket buffers.
 const BYTES: u64 = 64 << 20;
+
+impl Settings {
+    /// Returns default settings for one node at `host:port`.
+    fn of(node: &str) -> Settings {
+        Settings {
+            nodes: vec![node.to_owned()],
+            socket: None,
+            scheme: Scheme::Http,
+            prefix: "/".to_owned(),
+            user: None,
+            audience: Audience::Any,
+            trust: Trust::default(),
+            identity_files: Vec::new(),
+            timeout: TIMEOUT,
+            terminal: Terminal { is_quiet: true },
+        }
+    }
+}
 
 /// Uploads to a server that calls `serve` after reading the request head.
 fn upload(source: fn() -> Box<dyn Read>, serve: fn(TcpStream)) -> Result<u16, (Status, String)> {

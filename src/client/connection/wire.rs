@@ -6,7 +6,6 @@
 //! A server may respond and close during an upload, for example if its disk is full. The connection
 //! is then called *deaf*: sending stops, but the response is still read.
 
-use std::fmt;
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -74,13 +73,8 @@ impl<C: Connector> Connector for Local<C> {
 }
 
 /// Puts a [`Watched`] around connections to the target.
+#[derive(Debug)]
 pub(super) struct Watch(pub(super) Arc<Wire>);
-
-impl fmt::Debug for Watch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Watch")
-    }
-}
 
 impl<In: Transport> Connector<In> for Watch {
     type Out = Watched<In>;

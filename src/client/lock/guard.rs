@@ -80,6 +80,7 @@ impl Guard {
             milliseconds(grace),
         ];
         let mut guard = Command::new("/proc/self/exe");
+        // The server's program knows this name too, for it may be the installed client.
         guard.arg0("lock-guard").arg(GUARD).args(numbers.map(|number: i64| number.to_string()));
         let process = guard.args(words).envs(variables).process_group(0).spawn()?;
         let line = Arc::new(line);
@@ -143,7 +144,7 @@ pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     match guard(i32::try_from(line).unwrap_or(0), &mut command, times) {
         Ok(status) => ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX)),
         Err(error) => {
-            terminal::warn(format_args!("quorlite: cannot run {}: {error}", program.display()));
+            terminal::complain(format_args!("cannot run {}: {error}", program.display()));
             ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
         }
     }

@@ -34,6 +34,10 @@ const NAME_BYTES_MAX: usize = 255;
 /// Pause after a request that has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
+/// How long a holder waits to learn whether the database was restored. It asks every second, so it
+/// has ended its command before a newcomer has waited for the shortest lease.
+const LOOK_MAX: Duration = Duration::from_millis(500);
+
 /// How long a release is tried. The lock is free after its lease anyway.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 
@@ -142,9 +146,16 @@ impl Held {
         if self.trouble.is_some() { RETRY_AFTER } else { due }
     }
 
+    /// Whether a restore may have taken the row away since the last renewal.
+    fn is_in_doubt(&self, session: &mut Session) -> bool {
+        let looked = self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.move_on());
+        matches!(looked, Ok((_, Some(age))) if self.renewed + age <= uptime())
+    }
+
     fn renew_if_due(&mut self, session: &mut Session) {
+        let is_due = uptime() >= self.renewed + self.claim.lease / 3 || self.is_in_doubt(session);
         let sent = uptime();
-        if sent < self.renewed + self.claim.lease / 3 || sent >= self.end() {
+        if !is_due || sent >= self.end() {
             return;
         }
         self.trouble = match self.claim.renew(session) {
@@ -168,7 +179,7 @@ impl Held {
         while let Err(failure) = self.claim.release(session) {
             if began.elapsed() >= RELEASE_MAX.min(self.end().saturating_sub(uptime())) {
                 let text = "the lock is not released, and is free when its lease ends";
-                return terminal::warn(format_args!("quorlite: {text}: {failure}"));
+                return terminal::complain(format_args!("{text}: {failure}"));
             }
             session.client.move_on();
             sleep(RETRY_AFTER);
@@ -206,8 +217,8 @@ impl Lock {
     /// Waits for the lock. After the first answer, it outlasts restarts and elections.
     fn acquire(&self, session: &mut Session) -> Result<Held, Failure> {
         let claim = Claim::new(&self.name, self.lease);
-        let mut wait =
-            Wait { began: Instant::now(), question: claim.question(), seen: None, changes: 0 };
+        let (began, question) = (Instant::now(), claim.question());
+        let mut wait = Wait { began, question, seen: None, changes: 0, has_told: false };
         let (fence, renewed) = loop {
             match self.look(session, &claim, &mut wait) {
                 Ok(Some(taken)) => break taken,
@@ -226,11 +237,11 @@ impl Lock {
             }
         };
         let mut held = Held { claim, fence, renewed, trouble: None };
-        // A restore takes the row away from a holder, which learns that only at its next renewal.
+        // A restore takes the row away from a holder, which needs a moment to learn that.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
             if start.is_none()
-                && let Ok((_, replaced)) = held.claim.clock(session)
+                && let Ok((_, replaced)) = held.claim.clock(session, self.lease / 8)
             {
                 let rest = replaced.map(|age| self.lease.saturating_sub(age)).unwrap_or_default();
                 start = Some(uptime() + rest);
@@ -261,7 +272,7 @@ impl Lock {
                 Step::Wait(session.client.settings().timeout.min(self.limit().max(RELEASE_MAX)))
             }
             Some((Some(row), since)) if !claim.is_own(row) => {
-                let (now, _) = claim.clock(session)?;
+                let (now, _) = claim.clock(session, self.lease / 8)?;
                 let left = self.limit().saturating_sub(wait.began.elapsed());
                 let (has_seen_life, has_at_least) = (wait.changes > 1, self.at_least.is_some());
                 Waiter { now, unchanged: since.elapsed(), has_seen_life, left, has_at_least }
@@ -272,10 +283,17 @@ impl Lock {
         let row = wait.seen.as_ref().and_then(|(row, _)| row.as_ref());
         let time = match step {
             Step::GiveUp => {
-                session.terminal.remark(format_args!("quorlite: {}", self.refusal(row)));
+                let waited = self.timeout.map(|time| format!(" after {}", duration::print(time)));
+                let (state, waited) = (self.state(row), waited.unwrap_or_default());
+                session.terminal.remark(format_args!("quorlite: {state}{waited}"));
                 return Err(Failure::silent(Status::Locked));
             }
-            Step::Wait(time) => time,
+            Step::Wait(time) => {
+                if row.is_some() && !std::mem::replace(&mut wait.has_told, true) {
+                    session.terminal.remark(format_args!("quorlite: {}; waiting", self.state(row)));
+                }
+                time
+            }
             Step::Take => {
                 let (sent, token) = (uptime(), row.map(|row| row.token.as_str()));
                 if let Some(fence) =
@@ -295,14 +313,13 @@ impl Lock {
         Ok(None)
     }
 
-    fn refusal(&self, row: Option<&Row>) -> String {
+    fn state(&self, row: Option<&Row>) -> String {
         let holder =
             row.and_then(|row| row.holder.as_deref()?.rsplit_once(' ')?.0.rsplit_once(' '));
         let state = holder.map_or("kept after a run (--at-least)".to_owned(), |(host, process)| {
             format!("held by process {process} on {host}")
         });
-        let waited = self.timeout.map(|time| format!(" after {}", duration::print(time)));
-        format!("the lock {} is {state}{}", self.name, waited.unwrap_or_default())
+        format!("the lock {} is {state}", self.name)
     }
 }
 
@@ -314,6 +331,7 @@ struct Wait {
     seen: Option<(Seen, Instant)>,
     /// The number of different answers.
     changes: u32,
+    has_told: bool,
 }
 
 #[cfg(test)]

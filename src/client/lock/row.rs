@@ -105,22 +105,24 @@ impl Claim {
 
     /// One request may take an eighth of the lease, so that another node can be tried in time.
     fn write(&self, session: &mut Session, statements: &Value) -> Result<Option<i64>, Failure> {
-        let patience = Patience::Within(self.lease / 8);
-        let (target, body) = ("db/execute?transaction", statements.to_string());
-        let (body, effect) = (Body::Json(body.as_bytes()), Effect::None);
-        let call = Call { method: "POST", target, headers: &[], body, effect, patience };
-        value(&Received::of(session.client.send(call)?, effect)?)
+        let body = statements.to_string();
+        let call = Call::post("db/execute?transaction", Body::Json(body.as_bytes()), Effect::None);
+        let answer = session.client.send(call.waiting(Patience::Within(self.lease / 8)))?;
+        value(&Received::of(answer, Effect::None)?)
     }
 
     /// Returns the leader's clock, and how long ago its database was replaced.
-    pub(super) fn clock(&self, session: &mut Session) -> Result<(i64, Option<Duration>), Failure> {
+    pub(super) fn clock(
+        &self,
+        session: &mut Session,
+        time: Duration,
+    ) -> Result<(i64, Option<Duration>), Failure> {
         let body = json!([format!("SELECT {NOW}")]).to_string();
-        let (target, body) = ("db/query?watch=1s", Body::Json(body.as_bytes()));
-        let (effect, patience) = (Effect::None, Patience::Within(self.lease / 8));
-        let call = Call { method: "POST", target, headers: &[], body, effect, patience };
-        let answer = session.client.send(call)?;
+        let call = Call::post("db/query?watch=1s", Body::Json(body.as_bytes()), Effect::None);
+        let answer = session.client.send(call.waiting(Patience::Within(time)))?;
         let replaced = answer.header(REPLACED_HEADER).and_then(|text| text.parse().ok());
-        let now = value(&Received::of(answer, effect)?)?.ok_or_else(Failure::not_of_this_api)?;
+        let now =
+            value(&Received::of(answer, Effect::None)?)?.ok_or_else(Failure::not_of_this_api)?;
         Ok((now, replaced.map(Duration::from_millis)))
     }
 }

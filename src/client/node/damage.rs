@@ -13,14 +13,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::{fetch, read};
 use crate::backup;
-use crate::client::connection::{Answer, Body, Call, Effect, Patience};
-use crate::client::failure::{Failure, Status};
+use crate::client::connection::{Answer, Body, Call, Effect};
+use crate::client::failure::Failure;
 use crate::client::local::Local;
 use crate::client::past::{self, Origin};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
+use crate::db::scrub::Finding;
 use crate::stop::Stop;
 
 /// The request for the node's scrub state.
@@ -64,7 +64,7 @@ impl Scrub {
             text(&report["comparison"]["result"])
         )?;
         for finding in report["findings"].as_array().into_iter().flatten() {
-            writeln!(session.output, "{}", finding_line(finding))?;
+            writeln!(session.output, "{}", finding_of(finding))?;
         }
         session.output.flush()?;
         damage(&state)?;
@@ -84,7 +84,7 @@ impl Repair {
         }
         let state = loop {
             sleep(POLL_EVERY);
-            let state = fetch(&mut session.client, STATE)?;
+            let state = session.client.fetch(STATE)?;
             if state["repairing"] == false {
                 break state;
             }
@@ -100,11 +100,11 @@ impl Repair {
 
 /// Runs a scrub to its end, and returns the node's state after it.
 fn scrub(session: &mut Session) -> Result<Value, Failure> {
-    let before = fetch(&mut session.client, STATE)?["finished"].as_u64();
+    let before = session.client.fetch(STATE)?["finished"].as_u64();
     session.client.stay();
     begin(session, "scrub")?;
     loop {
-        let state = fetch(&mut session.client, STATE)?;
+        let state = session.client.fetch(STATE)?;
         if state["finished"].as_u64() > before {
             return Ok(state);
         }
@@ -132,7 +132,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
         let answer =
             failure.is_none().then(|| post(session, "repair/page", Body::Json(body.as_bytes())));
         let answer =
-            answer.and_then(|it| it.and_then(read).map_err(|why| failure = Some(why)).ok());
+            answer.and_then(|it| it.and_then(Answer::json).map_err(|why| failure = Some(why)).ok());
         answer.is_some_and(|answer| answer["healed"] == true)
     };
     if let Some(copy) = &copy {
@@ -141,12 +141,8 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     } else {
         let (scratch, _removed) = past::scratch_in(&inspect::scratch_folder())?;
         let place = (scratch.as_path(), &Stop::default());
-        let unread = backup::offer_targets(
-            (&locations, state["applied"].as_u64().unwrap_or(u64::MAX)),
-            place,
-            &mut wanted,
-            &mut offer,
-        );
+        let applied = state["applied"].as_u64().unwrap_or(u64::MAX);
+        let unread = backup::offer_targets((&locations, applied), place, &mut wanted, &mut offer);
         is_unread = !unread.is_empty();
         unread.into_iter().for_each(terminal::warn);
     }
@@ -158,14 +154,14 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
         } else {
             "the others have changed since that backup, or it is a dump or was vacuumed: try another"
         };
-        return Err(Failure::new(Status::NotReady, format!("{healed}; {why}")));
+        return Err(Failure::not_ready(format!("{healed}; {why}")));
     }
     writeln!(session.output, "{healed}")?;
     session.output.flush()?;
     let (mut state, until) = (scrub(session)?, Instant::now() + LIFT_MAX);
     while damage(&state).is_err() && Instant::now() < until {
         sleep(POLL_EVERY);
-        state = fetch(&mut session.client, STATE)?;
+        state = session.client.fetch(STATE)?;
     }
     damage(&state)
 }
@@ -181,23 +177,15 @@ fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
 }
 
 fn post<'a>(session: &mut Session, target: &'a str, body: Body<'a>) -> Result<Answer, Failure> {
-    let call = Call {
-        method: "POST",
-        target,
-        headers: &[],
-        body,
-        effect: Effect::Some,
-        patience: Patience::Whole,
-    };
+    let call = Call::post(target, body, Effect::Some);
     session.client.send(call)?.successful()
 }
 
 /// Fails if the database is damaged, so that scripts notice.
 fn damage(state: &Value) -> Result<(), Failure> {
     let damage = state["damage"].as_str();
-    damage.map_or(Ok(()), |what| {
-        Err(Failure::new(Status::NotReady, format!("the database is damaged: {what}")))
-    })
+    damage
+        .map_or(Ok(()), |what| Err(Failure::not_ready(format!("the database is damaged: {what}"))))
 }
 
 /// Fails if the nodes' databases differ. Without a majority, the correct one is unknown.
@@ -205,29 +193,21 @@ fn others(comparison: &Value) -> Result<(), Failure> {
     let names = comparison["nodes"].as_array().into_iter().flatten().map(text);
     let names = names.collect::<Vec<_>>().join(", ");
     match text(&comparison["result"]) {
-        "split" => Err(Failure::new(
-            Status::NotReady,
-            format!(
-                "no majority of the nodes holds the same ({names} were compared): do not repair any; \
+        "split" => Err(Failure::not_ready(format!(
+            "no majority of the nodes holds the same ({names} were compared): do not repair any; \
                  take a backup of each with noleader and compare them first"
-            ),
-        )),
-        "differ" => Err(Failure::new(
-            Status::NotReady,
-            format!("this node matches the majority, unlike {names}: run quorlite repair there"),
-        )),
+        ))),
+        "differ" => Err(Failure::not_ready(format!(
+            "this node matches the majority, unlike {names}: run quorlite repair there"
+        ))),
         _ => Ok(()),
     }
 }
 
-fn finding_line(finding: &Value) -> String {
-    let place = match (finding["page"].as_u64(), finding["table"].as_str()) {
-        (Some(page), Some(table)) => format!("page {page} (table {table}): "),
-        (Some(page), None) => format!("page {page}: "),
-        (None, Some(table)) => format!("table {table}: "),
-        (None, None) => String::new(),
-    };
-    place + text(&finding["what"])
+fn finding_of(finding: &Value) -> Finding {
+    let page = finding["page"].as_u64().and_then(|page| page.try_into().ok());
+    let table = finding["table"].as_str().map(str::to_owned);
+    Finding { page, table, what: text(&finding["what"]).to_owned() }
 }
 
 fn text(value: &Value) -> &str {

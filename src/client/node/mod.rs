@@ -2,41 +2,20 @@
 //!
 //! | file   | commands                   |
 //! |--------|----------------------------|
-//! | status | status                     |
-//! | nodes  | nodes, leader              |
-//! | ready  | ready                      |
-//! | orders | remove, stepdown, snapshot |
+//! | reports | status, nodes, leader, ready |
+//! | orders | remove, stepdown, snapshot, takeover, rejoin |
 //! |        | promote, demote            |
 //! | damage | scrub, repair              |
-//! | takeover | takeover, rejoin         |
 
 mod damage;
-mod nodes;
 mod orders;
-mod ready;
-mod status;
-mod takeover;
+mod reports;
 
 pub(super) use damage::{Repair, Scrub};
-pub(super) use nodes::{Leader, Nodes};
-pub(super) use orders::{Assign, Remove, Snapshot, Stepdown};
-pub(super) use ready::Ready;
-pub(super) use status::Status;
-pub(super) use takeover::{Rejoin, Takeover};
+pub(super) use orders::{Assign, Rejoin, Remove, Snapshot, Stepdown, Takeover};
+pub(super) use reports::{Leader, Nodes, Ready, Status};
 
 use serde_json::Value;
-
-use super::connection::{Answer, Client};
-use super::failure::Failure;
-
-/// Sends a GET request and parses the JSON response.
-fn fetch(client: &mut Client, target: &str) -> Result<Value, Failure> {
-    read(client.get(target)?.successful()?)
-}
-
-fn read(answer: Answer) -> Result<Value, Failure> {
-    serde_json::from_slice(&answer.bytes()?).map_err(|_| Failure::not_of_this_api())
-}
 
 /// Returns a string unquoted, and any other value as compact JSON.
 fn raw(value: &Value) -> String {

@@ -1,15 +1,18 @@
-//! The `remove`, `promote`, `demote`, `stepdown` and `snapshot` commands.
+//! The commands that change the members of a cluster or its leader.
+//!
+//! `takeover` lets a survivor go on alone, and `rejoin` brings the other nodes back.
 
+use std::io::Write as _;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::fetch;
-use crate::client::connection::{Body, Call, Effect, Patience};
+use super::raw;
+use crate::client::connection::{Body, Call, Effect};
 use crate::client::failure::{Failure, Status};
-use crate::client::session::Session;
-use crate::client::values::BadValue;
+use crate::client::session::{self, Session};
+use crate::client::values::{BadValue, read_duration};
 
 /// Lists the members, with a short timeout for nodes that are down.
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
@@ -23,6 +26,11 @@ const PASSED_ON_MAX: u32 = 2;
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// The polling interval.
+const STEP_POLL_EVERY: Duration = Duration::from_millis(200);
+
+const MORE: &str = "It acts on the node in -H alone. See quorlite help two-boxes.";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Remove {
@@ -61,7 +69,7 @@ pub(in crate::client) struct Snapshot {
 impl Remove {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         // Servers report success for an unknown id, so catch typos here.
-        match fetch(&mut session.client, MEMBERS) {
+        match session.client.fetch(MEMBERS) {
             Ok(members) if !has_member(&members, &self.id) => {
                 let text =
                     format!("the cluster has no node {} (see quorlite nodes --all)", self.id);
@@ -72,7 +80,7 @@ impl Remove {
             Ok(_) | Err(_) => {}
         }
         let target = if self.force { "remove?force" } else { "remove" };
-        order(session, "DELETE", target, &json!({ "id": self.id }), Effect::Some)
+        order(session, "DELETE", target, &json!({ "id": self.id }))
     }
 }
 
@@ -80,14 +88,7 @@ impl Assign {
     /// `route` is `promote` or `demote`.
     pub(in crate::client) fn run(&self, session: &mut Session, route: &str) -> Result<(), Failure> {
         let body = json!({ "id": self.id }).to_string();
-        let answer = session.client.send(Call {
-            method: "POST",
-            target: route,
-            headers: &[],
-            body: Body::Json(body.as_bytes()),
-            effect: Effect::Some,
-            patience: Patience::Whole,
-        })?;
+        let answer = session.client.post(route, body.as_bytes(), Effect::Some)?;
         if answer.status == 404 {
             let text =
                 format!("{route} needs Quorlite 0.3.0 or later on this node and on the leader");
@@ -102,16 +103,14 @@ impl Stepdown {
         let target = if self.wait { "leader?wait" } else { "leader" };
         let body = self.id.as_ref().map_or_else(|| json!({}), |id| json!({ "id": id }));
         let before = if self.wait { leader(session)? } else { None };
-        order(session, "POST", target, &body, Effect::Some)?;
-        let Some(mut before) = before else { return Ok(()) };
-        for _ in 0..PASSED_ON_MAX {
-            let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
-            order(session, "POST", target, &body, Effect::Some)?;
-            before = third;
+        let Some(mut leader) = before else { return order(session, "POST", target, &body) };
+        for _ in 0..=PASSED_ON_MAX {
+            order(session, "POST", target, &body)?;
+            let Some(third) = self.wait_for_other(session, &leader)? else { return Ok(()) };
+            leader = third;
         }
-        let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
-        let text = format!("the node {third} was elected instead (see quorlite nodes)");
-        Err(Failure::new(Status::NotReady, text))
+        let text = format!("the node {leader} was elected instead (see quorlite nodes)");
+        Err(Failure::not_ready(text))
     }
 
     /// Polls until the current node knows the new leader. It may learn later than other nodes.
@@ -135,7 +134,7 @@ impl Stepdown {
             if began.elapsed() >= time {
                 let text =
                     "the stepdown was accepted, but no other node leads yet (see quorlite leader)";
-                return Err(Failure::new(Status::NotReady, text));
+                return Err(Failure::not_ready(text));
             }
             sleep(POLL_EVERY);
         }
@@ -144,7 +143,7 @@ impl Stepdown {
 
 /// Returns the leader's id, or `None` if the user lacks the permission.
 fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
-    match fetch(&mut session.client, "leader") {
+    match session.client.fetch("leader") {
         Ok(leader) => {
             leader["id"].as_str().map(|id| Some(id.to_owned())).ok_or_else(Failure::not_of_this_api)
         }
@@ -155,18 +154,9 @@ fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
 
 impl Snapshot {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let target = self.trailing_logs.map_or_else(
-            || "snapshot".to_owned(),
-            |count| format!("snapshot?trailing_logs={count}"),
-        );
-        let answer = session.client.send(Call {
-            method: "POST",
-            target: &target,
-            headers: &[],
-            body: Body::Empty,
-            effect: Effect::None,
-            patience: Patience::Whole,
-        })?;
+        let keep = self.trailing_logs.map(|count| format!("?trailing_logs={count}"));
+        let target = format!("snapshot{}", keep.unwrap_or_default());
+        let answer = session.client.send(Call::post(&target, Body::Empty, Effect::None))?;
         if answer.status == 204 {
             session.terminal.remark("the log has nothing to cut");
         }
@@ -179,15 +169,10 @@ fn order(
     method: &'static str,
     target: &str,
     body: &Value,
-    effect: Effect,
 ) -> Result<(), Failure> {
-    let (body, patience) = (body.to_string(), Patience::Whole);
-    let body = Body::Json(body.as_bytes());
-    session
-        .client
-        .send(Call { method, target, headers: &[], body, effect, patience })?
-        .successful()?;
-    Ok(())
+    let body = body.to_string();
+    let call = Call::post(target, Body::Json(body.as_bytes()), Effect::Some);
+    session.client.send(Call { method, ..call })?.successful().map(drop)
 }
 
 fn read_count(text: &str) -> Result<u64, BadValue> {
@@ -196,4 +181,93 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
 
 fn has_member(members: &Value, id: &str) -> bool {
     members["nodes"].as_array().is_none_or(|nodes| nodes.iter().any(|node| node["id"] == id))
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = MORE)]
+pub(in crate::client) struct Takeover {
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    patience: Wait,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = MORE)]
+pub(in crate::client) struct Rejoin {
+    #[command(flatten)]
+    patience: Wait,
+}
+
+#[derive(Debug, clap::Args)]
+struct Wait {
+    /// Wait up to this long for the node to serve again
+    #[arg(long, value_name = "DURATION", value_parser = read_duration, default_value = "10m")]
+    wait: Duration,
+}
+
+impl Takeover {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let plan = plan(session, "takeover")?;
+        let warning = plan["warning"].as_str().ok_or_else(Failure::not_of_this_api)?;
+        if self.yes {
+            session.terminal.remark(warning);
+        } else if session::has_listener()? {
+            session::confirm(warning)?;
+        } else {
+            let text = format!("{warning}\nNothing was changed. --yes goes on without a terminal");
+            return Err(Failure::usage(text));
+        }
+        let id = raw(&take_step(session, "takeover", self.patience.wait)?["id"]);
+        session.terminal.remark(format_args!(
+            "node {id} has taken over; run `quorlite rejoin` on each other node when it is back"
+        ));
+        Ok(())
+    }
+}
+
+impl Rejoin {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        plan(session, "rejoin")?;
+        let accepted = take_step(session, "rejoin", self.patience.wait)?;
+        let id = raw(&accepted["id"]);
+        session.terminal.remark(format_args!("node {id} has rejoined; its former data is in"));
+        Ok(writeln!(session.output, "{}", raw(&accepted["file"]))?)
+    }
+}
+
+/// Asks the node what the order would do, and fails if it would refuse.
+fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
+    session.client.stay();
+    let answer = session.client.get(step)?;
+    if answer.status == 404 {
+        return Err(Failure::refused(format!("{step} needs Quorlite 0.3.0 or later on this node")));
+    }
+    let plan = answer.json()?;
+    plan["refusal"].as_str().map(Failure::refused).map_or(Ok(plan), Err)
+}
+
+/// Gives the order, waits until the node has carried it out, and returns the node's acceptance.
+fn take_step(session: &mut Session, step: &str, wait: Duration) -> Result<Value, Failure> {
+    let accepted = session.client.post(step, b"", Effect::Some)?.json()?;
+    let _spinner = session.terminal.waiting("waiting for the node");
+    let began = Instant::now();
+    while began.elapsed() < wait {
+        sleep(STEP_POLL_EVERY);
+        // The node does not answer while it starts again.
+        let Ok(state) = session.client.fetch(step) else { continue };
+        match state["progress"].as_str() {
+            Some("running") => {}
+            Some("done") => return Ok(accepted),
+            Some("failed") => return Err(Failure::refused(raw(&state["failure"]))),
+            Some(_) | None => break,
+        }
+    }
+    let text = format!(
+        "the node has accepted the {step}, but has not confirmed its end: see `quorlite ready` \
+         and the node's log. {}",
+        raw(&accepted["warning"])
+    );
+    Err(Failure::new(Status::Unknown, text))
 }

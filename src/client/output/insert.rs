@@ -18,11 +18,12 @@ const DISTANCE_MAX: f64 = 0.495;
 const MEASURED_DECIMALS: usize = 24;
 
 pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
-    let head = head(style, rows);
+    let head =
+        insert_head(&style.table, if style.headers == Some(true) { &rows.columns } else { &[] });
     let may_be_infinite: Vec<bool> =
         rows.types.iter().map(|kind| !rows.is_lossless && is_real(kind)).collect();
     let mut statement = Vec::new();
-    for row in &rows.values {
+    for row in rows.values.iter() {
         statement.clear();
         statement.extend_from_slice(&head);
         for (place, raw) in row.iter().enumerate() {
@@ -43,18 +44,15 @@ pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> i
     Ok(())
 }
 
-/// `INSERT INTO "t" VALUES(`, with the names of the columns where headers are asked for.
-fn head(style: &Style, rows: &Rows<'_>) -> Vec<u8> {
+/// `INSERT INTO "t"("a","b") VALUES(`
+pub(in crate::client) fn insert_head(table: &str, columns: &[String]) -> Vec<u8> {
     let mut head = b"INSERT INTO ".to_vec();
-    literal::push_name(&mut head, &style.table);
-    if style.headers == Some(true) {
-        for (place, name) in rows.columns.iter().enumerate() {
-            head.push(if place == 0 { b'(' } else { b',' });
-            literal::push_name(&mut head, name);
-        }
-        head.push(b')');
+    literal::push_name(&mut head, table);
+    for (place, name) in columns.iter().enumerate() {
+        head.push(if place == 0 { b'(' } else { b',' });
+        literal::push_name(&mut head, name);
     }
-    head.extend_from_slice(b" VALUES(");
+    head.extend_from_slice(if columns.is_empty() { b" VALUES(" } else { b") VALUES(" });
     head
 }
 

@@ -3,7 +3,7 @@
 //! Duplicate column names get the suffixes `:1`, `:2` and so on, as in SQLite, so no value is lost.
 //! The rqlite-compatible format keeps only the last duplicate.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use base64::Engine as _;
@@ -27,7 +27,7 @@ pub(super) fn write_array(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
 /// Writes one object per line.
 pub(super) fn write_lines(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let keys = keys(&rows.columns);
-    for row in &rows.values {
+    for row in rows.values.iter() {
         write_object(output, &keys, row)?;
         output.write_all(b"\n")?;
     }
@@ -68,20 +68,15 @@ fn keys(columns: &[String]) -> Vec<String> {
 /// Matches rqlite's shell, which uses Go's `json.MarshalIndent`: sorted keys, two-space indent, and
 /// `<`, `>` and `&` escaped.
 pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
-    let mut places: Vec<usize> = (0..rows.columns.len()).collect();
-    // The stable sort keeps duplicate names in order.
-    places.sort_by(|a, b| rows.columns[*a].cmp(&rows.columns[*b]));
-    let is_last = |at: &usize| {
-        let next = places.get(at + 1);
-        next.is_none_or(|next| rows.columns[*next] != rows.columns[places[*at]])
-    };
-    let places: Vec<usize> = (0..places.len()).filter(is_last).map(|at| places[at]).collect();
+    // Of columns with one name, the last stays.
+    let mut places = BTreeMap::new();
+    places.extend(rows.columns.iter().zip(0_usize..));
     output.write_all(if rows.is_continued { b"" } else { b"[" })?;
     for (number, row) in rows.values.iter().enumerate() {
         output.write_all(if number == 0 && !rows.is_continued { b"\n  {" } else { b",\n  {" })?;
-        for (number, place) in places.iter().enumerate() {
+        for (number, (name, place)) in places.iter().enumerate() {
             output.write_all(if number == 0 { b"\n    " } else { b",\n    " })?;
-            go_string(output, &rows.columns[*place])?;
+            go_string(output, name)?;
             output.write_all(b": ")?;
             go_value(output, row[*place])?;
         }
@@ -108,13 +103,10 @@ fn go_value(output: &mut dyn Write, raw: &RawValue) -> io::Result<()> {
 }
 
 fn go_string(output: &mut dyn Write, text: &str) -> io::Result<()> {
-    let json = serde_json::to_string(text)?;
+    let mut json = serde_json::to_string(text)?;
     let special = ['<', '>', '&', '\u{2028}', '\u{2029}'];
-    let mut rest = json.as_str();
-    while let Some(at) = rest.find(special) {
-        let letter = rest[at..].chars().next().expect("one was found");
-        write!(output, "{}\\u{:04x}", &rest[..at], u32::from(letter))?;
-        rest = &rest[at + letter.len_utf8()..];
+    for letter in special.into_iter().filter(|it| text.contains(*it)) {
+        json = json.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
     }
-    output.write_all(rest.as_bytes())
+    output.write_all(json.as_bytes())
 }

@@ -2,32 +2,30 @@
 //!
 //! | file      | purpose            |
 //! |-----------|--------------------|
-//! | cell      | decodes one value  |
-//! | table     | aligned columns    |
+//! | cell      | one value, and whether it is exact |
+//! | table     | columns; one line per value |
 //! | separated | csv, tsv and list  |
 //! | json      | json and jsonl     |
-//! | line      | one line per value |
 //! | insert    | SQL statements     |
-//! | losses    | inexact values     |
 
 mod cell;
 mod insert;
 mod json;
-mod line;
-mod losses;
 mod separated;
 mod table;
 
 use std::io::{self, Write};
 
 use super::results::Rows;
-pub(super) use cell::Cell;
-pub(super) use losses::Loss;
+
+pub(super) use cell::{Cell, Loss};
+pub(super) use insert::insert_head;
 
 /// How rows are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
     /// Aligned columns with a border, as rqlite's shell draws them
+    #[default]
     Table,
     /// Separated by commas, quoted where needed; NULL is nothing, and empty text is ""
     Csv,
@@ -46,7 +44,7 @@ pub(super) enum Format {
 }
 
 /// An output format and its options.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Style {
     pub(super) format: Format,
     /// Whether to print column names. `None` is the format's default. JSON and `line` always do.
@@ -129,7 +127,7 @@ impl Printer {
             Format::Json if style.is_rqlite => json::write_as_go(output, rows),
             Format::Json => json::write_array(output, rows),
             Format::Jsonl => json::write_lines(output, rows),
-            Format::Line => line::write(output, style, rows),
+            Format::Line => table::write_lines(output, style, rows),
             Format::List => separated::write_list(output, style, rows),
             Format::Insert => insert::write(output, style, rows),
         }

@@ -10,13 +10,10 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-use super::Style;
 use super::cell::Cell;
+use super::{Format, Style};
 use crate::client::results::Rows;
-use crate::separated::{self, TSV_NULL, escaped, within_quotes};
-
-/// Spreadsheets treat text that starts with one of these as a formula.
-const FORMULA_SIGNS: [char; 7] = ['=', '+', '-', '@', '\t', '\r', '\n'];
+use crate::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
 pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
@@ -24,8 +21,7 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
     let needs_quotes = |text: &str| separated::needs_quotes(text, null);
     let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
     let plain = |text: Cow<'_, str>| -> String {
-        let is_formula = style.has_no_formulas && text.starts_with(FORMULA_SIGNS);
-        format!("{}{text}", if is_formula { "'" } else { "" })
+        format!("{}{text}", if style.has_no_formulas { formula_guard(&text) } else { "" })
     };
     let field = |cell: Cell<'_>| match cell {
         Cell::Null => null.to_owned(),
@@ -33,12 +29,8 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
         Cell::Text(text) => quoted(plain(text).into(), needs_quotes),
         other => quoted(other.text(null), needs_quotes),
     };
-    if style.headers != Some(false) && !rows.is_continued {
-        let names = rows.columns.iter();
-        let names = names.map(|name| quoted(plain(name.into()).into(), name_needs_quotes));
-        write_row(output, b",", names)?;
-    }
-    write_values(output, rows, b",", field)
+    let name = |name: &str| quoted(plain(name.into()).into(), name_needs_quotes);
+    write_rows(output, style, rows, b",", &name, &field)
 }
 
 /// Writes CSV exactly as rqlite's shell does.
@@ -53,7 +45,7 @@ pub(super) fn write_as_go(
             || text.contains([',', '"', '\n', '\r'])
     };
     let field = |cell: Cell<'_>| quoted(cell.text(style.null_or("NULL")), needs_quotes);
-    write_rows(output, style, rows, (b",", true), field)
+    write_rows(output, style, rows, b",", &|name| quoted(name.into(), needs_quotes), &field)
 }
 
 pub(super) fn write_tsv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
@@ -62,35 +54,27 @@ pub(super) fn write_tsv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
         Cell::Boolean(value) => u8::from(value).to_string(),
         other => escaped(&other.text("")),
     };
-    write_rows(output, style, rows, (b"\t", true), field)
+    write_rows(output, style, rows, b"\t", &escaped, &field)
 }
 
 pub(super) fn write_list(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
     let field = |cell: Cell<'_>| cell.text(style.null_or("")).into_owned();
-    write_rows(output, style, rows, (b"|", false), field)
+    write_rows(output, style, rows, b"|", &str::to_owned, &field)
 }
 
+/// `name` writes the name of a column. Only `list` has no header by default.
 fn write_rows(
     output: &mut dyn Write,
     style: &Style,
     rows: &Rows<'_>,
-    (separator, has_header): (&[u8], bool),
-    field: impl Fn(Cell<'_>) -> String,
-) -> io::Result<()> {
-    if style.headers.unwrap_or(has_header) && !rows.is_continued {
-        let names = rows.columns.iter().map(|name| field(Cell::Text(name.into())));
-        write_row(output, separator, names)?;
-    }
-    write_values(output, rows, separator, field)
-}
-
-fn write_values(
-    output: &mut dyn Write,
-    rows: &Rows<'_>,
     separator: &[u8],
-    field: impl Fn(Cell<'_>) -> String,
+    name: &dyn Fn(&str) -> String,
+    field: &dyn Fn(Cell<'_>) -> String,
 ) -> io::Result<()> {
-    for row in &rows.values {
+    if style.headers.unwrap_or(style.format != Format::List) && !rows.is_continued {
+        write_row(output, separator, rows.columns.iter().map(|column| name(column)))?;
+    }
+    for row in rows.values.iter() {
         write_row(output, separator, row.iter().map(|raw| field(Cell::of(raw))))?;
     }
     Ok(())

@@ -2,20 +2,19 @@
 //!
 //! Control characters are escaped so that each row stays on one line. The rqlite-compatible style
 //! leaves newlines raw, as rqlite's shell does.
+//!
+//! `name = value`, a line for each value and an empty line between rows.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
 
+use serde_json::value::RawValue;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::Style;
 use super::cell::Cell;
 use crate::client::results::Rows;
 use crate::client::screen;
-
-/// Padding, written in chunks.
-const BLANKS: &[u8] = &[b' '; 64];
-const DASHES: &[u8] = &[b'-'; 64];
 
 /// `widths` are those of the earlier parts. A column widens when a later part needs it.
 pub(super) fn write(
@@ -26,29 +25,26 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let has_header = style.headers != Some(false) && !rows.is_continued;
     widen(widths, style, rows, has_header);
-    let widths = widths.as_slice();
+    let dashes = widths.iter().fold(String::new(), |all, width| all + "+" + &"-".repeat(width + 2));
+    let blanks = " ".repeat(dashes.len());
     if !rows.is_continued {
-        border(output, widths)?;
+        writeln!(output, "{dashes}+")?;
     }
     if has_header {
         let (before, after) =
             if style.has_colours { (screen::CYAN, screen::PLAIN) } else { ("", "") };
-        for (name, width) in rows.columns.iter().zip(widths) {
+        for (name, width) in rows.columns.iter().zip(&*widths) {
             let name = shown(style, name.into());
-            write!(output, "| {before}{name}{after}")?;
-            repeat(output, BLANKS, width - cells(&name) + 1)?;
+            write!(output, "| {before}{name}{after}{}", &blanks[..=width - cells(&name)])?;
         }
-        output.write_all(b"|\n")?;
-        border(output, widths)?;
+        writeln!(output, "|\n{dashes}+")?;
     }
-    for row in &rows.values {
-        for (raw, width) in row.iter().zip(widths) {
-            let text = shown(style, Cell::of(raw).text(null(style)));
-            write!(output, "| {text}")?;
-            repeat(output, BLANKS, width - cells(&text) + 1)?;
+    for row in rows.values.iter() {
+        for (raw, width) in row.iter().zip(&*widths) {
+            let text = value(style, raw);
+            write!(output, "| {text}{}", &blanks[..=width - cells(&text)])?;
         }
-        output.write_all(b"|\n")?;
-        border(output, widths)?;
+        writeln!(output, "|\n{dashes}+")?;
     }
     Ok(())
 }
@@ -58,16 +54,16 @@ fn widen(widths: &mut Vec<usize>, style: &Style, rows: &Rows<'_>, has_header: bo
     if !rows.is_continued {
         *widths = rows.columns.iter().map(name_width).collect();
     }
-    for row in &rows.values {
+    for row in rows.values.iter() {
         for (raw, width) in row.iter().zip(&mut *widths) {
-            let text = shown(style, Cell::of(raw).text(null(style)));
-            *width = cells(&text).max(*width);
+            *width = cells(&value(style, raw)).max(*width);
         }
     }
 }
 
-fn null(style: &Style) -> &str {
-    style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" })
+fn value<'t>(style: &'t Style, raw: &'t RawValue) -> Cow<'t, str> {
+    let null = style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" });
+    shown(style, Cell::of(raw).text(null))
 }
 
 /// Escapes a value as the style requires.
@@ -85,19 +81,19 @@ fn cells(text: &str) -> usize {
     text.split(char::is_control).map(str::width).sum()
 }
 
-fn border(output: &mut dyn Write, widths: &[usize]) -> io::Result<()> {
-    for width in widths {
-        output.write_all(b"+")?;
-        repeat(output, DASHES, width + 2)?;
-    }
-    output.write_all(b"+\n")
-}
-
-fn repeat(output: &mut dyn Write, many: &[u8], mut count: usize) -> io::Result<()> {
-    while count > 0 {
-        let now = count.min(many.len());
-        output.write_all(&many[..now])?;
-        count -= now;
+pub(super) fn write_lines(
+    output: &mut dyn Write,
+    style: &Style,
+    rows: &Rows<'_>,
+) -> io::Result<()> {
+    let longest = rows.columns.iter().map(|name| name.width()).max().unwrap_or(0);
+    let padded = |name: &String| format!("{}{name}", " ".repeat(longest - name.width()));
+    let names: Vec<String> = rows.columns.iter().map(padded).collect();
+    for (number, row) in rows.values.iter().enumerate() {
+        output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
+        for (name, raw) in names.iter().zip(row) {
+            writeln!(output, "{name} = {}", Cell::of(raw).text(style.null_or("NULL")))?;
+        }
     }
     Ok(())
 }

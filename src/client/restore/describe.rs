@@ -1,16 +1,20 @@
-//! Formats the report of `restore --dry-run` as text or JSON.
+//! `restore --dry-run`: describes a file, and compares it with the live database.
+//!
+//! All tables are counted in one request, so the counts are from nearly the same moment.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::compare::{Pair, pairs};
-use super::live::{Live, sizes, totals};
+use crate::client::connection::{Call, Client, Effect};
+use crate::client::failure::Failure;
 use crate::client::inspect::Found;
+use crate::client::results::{Outcome, Results, Rows};
 use crate::client::sidecar::{Sidecar, stamp};
-use crate::db::inventory::Element;
+use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 use crate::db::upload::Kind;
 
 const LABEL_WIDTH: usize = 16;
@@ -59,12 +63,11 @@ impl Description<'_> {
         }
         line("taken at", &self.taken())?;
         line("checks passed", &self.checks().join(", "))?;
-        line("holds", &sizes(totals(self.elements)))?;
+        line("holds", &sizes(self.elements))?;
         if let Some(live) = self.live {
             let index = live.raft_index.map(|index| format!(" at raft index {index}"));
             let index = index.unwrap_or_default();
-            let sizes = sizes(live.totals());
-            line("live", &format_args!("{sizes} on {}{index}", live.node))?;
+            line("live", &format_args!("{} on {}{index}", sizes(&live.elements), live.node))?;
         }
         self.write_tables(output)?;
         if self.live.is_some() { self.write_differences(output) } else { Ok(()) }
@@ -171,43 +174,32 @@ impl Description<'_> {
             };
         };
         let mut text = sidecar.taken_at().unwrap_or("unknown").to_owned();
-        if let Some(index) = sidecar.raft_index() {
-            text += &format!(", raft index {index}");
-        }
-        if let Some(node) = sidecar.node() {
-            text += &format!(", from {node}");
-        }
+        text.extend(sidecar.raft_index().map(|index| format!(", raft index {index}")));
+        text.extend(sidecar.node().map(|node| format!(", from {node}")));
         text + &format!(", says {}", self.sidecar_name())
     }
 
     fn checks(&self) -> Vec<&'static str> {
-        let mut checks = match self.found.kind {
-            Kind::Database if self.found.index_damage.is_some() => {
-                vec!["header", "length", "every page", "indexes built anew"]
-            }
-            Kind::Database => vec!["header", "length", "every page", "every index"],
-            Kind::Script | Kind::Empty => vec!["every statement"],
-        };
-        if self.found.is_packed {
-            checks.insert(0, "gzip");
-        }
-        if self.is_encrypted {
-            checks.insert(0, "decryption");
-        }
-        if self.sidecar.is_some() {
-            checks.push("digest of the sidecar");
-        }
-        checks
+        let is_database = self.found.kind == Kind::Database;
+        let is_mended = self.found.index_damage.is_some();
+        let checks = [
+            (self.is_encrypted, "decryption"),
+            (self.found.is_packed, "gzip"),
+            (is_database, "header"),
+            (is_database, "length"),
+            (is_database, "every page"),
+            (is_database, if is_mended { "indexes built anew" } else { "every index" }),
+            (!is_database, "every statement"),
+            (self.sidecar.is_some(), "digest of the sidecar"),
+        ];
+        checks.into_iter().filter_map(|(is_done, check)| is_done.then_some(check)).collect()
     }
 
     /// Returns the first table of an SQL file if all its tables exist in the live database.
     fn obstacle(&self) -> Option<&str> {
         let live = self.live.filter(|_| self.found.kind == Kind::Script)?;
-        let tables: Vec<Pair<'_>> = pairs(self.elements, &live.elements)
-            .into_iter()
-            .filter(|pair| pair.kind == "table" && pair.file.is_some())
-            .collect();
-        let is_all = tables.iter().all(|pair| pair.live.is_some());
+        let lacks = |pair: &Pair<'_>| pair.kind == "table" && pair.live.is_none();
+        let is_all = !pairs(self.elements, &live.elements).iter().any(lacks);
         let first = self.elements.iter().find(|element| element.kind == "table")?;
         is_all.then_some(first.name.as_str())
     }
@@ -216,7 +208,7 @@ impl Description<'_> {
     fn differences(&self) -> Vec<Value> {
         let Some(live) = self.live else { return Vec::new() };
         let of = |pair: &Pair<'_>| {
-            let change = pair.change()?.words();
+            let change = pair.change()?;
             Some(json!({ "kind": pair.kind, "name": pair.name, "difference": change }))
         };
         let mut found: Vec<Value> =
@@ -246,4 +238,181 @@ fn rows(element: Option<&Element>) -> String {
 fn tables(elements: &[Element]) -> Vec<Value> {
     let tables = elements.iter().filter(|element| element.kind == "table");
     tables.map(|table| json!({ "name": table.name, "rows": table.rows })).collect()
+}
+
+/// One schema object in the file and in the live database.
+#[derive(Debug, PartialEq)]
+pub(super) struct Pair<'a> {
+    pub(super) kind: &'a str,
+    pub(super) name: &'a str,
+    pub(super) file: Option<&'a Element>,
+    pub(super) live: Option<&'a Element>,
+}
+
+/// All elements of both sides: tables first, then by kind and name.
+pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a>> {
+    let mut found: BTreeMap<(bool, &str, &str), Pair<'a>> = BTreeMap::new();
+    let key = |element: &'a Element| {
+        (element.kind != "table", element.kind.as_str(), element.name.as_str())
+    };
+    let empty = |it: &'a Element| Pair { kind: &it.kind, name: &it.name, file: None, live: None };
+    for element in file {
+        found.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
+    }
+    for element in live {
+        found.entry(key(element)).or_insert_with(|| empty(element)).live = Some(element);
+    }
+    found.into_values().collect()
+}
+
+impl Pair<'_> {
+    /// What is different, if anything.
+    pub(super) fn change(&self) -> Option<&'static str> {
+        match (self.file, self.live) {
+            (Some(_), None) => Some("only in the file"),
+            (None, _) => Some("only live"),
+            (Some(file), Some(live)) if file.sql != live.sql => Some("another schema"),
+            (Some(file), Some(live)) if file.rows != live.rows => Some("another number of rows"),
+            (Some(_), Some(_)) => None,
+        }
+    }
+}
+
+/// A summary of the live database.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Live {
+    /// `host:port` of the node that was asked.
+    pub(super) node: String,
+    /// The index that a backup taken now would have, if the server reports it.
+    pub(super) raft_index: Option<u64>,
+    pub(super) user_version: i64,
+    pub(super) application_id: i64,
+    pub(super) elements: Vec<Element>,
+}
+
+/// Fetches the summary from the server.
+pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
+    let raft_index = index(client);
+    let statements = [SCHEMA_SQL, "PRAGMA user_version", "PRAGMA application_id"];
+    let answer = query(client, &statements)?;
+    let parsed = Results::parse(&answer)?;
+    let mut results = parsed.results.iter();
+    let odd = Failure::not_of_this_api;
+    let elements: Option<Vec<_>> = rows_of(results.next())?.values.iter().map(element).collect();
+    let mut elements = elements.ok_or_else(odd)?;
+    let user_version = number(rows_of(results.next())?).ok_or_else(odd)?;
+    let application_id = number(rows_of(results.next())?).ok_or_else(odd)?;
+    remove_shadows(&mut elements);
+    count(client, &mut elements)?;
+    let node = client.node().to_owned();
+    Ok(Live { node, raft_index, user_version, application_id, elements })
+}
+
+/// Returns the number of tables and their total row count.
+pub(super) fn totals(elements: &[Element]) -> (usize, u64) {
+    let tables = elements.iter().filter(|element| element.kind == "table");
+    let rows = elements.iter().filter_map(|element| element.rows);
+    // Counts from a server are untrusted and could overflow.
+    (tables.count(), rows.fold(0, u64::saturating_add))
+}
+
+/// Formats totals as `2 tables, 1 row`.
+pub(super) fn sizes(elements: &[Element]) -> String {
+    let (tables, rows) = totals(elements);
+    let ending = |is_one: bool| if is_one { "" } else { "s" };
+    format!("{tables} table{}, {rows} row{}", ending(tables == 1), ending(rows == 1))
+}
+
+/// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
+fn index(client: &mut Client) -> Option<u64> {
+    let call = Call { method: "HEAD", ..Call::get("db/backup") };
+    let answer = client.send(call).ok()?.successful().ok()?;
+    answer.header("x-quorlite-raft-index")?.parse().ok()
+}
+
+fn query(client: &mut Client, statements: &[impl serde::Serialize]) -> Result<Vec<u8>, Failure> {
+    let body = json!(statements).to_string();
+    client.post("db/query", body.as_bytes(), Effect::None)?.successful()?.bytes()
+}
+
+fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
+    let tables: Vec<&mut Element> =
+        elements.iter_mut().filter(|element| element.kind == "table").collect();
+    let statements: Vec<String> = tables.iter().map(|table| count_sql(&table.name)).collect();
+    if statements.is_empty() {
+        return Ok(());
+    }
+    let answer = query(client, &statements)?;
+    let counted = Results::parse(&answer)?;
+    for (table, outcome) in tables.into_iter().zip(&counted.results) {
+        // An unreadable virtual table is listed without a count.
+        let found = rows_of(Some(outcome)).ok().and_then(number);
+        table.rows = found.and_then(|rows| u64::try_from(rows).ok());
+    }
+    Ok(())
+}
+
+fn rows_of<'r, 'a>(outcome: Option<&'r Outcome<'a>>) -> Result<&'r Rows<'a>, Failure> {
+    match outcome {
+        Some(Outcome::Rows(rows)) => Ok(rows),
+        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
+        Some(Outcome::Done(_)) | None => Err(Failure::not_of_this_api()),
+    }
+}
+
+fn element(row: &[&serde_json::value::RawValue]) -> Option<Element> {
+    let text = |at: usize| serde_json::from_str::<String>(row.get(at)?.get()).ok();
+    Some(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
+}
+
+fn number(rows: &Rows<'_>) -> Option<i64> {
+    rows.values.iter().next()?.first()?.get().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_difference_is_found_once() {
+        let element = |kind: &str, name: &str, sql: &str, rows| Element {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            sql: sql.to_owned(),
+            rows,
+        };
+        let file = [
+            element("index", "a", "x", None),
+            element("table", "old", "x", Some(1)),
+            element("table", "rows", "x", Some(1)),
+            element("table", "same", "x", Some(1)),
+        ];
+        let live = [
+            element("index", "a", "y", None),
+            element("table", "new", "x", Some(0)),
+            element("table", "rows", "x", Some(2)),
+            element("table", "same", "x", Some(1)),
+        ];
+        let pairs = pairs(&file, &live);
+        let found: Vec<_> = pairs.iter().map(|pair| (pair.name, pair.change())).collect();
+        let wanted = [
+            ("new", Some("only live")),
+            ("old", Some("only in the file")),
+            ("rows", Some("another number of rows")),
+            ("same", None),
+            ("a", Some("another schema")),
+        ];
+        assert_eq!(found, wanted);
+    }
+
+    #[test]
+    fn counts_that_cannot_be_are_no_overflow() {
+        let table = Element {
+            kind: "table".to_owned(),
+            name: "t".to_owned(),
+            sql: String::new(),
+            rows: Some(u64::MAX),
+        };
+        assert_eq!(totals(&[table.clone(), table]), (2, u64::MAX));
+    }
 }

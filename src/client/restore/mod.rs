@@ -5,21 +5,13 @@
 //! | file     | purpose                                   |
 //! |----------|-------------------------------------------|
 //! | source   | the input file or stream                  |
-//! | upload   | sends it and interprets the response      |
-//! | delta    | sends only the pages that differ          |
-//! | live     | summarises the live database              |
-//! | compare  | compares the file with the live database  |
-//! | describe | the `--dry-run` report                    |
-//! | question | asks before data is overwritten           |
+//! | upload   | sends it, or only the pages that differ   |
+//! | describe | `--dry-run`: the file and the live database |
 //! | table    | `restore --table`                         |
 //! | undo     | the `undo` command                        |
 
-mod compare;
-mod delta;
 mod describe;
-mod live;
-pub(super) mod question;
-pub(super) mod source;
+mod source;
 mod table;
 mod undo;
 pub(super) mod upload;
@@ -37,9 +29,8 @@ use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
-use super::local::Local;
+use super::local::{self, Broken, Local};
 use super::past::Past;
-use super::reindex::{self, Broken};
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -50,7 +41,6 @@ use crate::past::{Fetched, Point};
 pub(super) use source::Source;
 pub(super) use table::Vouching;
 pub(super) use undo::Undo;
-pub(super) use upload::transfer;
 
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
@@ -137,15 +127,10 @@ struct Common {
     json: bool,
 }
 
-/// The upload endpoint and the verb for the summary.
-struct Way {
-    target: &'static str,
-    verb: &'static str,
-}
-
 /// A finished upload.
 struct Done {
-    way: Way,
+    /// The verb for the summary.
+    verb: &'static str,
     bytes: u64,
     /// The changes made by SQL text, as JSON. Null for a database.
     written: Value,
@@ -210,81 +195,57 @@ impl Restore {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
-            let Common { yes, json, .. } = self.common;
-            let tables = table::Tables {
-                names: &self.tables,
-                dry_run: self.dry_run,
-                only_missing: self.only_missing,
-                choices: self.vouching.choices(),
-                yes,
-                json,
-            };
             let mut local = Local::verified(file, self.broken(), session)?;
             local.name = name;
-            return tables.restore(&local, session);
+            return self.restore_tables(&local, session);
         }
         let source = Source::of(file)?.named(name);
         if self.dry_run {
             return self.describe(source, session);
         }
-        let is_stdin = source.is_stdin();
         let source = source.decrypted(!self.common.no_verify, session)?;
-        let spooled = (self.reindex && matches!(source, Source::Stream(_))).then(|| spool(&source));
+        let spooled = (self.reindex && source.path().is_none()).then(|| spool(&source));
         let spooled = spooled.transpose()?;
         let source = source.replaced(spooled.as_ref().map(Unfinished::path))?;
         let mut found = self.common.verify(&source, self.broken(), session)?;
         let mended = found.as_mut().filter(|found| found.index_damage.is_some());
         let mended = mended.and_then(|found| found.scratch.pop());
         let source = source.replaced(mended.as_ref().map(Unfinished::path))?;
-        let kind = self.common.confirm(&source, is_stdin, found, session)?;
+        let kind = self.common.confirm(&source, found, session)?;
         let started = Instant::now();
-        let way = Way { target: "db/load", verb: "restored" };
-        let (client, terminal) = (&mut session.client, session.terminal);
         let sent = if self.delta {
-            delta::send(client, origin, &source, terminal)?
+            upload::send_delta(session, origin, &source)?
         } else {
-            upload::send(client, &ancestry::target(way.target, origin), &source, terminal)?
+            upload::send(session, &ancestry::target("db/load", origin), &source)?
         };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
-        let done = Done { way, bytes, written, kind, started };
+        let done = Done { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
 
     fn describe(&self, source: Source, session: &mut Session) -> Result<(), Failure> {
-        let name = source.name();
-        let modified = match &source {
-            Source::File(kept) => describe::modified(kept.path()),
-            Source::Stream(_) => None,
-        };
-        let source = &source.decrypted(true, session)?;
-        let (path, _spooled) = match source {
-            Source::File(kept) => (kept.path().to_owned(), None),
-            Source::Stream(_) => {
-                let spooled = spool(source)?;
-                (spooled.path().to_owned(), Some(spooled))
-            }
-        };
-        let sidecar = match source.clear() {
+        let modified = source.path().and_then(describe::modified);
+        let source = source.decrypted(true, session)?;
+        let spooled = source.path().is_none().then(|| spool(&source)).transpose()?;
+        let path = source.path().or(spooled.as_ref().map(Unfinished::path));
+        let (name, path) = (&source.name, path.expect("a stream is spooled"));
+        let sidecar = match &source.clear {
             Some(clear) => clear.sidecar.clone(),
-            None => Sidecar::proven(&path, session.terminal)?,
+            None => Sidecar::proven(path, session.terminal)?,
         };
-        let found = reindex::check(&name, &path, self.broken(), session.terminal).map_err(hint)?;
+        let found =
+            local::check_reindexed(name, path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
-        let live = if self.offline { None } else { Some(live::ask(&mut session.client)) };
-        let (live, failure) = match live {
-            Some(Ok(live)) => (Some(live), None),
-            Some(Err(failure)) => (None, Some(failure)),
-            None => (None, None),
-        };
+        let live = (!self.offline).then(|| describe::ask(&mut session.client)).transpose();
         let description = Description {
-            name: &name,
+            name,
             found: &found,
             elements: &elements,
             sidecar: sidecar.as_ref(),
             modified,
-            is_encrypted: source.clear().is_some(),
-            live: live.as_ref(),
+            is_encrypted: source.clear.is_some(),
+            live: live.as_ref().ok().and_then(Option::as_ref),
         };
         if self.common.json {
             writeln!(session.output, "{}", description.json())?;
@@ -292,34 +253,28 @@ impl Restore {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        failure.map_or(Ok(()), Err)
+        live.map(drop)
     }
 }
 
 impl Boot {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let source = Source::of(&self.file)?;
-        let is_stdin = source.is_stdin();
         let source = source.decrypted(!self.common.no_verify, session)?;
         let found = self.common.verify(&source, Broken::Refuse, session)?;
         if found.as_ref().is_some_and(|found| found.kind != Kind::Database) {
-            let text =
-                format!("{}: a node boots from SQLite files only; use restore", source.name());
-            return Err(Failure::new(Status::BadFile, text));
+            let text = format!("{}: a node boots from SQLite files only; use restore", source.name);
+            return Err(Failure::bad_file(text));
         }
-        let kind = self.common.confirm(&source, is_stdin, found, session)?;
+        let kind = self.common.confirm(&source, found, session)?;
         let started = Instant::now();
-        let way = Way { target: "boot", verb: "booted from" };
-        let target = ancestry::target(way.target, &ancestry::of(&self.file));
-        let Sent { answer, bytes } =
-            upload::send(&mut session.client, &target, &source, session.terminal)?;
+        let target = ancestry::target("boot", &ancestry::of(&self.file));
+        let Sent { answer, bytes } = upload::send(session, &target, &source)?;
         let said = answer.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
-            return Err(Failure::refused(
-                "the answer is not what a server of this API gives; is the port right?",
-            ));
+            return Err(Failure::not_of_this_api());
         }
-        let done = Done { way, bytes, written: Value::Null, kind, started };
+        let done = Done { verb: "booted from", bytes, written: Value::Null, kind, started };
         self.common.report(&source, &done, session)
     }
 }
@@ -332,24 +287,19 @@ impl Common {
         broken: Broken,
         session: &Session,
     ) -> Result<Option<Found>, Failure> {
-        let Source::File(kept) = source else { return Ok(None) };
-        let path = kept.path();
-        if self.no_verify {
-            return Ok(None);
-        }
+        let Some(path) = source.path().filter(|_| !self.no_verify) else { return Ok(None) };
         Sidecar::proven(path, session.terminal)?;
-        reindex::check(&source.name(), path, broken, session.terminal).map(Some).map_err(hint)
+        local::check_reindexed(&source.name, path, broken, session.terminal).map(Some).map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
     fn confirm(
         &self,
         source: &Source,
-        is_stdin: bool,
         found: Option<Found>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if !is_stdin && !self.yes && question::has_listener()? {
+        if !source.is_stdin && !self.yes && super::session::has_listener()? {
             ask(source, found.as_ref(), session)?;
         }
         Ok(found.map(|found| found.kind))
@@ -357,7 +307,7 @@ impl Common {
 
     fn report(&self, source: &Source, done: &Done, session: &mut Session) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
-        let (name, node) = (source.name(), session.client.node());
+        let (name, node) = (&source.name, session.client.node());
         if self.json {
             let is_database = done.kind.map(|kind| kind == Kind::Database);
             let object = json!({
@@ -372,7 +322,7 @@ impl Common {
             writeln!(session.output, "{object}")?;
             return Ok(());
         }
-        let (verb, bytes) = (done.way.verb, done.bytes);
+        let (verb, bytes) = (done.verb, done.bytes);
         let text = format!("{verb} {name} on {node}, {bytes} bytes in {seconds:.2}s");
         session.terminal.remark(text);
         Ok(())
@@ -381,13 +331,14 @@ impl Common {
 
 /// Describes what will be replaced and waits for a yes.
 fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
-    let sizes = |totals| format!(" ({})", live::sizes(totals));
-    let live = live::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
+    let sizes = |elements: &[_]| format!(" ({})", describe::sizes(elements));
+    let live =
+        describe::ask(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
     let held = match found {
-        Some(found) => sizes(live::totals(&found.elements()?)),
+        Some(found) => sizes(&found.elements()?),
         None => String::new(),
     };
-    let (name, node) = (source.name(), session.client.node());
+    let (name, node) = (&source.name, session.client.node());
     let what = match found.map(|found| found.kind) {
         Some(Kind::Script) => {
             format!("This runs {name}{held} in the database of {node}{live}.")
@@ -398,7 +349,7 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
         // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
     };
-    question::ask(&what)
+    super::session::confirm(&what)
 }
 
 /// Parses the response and returns the changes made by SQL text.
@@ -412,7 +363,7 @@ fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Fai
             Outcome::Failed(why) => {
                 let is_database = kind == Some(Kind::Database);
                 let status = if is_database { Status::BadFile } else { Status::Refused };
-                let text = format!("{}: {why}; nothing of it was kept", source.name());
+                let text = format!("{}: {why}; nothing of it was kept", source.name);
                 return Err(Failure::new(status, text));
             }
             Outcome::Done(done) if done.rows_affected.is_some() => {
@@ -428,32 +379,23 @@ fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Fai
 }
 
 /// Suggests `script` for SQL that fails on an empty database.
-fn hint(failure: Failure) -> Failure {
-    let is_of_statement = failure.text.contains(" (statement ");
+fn hint(mut failure: Failure) -> Failure {
+    let has = |part| failure.text.contains(part);
+    let is_of_statement = failure.status == Status::BadFile && has(" (statement ");
     // A syntax error fails on any database.
-    let is_syntax = ["syntax error", "incomplete input", "unrecognized token"]
-        .iter()
-        .any(|what| failure.text.contains(what));
-    if failure.status != Status::BadFile
-        || !is_of_statement
-        || is_syntax
-        || inspect::needs_extension(&failure.text)
-    {
-        return failure;
+    let is_syntax = has("syntax error") || has("incomplete input") || has("unrecognized token");
+    if is_of_statement && !is_syntax && !inspect::needs_extension(&failure.text) {
+        failure.text += ", when it is run into an empty database; SQL that changes existing \
+                         tables is for \"quorlite script\"";
     }
-    let text = format!(
-        "{}, when it is run into an empty database; SQL that changes existing tables is for \
-         \"quorlite script\"",
-        failure.text
-    );
-    Failure::new(failure.status, text)
+    failure
 }
 
 /// Copies a stream to a temporary file for inspection.
 fn spool(source: &Source) -> Result<Unfinished, Failure> {
     let (mut file, unfinished) = inspect::make_scratch(&inspect::scratch_folder())?;
     let unreadable =
-        |error: io::Error| Failure::local(format!("cannot copy {}", source.name()), &error);
+        |error: io::Error| Failure::local(format!("cannot copy {}", source.name), &error);
     let (mut reader, _) = source.open().map_err(unreadable)?;
     io::copy(&mut reader, &mut file).map_err(unreadable)?;
     Ok(unfinished)

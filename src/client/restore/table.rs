@@ -6,14 +6,13 @@
 
 use std::io::Write as _;
 
-use super::source::Source;
-use super::{question, upload};
+use super::{Restore, Source, upload};
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::interrupt::Unfinished;
 use crate::client::local::Local;
 use crate::client::results::Received;
-use crate::client::session::Session;
+use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
 use crate::db::diff::{Change, Purpose};
@@ -47,31 +46,25 @@ impl Vouching {
     }
 }
 
-/// The options of a restore of tables.
-pub(super) struct Tables<'a> {
-    pub(super) names: &'a [String],
-    pub(super) dry_run: bool,
-    pub(super) only_missing: bool,
-    pub(super) choices: Choices,
-    pub(super) yes: bool,
-    pub(super) json: bool,
-}
-
-impl Tables<'_> {
-    pub(super) fn restore(&self, file: &Local, session: &mut Session) -> Result<(), Failure> {
-        let asks = !self.dry_run && !self.yes && question::has_listener()?;
+impl Restore {
+    pub(super) fn restore_tables(
+        &self,
+        file: &Local,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let asks = !self.dry_run && !self.common.yes && session::has_listener()?;
         let live = Local::live(session)?;
         let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
         let waiting = session.terminal.waiting("comparing");
-        let plan =
-            Plan::of_tables([&live.path, &file.path], self.names, purpose, self.choices.clone())
-                .map_err(|error| diff::failure(error, &file.name))?;
+        let choices = self.vouching.choices();
+        let plan = Plan::of_tables([&live.path, &file.path], &self.tables, purpose, choices)
+            .map_err(|error| diff::failure(error, &file.name))?;
         drop(waiting);
         if let Some(obstacle) = plan.obstacle() {
             return Err(refusal(obstacle));
         }
         let comparison = &plan.preview;
-        if self.json {
+        if self.common.json {
             writeln!(session.output, "{}", diff::json(comparison))?;
         } else {
             diff::write(comparison, &mut session.output)?;
@@ -100,13 +93,13 @@ impl Tables<'_> {
             return Ok(());
         }
         drop(live);
-        let what = format!("{} from {}", self.names.join(", "), file.name);
+        let what = format!("{} from {}", self.tables.join(", "), file.name);
         let node = session.client.node().to_owned();
         if asks {
-            question::ask(&format!("This restores {what} on {node}, with the changes above."))?;
+            session::confirm(&format!("This restores {what} on {node}, with the changes above."))?;
         }
         let source = Source::of(script.path())?;
-        let sent = upload::send(&mut session.client, "db/load", &source, session.terminal)?;
+        let sent = upload::send(session, "db/load", &source)?;
         let received = Received::of_success(sent.answer, Effect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
             return Err(refusal(&MendError::since_preview(why).to_string()));

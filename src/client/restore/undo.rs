@@ -4,11 +4,10 @@ use std::io::Write as _;
 
 use serde_json::Value;
 
-use super::question;
 use super::upload::WORK_MAX;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
-use crate::client::session::Session;
+use crate::client::session::{self, Session};
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -49,8 +48,8 @@ impl Undo {
              file ({bytes} bytes, last written {time}). It takes back every write since."
         );
         if !self.dry_run {
-            if !self.yes && question::has_listener()? {
-                question::ask(&what)?;
+            if !self.yes && session::has_listener()? {
+                session::confirm(&what)?;
             }
             load(tag, session)?;
         }
@@ -70,14 +69,8 @@ impl Undo {
 /// Loads the previous database, if it is still the one with this tag.
 fn load(tag: String, session: &mut Session) -> Result<(), Failure> {
     let _waiting = session.terminal.waiting("the server loads it");
-    let sent = session.client.send(Call {
-        method: "POST",
-        target: "db/undo",
-        headers: &[("If-Match", tag)],
-        body: Body::Empty,
-        effect: Effect::Some,
-        patience: Patience::Moving(WORK_MAX),
-    });
+    let call = Call::post("db/undo", Body::Empty, Effect::Some).waiting(Patience::Moving(WORK_MAX));
+    let sent = session.client.send(call.with(&[("If-Match", tag)]));
     sent.and_then(|answer| answer.successful()?.bytes()).map(drop).map_err(|mut failure| {
         if failure.status == Status::Unknown {
             failure.text += "; look at the data first, because a second undo reverses the first";

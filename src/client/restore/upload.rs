@@ -2,21 +2,48 @@
 //!
 //! A server applies a whole file or nothing, so a partial upload changes nothing. If the response
 //! to a complete upload is lost, the outcome is reported as unknown and the file is not resent.
+//!
+//! `restore --delta`: sends only the pages that the live database lacks.
+//!
+//! The leader builds the file from its database and the delta. It refuses the result if a write has
+//! meanwhile changed a page that the delta relies on. Where a delta cannot work, a sentence says why
+//! and the whole file follows. Nothing follows a delta whose outcome is unknown.
 
-use std::cell::{Cell, RefCell};
-use std::io::{self, Read};
+use std::cell::RefCell;
+use std::io::{self, Read as _};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::source::Source;
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Opened, Patience};
 use crate::client::failure::{Failure, Status};
-use crate::client::terminal::{Progress, Terminal, Waiting};
+use crate::client::interrupt::Unfinished;
+use crate::client::session::Session;
+use crate::client::terminal::Terminal;
+use crate::client::{ancestry, inspect};
+use crate::db::delta::{self, Checksums};
+use crate::db::lineage::Lineage;
+use crate::db::upload::{GZIP, may_be_file};
 use crate::memory::Short;
+use crate::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
 pub(super) const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A second delta gets past a single write. Steady writes would spoil further ones too.
+const ATTEMPTS: u32 = 2;
+
+/// A node begins to send its checksums at once, so this only has to outlast a busy machine.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+/// Bytes used to detect the file type: the size of a database header.
+const START_BYTES: u64 = 100;
+
+/// The status of a delta that does not fit the database.
+const CONFLICT: u16 = 409;
+
+const NO_DELTAS: &str = "the server has no deltas";
 
 /// An upload that was answered.
 pub(in crate::client) struct Sent {
@@ -27,12 +54,11 @@ pub(in crate::client) struct Sent {
 
 /// Uploads `source` to `target` and fails on an error status.
 pub(in crate::client) fn send(
-    client: &mut Client,
+    session: &mut Session,
     target: &str,
     source: &Source,
-    terminal: Terminal,
 ) -> Result<Sent, Failure> {
-    accepted(transfer(client, target, source, b"", terminal)?, source)
+    accepted(transfer(session, target, source, b"")?, source)
 }
 
 /// Fails if the server refused the upload of `source`.
@@ -40,73 +66,47 @@ pub(super) fn accepted(sent: Sent, source: &Source) -> Result<Sent, Failure> {
     let answer = judge(sent.answer).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
-        let text = format!("{}: it is empty, nothing was changed", source.name());
-        return Err(Failure::new(Status::BadFile, text));
+        return Err(explain(Failure::bad_file("it is empty, nothing was changed"), source));
     }
     Ok(Sent { answer, ..sent })
 }
 
 /// Uploads `source` followed by `tail`. The caller must check the response status.
 pub(in crate::client) fn transfer(
-    client: &mut Client,
+    session: &mut Session,
     target: &str,
     source: &Source,
     tail: &[u8],
-    terminal: Terminal,
 ) -> Result<Sent, Failure> {
-    let bytes = Rc::new(Cell::new(0));
-    let broken = Rc::new(RefCell::new(None));
+    let Session { client, terminal, .. } = session;
+    let tally = Rc::<RefCell<Tally>>::default();
     let mut open = || {
         let (reader, length) = source.open()?;
         let length = length.map(|length| length + tail.len() as u64);
-        let progress = Some(terminal.progress("sending", length));
-        bytes.set(0);
-        broken.take();
-        let moving = Moving {
-            reader: Box::new(reader.chain(io::Cursor::new(tail.to_vec()))),
-            left: length,
-            terminal,
-            progress,
-            waiting: None,
-            broken: Rc::clone(&broken),
-            bytes: Rc::clone(&bytes),
-        };
-        Ok::<Opened, io::Error>((Box::new(moving), length))
+        let whole = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
+        tally.take();
+        Ok(watched((whole, length), Rc::clone(&tally), *terminal))
     };
-    let sent = client.send(Call {
-        method: "POST",
-        target,
-        headers: &[],
-        body: Body::Stream(&mut open),
-        effect: Effect::Some,
-        patience: Patience::Moving(WORK_MAX),
-    });
+    let call = Call::post(target, Body::Stream(&mut open), Effect::Some);
+    let sent = client.send(call.waiting(Patience::Moving(WORK_MAX)));
+    let Tally { bytes, broken } = tally.take();
     // A partial upload was not applied, whatever the response says.
-    if let Some(error) = broken.take() {
-        let what = format!("cannot read {}, nothing was changed", source.name());
+    if let Some(error) = broken {
+        let what = format!("cannot read {}, nothing was changed", source.name);
         return Err(Failure::local(what, &error));
     }
     let answer = sent.map_err(|failure| explain(failure, source))?;
-    Ok(Sent { answer, bytes: bytes.get() })
+    Ok(Sent { answer, bytes })
 }
 
 /// Adds to a failure what it means for the database.
 pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
     let (status, text) = (failure.status, failure.text);
     let text = match status {
-        Status::BadFile => format!("{}: {text}", source.name()),
+        Status::BadFile => format!("{}: {text}", source.name),
         Status::Unreachable => format!("{text}; nothing was changed"),
         Status::Unknown => format!("{text}; compare it with \"quorlite restore --dry-run\""),
-        Status::Done
-        | Status::Refused
-        | Status::Usage
-        | Status::NotReady
-        | Status::Unauthorised
-        | Status::LocalFile
-        | Status::Interrupted
-        | Status::Unchanged
-        | Status::Locked
-        | Status::LockLost => text,
+        _ => text,
     };
     Failure::new(status, text)
 }
@@ -125,10 +125,10 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
                  directly"
             )),
             (400 | 413 | 415 | 422, _) if failure.status == Status::Refused => {
-                Failure::new(Status::BadFile, failure.text)
+                Failure::bad_file(failure.text)
             }
             // `/boot` returns these for a very short file and on a cluster.
-            (503, "EOF") => Failure::new(Status::BadFile, "the file is too short for a database"),
+            (503, "EOF") => Failure::bad_file("the file is too short for a database"),
             (503, "not single-node") => {
                 Failure::refused("not single-node: on a cluster use \"quorlite restore\"")
             }
@@ -137,45 +137,111 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
     })
 }
 
-/// An upload body that shows a progress bar, then a spinner while the server works.
-struct Moving {
-    reader: Box<dyn Read>,
-    left: Option<u64>,
-    terminal: Terminal,
-    progress: Option<Progress>,
-    waiting: Option<Waiting>,
-    /// Saves a local read error, to distinguish it from a network error.
-    broken: Rc<RefCell<Option<io::Error>>>,
-    bytes: Rc<Cell<u64>>,
+/// How the reading of an upload went.
+#[derive(Default)]
+struct Tally {
+    bytes: u64,
+    /// A local read error, to distinguish it from a network error.
+    broken: Option<io::Error>,
 }
 
-impl Read for Moving {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.reader.read(buffer).and_then(|count| match self.left {
-            Some(1..) if count == 0 && !buffer.is_empty() => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter"))
-            }
-            _ => Ok(count),
-        });
-        let count = match read {
-            Ok(count) => count,
-            Err(error) => {
-                let kind = error.kind();
-                if kind != io::ErrorKind::Interrupted {
-                    *self.broken.borrow_mut() = Some(error);
-                }
-                return Err(kind.into());
-            }
-        };
-        if let Some(progress) = &self.progress {
-            progress.add(count as u64);
+/// Makes a body show a progress bar, then a spinner while the server works.
+fn watched((mut reader, length): Opened, tally: Rc<RefCell<Tally>>, terminal: Terminal) -> Opened {
+    let (mut progress, mut waiting) = (Some(terminal.progress("sending", length)), None);
+    let body = streams::from_fn(move |buffer| {
+        let Tally { bytes, broken } = &mut *tally.borrow_mut();
+        let count = reader.read(buffer).map_err(|error| streams::set_aside(error, broken))?;
+        if count == 0 && !buffer.is_empty() && length > Some(*bytes) {
+            let short = io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter");
+            return Err(streams::set_aside(short, broken));
         }
-        self.bytes.set(self.bytes.get() + count as u64);
-        self.left = self.left.map(|left| left.saturating_sub(count as u64));
-        if count == 0 || self.left == Some(0) {
-            self.progress = None;
-            self.waiting.get_or_insert_with(|| self.terminal.waiting("the server checks it"));
+        progress.as_ref().inspect(|progress| progress.add(count as u64));
+        *bytes += count as u64;
+        if count == 0 || length == Some(*bytes) {
+            drop(progress.take());
+            waiting.get_or_insert_with(|| terminal.waiting("the server checks it"));
         }
         Ok(count)
+    });
+    (Box::new(body), length)
+}
+
+/// Why no delta was loaded.
+enum Stop {
+    /// Nothing was changed, and the whole file may succeed.
+    Whole(String),
+    Failed(Failure),
+}
+
+/// Loads `source` by a delta, or else uploads all of it. Fails on an error status.
+pub(super) fn send_delta(
+    session: &mut Session,
+    origin: &Lineage,
+    source: &Source,
+) -> Result<Sent, Failure> {
+    match patch(session, &ancestry::target("db/patch", origin), source) {
+        Ok(sent) => accepted(sent, source),
+        Err(Stop::Whole(why)) => {
+            session.terminal.remark(format_args!("{why}, so the whole file is sent"));
+            send(session, &ancestry::target("db/load", origin), source)
+        }
+        Err(Stop::Failed(failure)) => Err(failure),
     }
+}
+
+fn patch(session: &mut Session, target: &str, source: &Source) -> Result<Sent, Stop> {
+    let name = &source.name;
+    if source.path().is_none() {
+        return Err(Stop::Whole(format!("{name} can be read only once")));
+    }
+    let unmade = |error| Stop::Whole(format!("cannot make a delta of {name} ({error})"));
+    let start = source.start(START_BYTES).map_err(unmade)?;
+    if !may_be_file(&start) || start.starts_with(&GZIP) {
+        return Err(Stop::Whole(format!("{name} is no plain SQLite file")));
+    }
+    for _ in 0..ATTEMPTS {
+        let waiting = session.terminal.waiting("comparing");
+        let live = checksums(&mut session.client, source)?;
+        let Some(spooled) = spool(live, source).map_err(unmade)? else {
+            return Err(Stop::Whole(format!("{name} has nothing in common with the database")));
+        };
+        drop(waiting);
+        let delta = Source::at(spooled.path()).map_err(unmade)?;
+        let sent = transfer(session, target, &delta, b"").map_err(Stop::Failed)?;
+        if sent.answer.lacks_route() {
+            return Err(Stop::Whole(NO_DELTAS.to_owned()));
+        }
+        if sent.answer.status != CONFLICT {
+            return Ok(sent);
+        }
+    }
+    Err(Stop::Whole("the database changes while a delta is made".to_owned()))
+}
+
+/// Fetches the checksums of the live database.
+fn checksums(client: &mut Client, source: &Source) -> Result<Checksums, Stop> {
+    let answer = client.send(Call::get("db/checksums").waiting(Patience::Moving(ANSWER_MAX)));
+    let answer = answer.map_err(|failure| Stop::Failed(explain(failure, source)))?;
+    if answer.lacks_route() {
+        return Err(Stop::Whole(NO_DELTAS.to_owned()));
+    }
+    if answer.status == 401 {
+        return Err(Stop::Whole("a delta also needs the permission backup".to_owned()));
+    }
+    // A damaged database has no checksums, and needs a restore most of all.
+    let missing = |why| Stop::Whole(format!("the server sent no list of checksums ({why})"));
+    let mut answer = answer.successful().map_err(|failure| missing(failure.text))?;
+    Checksums::read(answer.reader()).map_err(|error| missing(error.to_string()))
+}
+
+/// Writes the delta to a temporary file. Returns `None` if it is no smaller than `source`.
+///
+/// A delta that was made during the upload could fall below the server's minimum rate.
+fn spool(live: Checksums, source: &Source) -> io::Result<Option<Unfinished>> {
+    let made = inspect::make_scratch(&inspect::scratch_folder());
+    let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;
+    let (new, length) = source.open()?;
+    let length = length.expect("only a stream has no length");
+    let bytes = io::copy(&mut delta::difference(live, new, length).take(length), &mut file)?;
+    Ok((bytes < length).then_some(spooled))
 }

@@ -1,16 +1,17 @@
 //! Commands that copy the database to files and back, and that read files of commands.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
 use super::{Outcome, Shell, Trouble, script, usage};
 use crate::client::backup;
-use crate::client::connection::{Answer, Effect};
+use crate::client::connection::Effect;
 use crate::client::failure::{Failure, Status};
-use crate::client::restore::{self, Source};
+use crate::client::restore::Source;
+use crate::client::restore::upload::transfer;
 use crate::client::results::{self, Received};
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
@@ -51,16 +52,15 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     let (source, start) = source(&path, shell.session)?;
     if start != SQLITE_MAGIC {
         let text = format!("{} is not a valid SQLite file", path.display());
-        return Err(Failure::new(Status::BadFile, text).into());
+        return Err(Failure::bad_file(text).into());
     }
-    let sent = send(shell, "boot", &source, b"");
+    let sent = transfer(shell.session, "boot", &source, b"");
     shell.is_schema_changed = true;
-    sent?
-        .worded(|line, text| match text {
-            "" => format!("boot failed, status code: {line}"),
-            text => format!("boot failed, status code: {line}, {text}"),
-        })?
-        .bytes()?;
+    let answer = sent?.answer.worded(|line, text| match text {
+        "" => format!("boot failed, status code: {line}"),
+        text => format!("boot failed, status code: {line}, {text}"),
+    })?;
+    answer.bytes()?;
     shell.say("Node booted successfully.")
 }
 
@@ -88,15 +88,8 @@ fn is_by_line(path: &Path) -> io::Result<bool> {
     if !path.metadata()?.is_file() {
         return Ok(false);
     }
-    let mut source = BufReader::new(File::open(path)?);
-    loop {
-        let bytes = source.fill_buf()?;
-        let length = bytes.len();
-        if length == 0 || bytes.contains(&b';') {
-            return Ok(length == 0);
-        }
-        source.consume(length);
-    }
+    let ends = |byte: &io::Result<u8>| matches!(byte, Ok(b';') | Err(_));
+    Ok(BufReader::new(File::open(path)?).bytes().find(ends).transpose()?.is_none())
 }
 
 fn file(argument: &str, missing: &str) -> Result<PathBuf, Trouble> {
@@ -122,22 +115,12 @@ fn source(path: &Path, session: &Session) -> Result<(Source, Vec<u8>), Failure> 
     Ok((source, start))
 }
 
-/// Uploads `source` followed by `tail`.
-fn send(
-    shell: &mut Shell<'_>,
-    target: &'static str,
-    source: &Source,
-    tail: &[u8],
-) -> Result<Answer, Failure> {
-    let Session { client, terminal, .. } = &mut *shell.session;
-    Ok(restore::transfer(client, target, source, tail, *terminal)?.answer)
-}
-
 fn load(shell: &mut Shell<'_>, path: &Path) -> Outcome {
     let (source, start) = source(path, shell.session)?;
     let is_text = !upload::may_be_file(&start);
     let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
-    let answer = send(shell, "db/load", &source, &tail)?.worded(|line, text| match text {
+    let sent = transfer(shell.session, "db/load", &source, &tail)?;
+    let answer = sent.answer.worded(|line, text| match text {
         "" => format!("server responded with: {line}"),
         text => format!("server responded with: {line}: {text}"),
     })?;
@@ -167,11 +150,7 @@ fn foreign_keys(shell: &mut Shell<'_>) -> Result<Vec<u8>, Failure> {
     let store: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let places = ["/sqlite3/fk_constraints", "/db_conf/fk_constraints"];
     let setting = places.iter().find_map(|place| store.pointer(place));
-    let is_on = match setting {
-        Some(Value::Bool(is_on)) => *is_on,
-        Some(Value::String(text)) => text == "enabled",
-        Some(_) | None => false,
-    };
+    let is_on = setting.is_some_and(|it| it == true || it == "enabled");
     let value = if is_on { "ON" } else { "OFF" };
     Ok(format!("\n;\nPRAGMA foreign_keys={value};\n").into_bytes())
 }

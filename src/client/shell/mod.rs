@@ -14,47 +14,33 @@
 //!
 //! | file         | purpose                                       |
 //! |--------------|-----------------------------------------------|
-//! | `modes`      | the loop of each mode                         |
 //! | `commands`   | the table of dot-commands, and `.help`        |
 //! | `options`    | settings                                      |
-//! | `statement`  | runs SQL and prints results                   |
-//! | `transaction`| the session and its transaction               |
-//! | `node`       | commands about nodes and the cluster          |
-//! | `tree`       | JSON as indented text                         |
+//! | `statement`  | runs SQL and prints results; the session and its transaction |
+//! | `node`       | commands about nodes and the cluster; JSON as indented text |
 //! | `files`      | backup, restore and `.read`                   |
-//! | `script`     | splits input at semicolons                    |
-//! | `lines`      | splits input that may lack semicolons         |
-//! | `editor`     | the terminal session                          |
-//! | `completion` | tab completion                                |
-//! | `names`      | the cache of table and column names           |
-//! | `history`    | the history file                              |
+//! | `script`     | splits input at semicolons; splits input that may lack semicolons |
+//! | `editor`     | the terminal session; the history file |
+//! | `completion` | tab completion; the cache of table and column names |
 
 mod commands;
 mod completion;
 mod editor;
 mod files;
-mod history;
-mod lines;
-mod modes;
-mod names;
 mod node;
 mod options;
 mod script;
 mod statement;
-mod transaction;
-mod tree;
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, BufReader, IsTerminal as _, Write as _};
 
 use self::options::Options;
-use super::connection::{Answer, Body, Call, Effect, Patience};
+use super::connection::{Answer, Body, Call, Effect};
 use super::failure::{Failure, Status};
-use super::screen;
 use super::session::Session;
+use super::sql_text::SqlText;
 use super::stream::{Stream, Switch};
-use super::terminal;
-
-pub(super) use modes::{run, run_default};
+use super::{screen, sql, terminal};
 
 /// The state of a shell session.
 struct Shell<'s> {
@@ -89,11 +75,14 @@ enum Manner {
 }
 
 /// The error of a statement or dot-command.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Trouble {
+    #[error(transparent)]
     Sql(Failure),
-    Other(Failure),
+    #[error(transparent)]
+    Other(#[from] Failure),
     /// The server has no sessions, so the statement waits until the rest of its file is checked.
+    #[error("this {}", statement::NO_SESSIONS)]
     Unchecked,
 }
 
@@ -102,14 +91,13 @@ type Outcome = Result<(), Trouble>;
 
 impl<'s> Shell<'s> {
     fn new(session: &'s mut Session, manner: Manner) -> Shell<'s> {
-        let options = Options::default();
         Shell {
             session,
             stream: Stream::worded(explain),
             has_failed_transaction: false,
             is_checked: false,
             switch: Switch::default(),
-            options,
+            options: Options::default(),
             manner,
             is_over: false,
             depth: 0,
@@ -157,15 +145,13 @@ impl<'s> Shell<'s> {
     /// Runs a dot-command or a statement. The semicolon is optional.
     fn answer(&mut self, line: &str) -> Outcome {
         let line = line.trim();
-        match commands::find(line) {
-            Some((command, argument)) => {
-                if !matches!(command.name, ".read" | ".quit") {
-                    self.switch = Switch::ForInput;
-                }
-                (command.run)(self, argument)
-            }
-            None => statement::run(self, line),
+        let Some((command, argument)) = commands::find(line) else {
+            return statement::run(self, line);
+        };
+        if !matches!(command.name, ".read" | ".quit") {
+            self.switch = Switch::ForInput;
         }
+        (command.run)(self, argument)
     }
 
     /// Prints an error as rqlite's shell does, or returns it in strict mode.
@@ -183,7 +169,7 @@ impl<'s> Shell<'s> {
                 self.session.terminal.remark(failure);
                 format!("{mark} no host available to perform the request")
             }
-            other => format!("{mark} {}", Failure::from(other)),
+            other => format!("{mark} {other}"),
         };
         Ok(writeln!(self.session.output, "{}", screen::message(text))?)
     }
@@ -205,8 +191,7 @@ impl<'s> Shell<'s> {
         json: &[u8],
     ) -> Result<Answer, Failure> {
         let body = if json.is_empty() { Body::Empty } else { Body::Json(json) };
-        let (effect, patience) = (Effect::Some, Patience::Whole);
-        self.session.client.send(Call { method, target, headers: &[], body, effect, patience })
+        self.session.client.send(Call { method, ..Call::post(target, body, Effect::Some) })
     }
 
     /// Prints a line on standard output.
@@ -230,23 +215,14 @@ fn explain(line: &str, text: &str) -> String {
 impl Trouble {
     /// Prefixes the message with a location.
     fn at(self, place: &str) -> Trouble {
+        let placed = |Failure { status, text }| Failure::new(status, format!("{place}: {text}"));
         match self {
-            Trouble::Sql(Failure { status, text }) => {
-                Trouble::Sql(Failure::new(status, format!("{place}: {text}")))
-            }
+            Trouble::Sql(failure) => Trouble::Sql(placed(failure)),
             Trouble::Unchecked => self,
             // A silent failure stays silent.
             Trouble::Other(failure) if failure.text.is_empty() => Trouble::Other(failure),
-            Trouble::Other(Failure { status, text }) => {
-                Trouble::Other(Failure::new(status, format!("{place}: {text}")))
-            }
+            Trouble::Other(failure) => Trouble::Other(placed(failure)),
         }
-    }
-}
-
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Trouble {
-        Trouble::Other(failure)
     }
 }
 
@@ -260,7 +236,7 @@ impl From<Trouble> for Failure {
     fn from(trouble: Trouble) -> Failure {
         match trouble {
             Trouble::Sql(failure) | Trouble::Other(failure) => failure,
-            Trouble::Unchecked => Failure::refused(format!("this {}", transaction::NO_SESSIONS)),
+            Trouble::Unchecked => Failure::refused(trouble.to_string()),
         }
     }
 }
@@ -268,4 +244,60 @@ impl From<Trouble> for Failure {
 /// An argument that is missing or wrong, in rqlite's words.
 fn usage(text: impl Into<String>) -> Trouble {
     Trouble::Other(Failure::usage(text))
+}
+
+/// Runs the shell when no command is given.
+pub(super) fn run_default(is_batch: bool, session: &mut Session) -> Result<(), Failure> {
+    if is_batch {
+        return batch(session);
+    }
+    if has_person() { on_terminal(session) } else { piped(session) }
+}
+
+/// `quorlite shell`.
+pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
+    if has_person() { on_terminal(session) } else { batch(session) }
+}
+
+fn has_person() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
+fn on_terminal(session: &mut Session) -> Result<(), Failure> {
+    let mut shell = Shell::new(session, Manner::Lenient);
+    if let Err(failure) = shell.welcome() {
+        let status = failure.status;
+        shell.complain(Trouble::Other(failure))?;
+        return Err(Failure::silent(status));
+    }
+    editor::run(&mut shell)?;
+    shell.farewell()
+}
+
+fn piped(session: &mut Session) -> Result<(), Failure> {
+    let mut shell = Shell::new(session, Manner::Lenient);
+    if let Err(failure) = shell.welcome() {
+        return shell.complain(Trouble::Other(failure));
+    }
+    let mut lines = script::Lines::of_stdin();
+    while !shell.is_over {
+        let prompt = shell.prompt();
+        shell.session.output.write_all(prompt.as_bytes())?;
+        shell.session.output.flush()?;
+        let next = lines.next().map_err(|error| sql::unreadable("standard input", &error))?;
+        let Some((_, text)) = next else { break };
+        if let Err(trouble) = shell.answer(&text) {
+            shell.complain(trouble)?;
+        }
+    }
+    shell.farewell()?;
+    // Status 0 would make the rows before an error look like a whole result.
+    shell.incomplete.map_or(Ok(()), |status| Err(Failure::silent(status)))
+}
+
+fn batch(session: &mut Session) -> Result<(), Failure> {
+    let mut shell = Shell::new(session, Manner::Strict);
+    let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
+    shell.run_input(|shell| script::run(shell, &mut input, "standard input"))?;
+    shell.leave().map_or(Ok(()), |text| Err(Failure::refused(text)))
 }

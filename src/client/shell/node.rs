@@ -1,12 +1,16 @@
 //! Commands about nodes and the cluster.
+//!
+//! JSON as indented text: `key: value` lines, keys in order, arrays on one line.
+//!
+//! Arrays, and objects in them, look as rqlite's shell prints them, which is how Go does it.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 
 use serde_json::json;
+use serde_json::value::RawValue;
 
-use super::tree::{self, Members};
 use super::{Outcome, Shell, Trouble, explain, usage};
 use crate::client::connection::{Audience, BadAddress, Client, Scheme, Settings, read_url};
 use crate::client::failure::{Failure, Status};
@@ -32,7 +36,7 @@ pub(super) fn nodes(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 fn print(shell: &mut Shell<'_>, target: &str) -> Outcome {
     let bytes = shell.get(target)?.bytes()?;
     let members: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
-    Ok(tree::write(&mut shell.session.output, &members)?)
+    Ok(write_tree(&mut shell.session.output, &members, 0)?)
 }
 
 pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -43,9 +47,9 @@ pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
         members.is_some_and(|all| all.get("leader").is_some_and(|is| is.get() == "true"))
     });
     if nodes.is_empty() {
-        return Err(Failure::new(Status::NotReady, "no leader found").into());
+        return Err(Failure::not_ready("no leader found").into());
     }
-    Ok(tree::write(&mut shell.session.output, &nodes)?)
+    Ok(write_tree(&mut shell.session.output, &nodes, 0)?)
 }
 
 pub(super) fn ready(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -63,10 +67,7 @@ pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> Outcome {
     let Some(names) = members.get("names") else { return Ok(()) };
     // A server without extensions may return null.
     let names: Option<Vec<String>> = serde_json::from_str(names.get()).map_err(odd)?;
-    for name in names.unwrap_or_default() {
-        shell.say(&name)?;
-    }
-    Ok(())
+    names.iter().flatten().try_for_each(|name| shell.say(name))
 }
 
 pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> Outcome {
@@ -79,14 +80,10 @@ pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 pub(super) fn snapshot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+    let invalid = |_| usage(format!("invalid trailing logs value: {argument}"));
     let target = match argument {
         "" => "snapshot".to_owned(),
-        count => {
-            let count: u64 = count
-                .parse()
-                .map_err(|_| usage(format!("invalid trailing logs value: {count}")))?;
-            format!("snapshot?trailing_logs={count}")
-        }
+        count => format!("snapshot?trailing_logs={}", count.parse::<u64>().map_err(invalid)?),
     };
     shell.order("POST", &target, b"")?.worded(explain)?.bytes()?;
     Ok(())
@@ -115,9 +112,8 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     }
     let bytes = shell.get("nodes?nonvoters")?.bytes()?;
     let nodes: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
-    let path = Path::new(argument);
-    let failed = |error: &io::Error| Failure::local(path.display(), error);
-    let mut file = BufWriter::new(File::create(path).map_err(|error| failed(&error))?);
+    let failed = |error| Failure::local(argument, &error);
+    let mut file = BufWriter::new(File::create(argument).map_err(failed)?);
     for node in nodes.values() {
         let members: Members<'_> = serde_json::from_str(node.get()).map_err(odd)?;
         // An unreachable node has no API address.
@@ -127,16 +123,16 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
             Ok(settings) => settings,
             Err(why) => {
                 writeln!(file, "\n{SYSDUMP_RULE}\nURL: {url}\nStatus: not asked: {why}\n")
-                    .map_err(|error| failed(&error))?;
+                    .map_err(failed)?;
                 continue;
             }
         };
         let mut client = Client::new(settings)?;
         for target in SYSDUMP_TARGETS {
-            dump(&mut client, &url, target, &mut file).map_err(|error| failed(&error))?;
+            dump(&mut client, &url, target, &mut file).map_err(failed)?;
         }
     }
-    Ok(file.flush().map_err(|error| failed(&error))?)
+    Ok(file.flush().map_err(failed)?)
 }
 
 /// Returns the current settings for the node at `url`, or the reason to skip it.
@@ -178,7 +174,41 @@ fn dump(client: &mut Client, url: &str, target: &str, file: &mut dyn Write) -> i
 
 fn odd(_: serde_json::Error) -> Trouble {
     let text = "the answer is not what a server of this API gives";
-    Failure::new(Status::Refused, text).into()
+    Failure::refused(text).into()
+}
+
+/// An object's members. Values stay raw to keep all digits.
+pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Writes one line per member and indents nested objects. Omits null members.
+fn write_tree(output: &mut dyn Write, members: &Members<'_>, indent: usize) -> io::Result<()> {
+    for (key, value) in members {
+        if value.get().starts_with('{') {
+            writeln!(output, "{:indent$}{key}:", "")?;
+            write_tree(output, &serde_json::from_str(value.get())?, indent + 2)?;
+        } else if value.get() != "null" {
+            writeln!(output, "{:indent$}{key}: {}", "", flat(value)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn flat(value: &RawValue) -> serde_json::Result<String> {
+    let text = value.get();
+    Ok(match text.as_bytes().first() {
+        Some(b'n') => "<nil>".to_owned(),
+        Some(b'"') => serde_json::from_str(text)?,
+        Some(b'[') => {
+            let values = serde_json::from_str::<Vec<_>>(text)?.into_iter().map(flat);
+            format!("[{}]", values.collect::<serde_json::Result<Vec<_>>>()?.join(" "))
+        }
+        Some(b'{') => {
+            let members: Members<'_> = serde_json::from_str(text)?;
+            let pairs = members.iter().map(|(key, raw)| Ok(format!("{key}:{}", flat(raw)?)));
+            format!("map[{}]", pairs.collect::<serde_json::Result<Vec<_>>>()?.join(" "))
+        }
+        Some(_) | None => text.to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -199,5 +229,16 @@ mod tests {
         let refused = place(https, "http://a:1").unwrap_err().to_string();
         assert!(refused.contains("not asked in clear"), "{refused}");
         assert!(place(https, "http://u:p@a:1").is_err() && place(http, "a:1").is_err());
+    }
+
+    #[test]
+    fn members_are_in_order_and_arrays_on_one_line() {
+        let json = r#"{"b": {"d": 1.50, "c": "x y", "e": {}}, "a": [], "n": null,
+            "f": [{"k": [1, null, true], "j": "v"}, "w"], "g": 9007199254740993}"#;
+        let mut found = Vec::new();
+        write_tree(&mut found, &serde_json::from_str(json).unwrap(), 0).unwrap();
+        let wanted = "a: []\nb:\n  c: x y\n  d: 1.50\n  e:\nf: [map[j:v k:[1 <nil> true]] w]\n\
+                      g: 9007199254740993\n";
+        assert_eq!(String::from_utf8(found).unwrap(), wanted);
     }
 }

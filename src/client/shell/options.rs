@@ -4,36 +4,26 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
+use clap::ValueEnum as _;
+
 use super::{Outcome, Shell, usage};
 use crate::client::failure::Failure;
 use crate::client::output::{Format, Style};
+use crate::client::sql::Level;
+use crate::client::values::name_of;
 
 /// The settings that `.show` prints.
+#[derive(Default)]
 pub(super) struct Options {
     pub(super) blobarray: bool,
     pub(super) changes: bool,
-    pub(super) consistency: Consistency,
+    pub(super) consistency: Level,
     pub(super) forcewrites: bool,
     pub(super) mode: Format,
-    output: Output,
+    /// The file that gets the rows instead of standard output.
+    output: Option<(PathBuf, BufWriter<File>)>,
     pub(super) timer: bool,
 }
-
-/// The read consistency level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Consistency {
-    None,
-    Weak,
-    Linearizable,
-    Strong,
-}
-
-const CONSISTENCIES: [(&str, Consistency); 4] = [
-    ("none", Consistency::None),
-    ("weak", Consistency::Weak),
-    ("linearizable", Consistency::Linearizable),
-    ("strong", Consistency::Strong),
-];
 
 /// The names that `.mode` accepts. The first four are rqlite's. A format is shown by its first
 /// name.
@@ -52,40 +42,17 @@ pub(super) const MODES: [(&str, Format); 9] = [
 /// The table that rows are inserted into in mode `insert`, as sqlite3 calls it.
 const INSERT_TABLE: &str = "table";
 
-/// Where rows go.
-enum Output {
-    Standard,
-    File(PathBuf, BufWriter<File>),
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            blobarray: false,
-            changes: false,
-            consistency: Consistency::Weak,
-            forcewrites: false,
-            mode: Format::Table,
-            output: Output::Standard,
-            timer: false,
-        }
-    }
-}
-
 impl Options {
     /// Returns the output style. The arguments describe standard output.
     pub(super) fn style(&self, is_terminal: bool, has_colours: bool) -> Style {
-        let is_standard = matches!(self.output, Output::Standard);
+        let is_standard = self.output.is_none();
         Style {
             format: self.mode,
-            headers: None,
-            null: None,
             table: INSERT_TABLE.to_owned(),
-            is_stored: false,
-            has_no_formulas: false,
             is_rqlite: true,
             is_terminal: is_terminal && is_standard,
             has_colours: has_colours && is_standard,
+            ..Style::default()
         }
     }
 
@@ -95,46 +62,14 @@ impl Options {
         standard: &mut dyn Write,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Outcome {
-        match &mut self.output {
-            Output::Standard => Ok(write(standard)?),
-            Output::File(path, file) => {
-                let written = write(file).and_then(|()| file.flush());
-                Ok(written.map_err(|error| Failure::local(path.display(), &error))?)
-            }
-        }
+        let Some((path, file)) = &mut self.output else { return Ok(write(standard)?) };
+        let written = write(file).and_then(|()| file.flush());
+        Ok(written.map_err(|error| Failure::local(path.display(), &error))?)
     }
 
-    fn show(&self) -> String {
-        let output = match &self.output {
-            Output::Standard => "stdout".to_owned(),
-            Output::File(path, _) => path.display().to_string(),
-        };
-        format!(
-            "  blobarray: {}\n  changes: {}\n  consistency: {}\n  forcewrites: {}\n  mode: {}\n  \
-             output: {output}\n  timer: {}",
-            on_off(self.blobarray),
-            on_off(self.changes),
-            name(&CONSISTENCIES, self.consistency),
-            on_off(self.forcewrites),
-            name(&MODES, self.mode),
-            on_off(self.timer),
-        )
+    fn mode_name(&self) -> &'static str {
+        MODES.iter().find(|(_, mode)| *mode == self.mode).map_or("", |(name, _)| name)
     }
-}
-
-impl Consistency {
-    /// The level's name in the API.
-    pub(super) fn name(self) -> &'static str {
-        name(&CONSISTENCIES, self)
-    }
-}
-
-fn name<T: Copy + PartialEq>(names: &[(&'static str, T)], value: T) -> &'static str {
-    names.iter().find(|(_, named)| *named == value).map_or("", |(name, _)| name)
-}
-
-fn named<T: Copy>(names: &[(&'static str, T)], name: &str) -> Option<T> {
-    names.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
 }
 
 fn on_off(is_on: bool) -> &'static str {
@@ -145,20 +80,13 @@ fn on_off(is_on: bool) -> &'static str {
 fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut Options) -> &mut bool) -> Outcome {
     let option = of(&mut shell.options);
     match argument {
-        "" => {
-            let shown = on_off(*option);
-            shell.say(shown)
+        "" => writeln!(shell.session.output, "{}", on_off(*option))?,
+        "on" | "off" => *option = argument == "on",
+        _ => {
+            return Err(usage(format!("invalid option '{argument}'. Use 'on' or 'off' (default)")));
         }
-        "on" => {
-            *option = true;
-            Ok(())
-        }
-        "off" => {
-            *option = false;
-            Ok(())
-        }
-        other => Err(usage(format!("invalid option '{other}'. Use 'on' or 'off' (default)"))),
     }
+    Ok(())
 }
 
 pub(super) fn blobarray(shell: &mut Shell<'_>, argument: &str) -> Outcome {
@@ -179,9 +107,9 @@ pub(super) fn timer(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 
 pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     if argument.is_empty() {
-        return shell.say(shell.options.consistency.name());
+        return shell.say(&name_of(&shell.options.consistency));
     }
-    shell.options.consistency = named(&CONSISTENCIES, argument).ok_or_else(|| {
+    shell.options.consistency = Level::from_str(argument, false).map_err(|_| {
         usage(format!(
             "invalid consistency '{argument}'. Use 'none', 'weak', 'linearizable', or 'strong'"
         ))
@@ -191,26 +119,39 @@ pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 
 pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     if argument.is_empty() {
-        return shell.say(name(&MODES, shell.options.mode));
+        return shell.say(shell.options.mode_name());
     }
-    shell.options.mode = named(&MODES, argument).ok_or_else(|| {
-        usage(format!("invalid mode '{argument}'. Use 'column', 'csv', 'json', or 'line'"))
-    })?;
+    (_, shell.options.mode) =
+        *MODES.iter().find(|(name, _)| *name == argument).ok_or_else(|| {
+            usage(format!("invalid mode '{argument}'. Use 'column', 'csv', 'json', or 'line'"))
+        })?;
     Ok(())
 }
 
 pub(super) fn output(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     if argument.is_empty() || argument == "stdout" {
-        shell.options.output = Output::Standard;
+        shell.options.output = None;
         return Ok(());
     }
     let path = PathBuf::from(argument);
     let file = File::create(&path).map_err(|error| Failure::local(path.display(), &error))?;
-    shell.options.output = Output::File(path, BufWriter::new(file));
+    shell.options.output = Some((path, BufWriter::new(file)));
     Ok(())
 }
 
 pub(super) fn show(shell: &mut Shell<'_>, _: &str) -> Outcome {
-    let shown = shell.options.show();
-    shell.say(&shown)
+    let options = &shell.options;
+    let output = options.output.as_ref().map(|(path, _)| path.to_string_lossy());
+    for (name, value) in [
+        ("blobarray", on_off(options.blobarray)),
+        ("changes", on_off(options.changes)),
+        ("consistency", &name_of(&options.consistency)),
+        ("forcewrites", on_off(options.forcewrites)),
+        ("mode", options.mode_name()),
+        ("output", output.as_deref().unwrap_or("stdout")),
+        ("timer", on_off(options.timer)),
+    ] {
+        writeln!(shell.session.output, "  {name}: {value}")?;
+    }
+    Ok(())
 }

@@ -2,13 +2,12 @@
 
 use std::io::Write as _;
 
-use serde_json::Value;
+use serde_json::value::RawValue;
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
-use crate::client::results::{Outcome, Received};
+use crate::client::results::Outcome;
 use crate::client::session::Session;
 use crate::db::dump::{Shadows, literal};
 
@@ -36,8 +35,7 @@ pub(in crate::client) struct Tables {
 
 impl Schema {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let received = ask(session, SCHEMA, &self.levels)?;
-        let rows = rows(&received)?;
+        let rows = ask(session, SCHEMA, &self.levels)?;
         let wanted: Vec<String> = self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let belongs = |row: &[String], name: &String| row[1..3].contains(name);
         // A virtual table creates its shadow tables, which must not be created twice.
@@ -61,8 +59,7 @@ impl Schema {
 
 impl Tables {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let received = ask(session, TABLES, &self.levels)?;
-        for row in rows(&received)? {
+        for row in ask(session, TABLES, &self.levels)? {
             writeln!(session.output, "{}", row[0])?;
         }
         Ok(())
@@ -74,31 +71,21 @@ pub(super) fn columns(
     session: &mut Session,
     table: &str,
 ) -> Result<Vec<(String, String)>, Failure> {
-    let mut sql = b"SELECT name, type FROM pragma_table_info(".to_vec();
-    literal::push_text(&mut sql, table.as_bytes());
-    sql.push(b')');
-    let sql = String::from_utf8(sql).expect("a literal of text is text");
-    let received = ask(session, &sql, &Levels::default())?;
+    let sql = format!("SELECT name, type FROM pragma_table_info({})", literal::literal_of(table));
     let pair = |row: Vec<String>| <[String; 2]>::try_from(row).ok().map(<(String, String)>::from);
-    Ok(rows(&received)?.into_iter().filter_map(pair).collect())
+    Ok(ask(session, &sql, &Levels::default())?.into_iter().filter_map(pair).collect())
 }
 
-fn ask(session: &mut Session, sql: &str, levels: &Levels) -> Result<Received, Failure> {
-    let mut asked = Vec::new();
-    levels.add_to(&mut asked)?;
+/// Returns the rows of a query, with all values as text.
+fn ask(session: &mut Session, sql: &str, levels: &Levels) -> Result<Vec<Vec<String>>, Failure> {
     let mut batch = Batch::default();
     batch.push(sql, "", 1);
-    batch.send(session, "db/query", &asked, Effect::None)
-}
-
-/// Returns the rows of the single result, with all values as text.
-fn rows(received: &Received) -> Result<Vec<Vec<String>>, Failure> {
+    let received = batch.send(session, "db/query", &levels.parameters()?, Effect::None)?;
     let results = received.results_of(1)?;
     match results.results.first() {
         Some(Outcome::Rows(rows)) => {
-            let text = |raw: &&serde_json::value::RawValue| match serde_json::from_str(raw.get()) {
-                Ok(Value::String(text)) => text,
-                _ => raw.get().to_owned(),
+            let text = |raw: &&RawValue| {
+                serde_json::from_str(raw.get()).unwrap_or_else(|_| raw.to_string())
             };
             Ok(rows.values.iter().map(|row| row.iter().map(text).collect()).collect())
         }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::once::Once;
+use super::batch::Once;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::query;
@@ -55,6 +55,7 @@ pub(in crate::client) struct Execute {
 
 impl Execute {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        self.once.check(self.sql.as_deref(), !self.parameters.is_empty())?;
         self.send(session).map_err(|failure| self.once.advise(failure))
     }
 
@@ -90,7 +91,7 @@ impl Execute {
         printing::print_all(session, &style, (parts, batch.len()), check, |session, place, done| {
             let sql = statements.get(place).map_or("", String::as_str);
             say(session, style.format, &sentence(sql, done), &object(sql, done))?;
-            if is_read(sql) {
+            if Class::of(sql) == Class::Query {
                 session.terminal.remark("its rows are printed by \"quorlite query\"");
             }
             printing::print_seconds(session, done.seconds);
@@ -118,10 +119,6 @@ fn changes(sql: &str, done: Done) -> Option<(i64, Option<i64>)> {
     let (class, rows) = (Class::of(sql), done.rows_affected.unwrap_or(0));
     let id = done.last_insert_id.filter(|_| class == Class::Insert && rows > 0);
     class.changes_rows().then_some((rows, id))
-}
-
-fn is_read(sql: &str) -> bool {
-    Class::of(sql) == Class::Query
 }
 
 fn sentence(sql: &str, done: Done) -> String {

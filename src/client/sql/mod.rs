@@ -10,17 +10,13 @@
 //! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
-//! | batch      | builds request bodies                         |
-//! | once       | writes with a key                             |
-//! | levels     | read consistency options                      |
+//! | batch      | one request: statements, key and read level   |
 //! | printing   | output options                                |
 
 mod batch;
 mod catalog;
 mod execute;
 mod import;
-mod levels;
-mod once;
 mod parameters;
 mod printing;
 mod query;
@@ -28,10 +24,7 @@ mod script;
 mod source;
 mod watch;
 
-use std::fmt;
-use std::io::{self, Write as _};
-
-use super::screen;
+pub(super) use batch::Level;
 pub(super) use catalog::{Schema, Tables};
 pub(super) use execute::Execute;
 pub(super) use import::Import;
@@ -39,9 +32,3 @@ pub(super) use query::Query;
 pub(super) use script::Script;
 pub(super) use source::{is_stdin_ready, unreadable};
 pub(super) use watch::{Question, Watch};
-
-/// Prints a non-fatal error, even with `--quiet`.
-fn complain(what: impl fmt::Display) {
-    // An error on stderr cannot be reported.
-    writeln!(io::stderr(), "quorlite: {}", screen::message(what)).ok();
-}

@@ -8,8 +8,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::client::failure::Failure;
+use crate::command::hex_literal;
 use crate::db::lexer::{Kind, Tokens};
-use crate::hex;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Parameters {
@@ -47,12 +47,8 @@ impl Parameters {
     /// Checks that no value is missing or surplus.
     pub(super) fn check(&self, sql: &str) -> Result<(), Failure> {
         let wanted = Wanted::by(sql);
-        let Some(fault) =
-            (if self.named { self.misnamed(&wanted) } else { self.miscounted(&wanted) })
-        else {
-            return Ok(());
-        };
-        Err(Failure::usage(fault))
+        let fault = if self.named { self.misnamed(&wanted) } else { self.miscounted(&wanted) };
+        fault.map(Failure::usage).map_or(Ok(()), Err)
     }
 
     fn misnamed(&self, wanted: &Wanted<'_>) -> Option<String> {
@@ -131,26 +127,19 @@ impl<'a> Wanted<'a> {
         let mut seen = Vec::new();
         for token in Tokens::of(sql).filter(|token| token.kind == Kind::Value) {
             let text = token.text;
-            match text.strip_prefix('?') {
-                Some("") => wanted.positions += 1,
+            if let Some(number) = text.strip_prefix('?') {
                 // SQLite rejects an invalid number.
-                Some(number) => {
-                    wanted.positions = wanted.positions.max(number.parse().unwrap_or(0));
-                }
-                None if !text.starts_with([':', '@', '$']) => continue,
-                None => {
-                    // `:a` and `@a` have separate positions but share a named value.
-                    if !seen.contains(&text) {
-                        seen.push(text);
-                        wanted.positions += 1;
-                    }
-                    if !wanted.names.contains(&bare(text)) {
-                        wanted.names.push(bare(text));
-                    }
-                    continue;
+                let next = wanted.positions + usize::from(number.is_empty());
+                wanted.positions = next.max(number.parse().unwrap_or(0));
+                wanted.has_unnamed = true;
+            } else if text.starts_with([':', '@', '$']) && !seen.contains(&text) {
+                // `:a` and `@a` have separate positions but share a named value.
+                seen.push(text);
+                wanted.positions += 1;
+                if !wanted.names.contains(&bare(text)) {
+                    wanted.names.push(bare(text));
                 }
             }
-            wanted.has_unnamed = true;
         }
         wanted
     }
@@ -188,7 +177,7 @@ fn is_number(given: &str) -> bool {
 
 /// Refuses a text that would not arrive as text.
 fn refuse_blob(given: &str, text: &str) -> Result<(), Failure> {
-    if !is_taken_for_blob(text) {
+    if hex_literal(text).is_none() {
         return Ok(());
     }
     Err(Failure::usage(format!(
@@ -196,14 +185,6 @@ fn refuse_blob(given: &str, text: &str) -> Result<(), Failure> {
          Give a blob as [0,255] with --json-params; for the text use CAST(? AS TEXT) and the blob \
          of its bytes"
     )))
-}
-
-/// Whether the API would interpret this text as a blob.
-fn is_taken_for_blob(text: &str) -> bool {
-    let text = text.trim();
-    let inner = text.strip_prefix(['x', 'X']).and_then(|rest| rest.strip_prefix('\''));
-    let digits = inner.and_then(|rest| rest.strip_suffix('\''));
-    digits.and_then(hex::decode).is_some()
 }
 
 #[cfg(test)]

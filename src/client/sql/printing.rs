@@ -2,13 +2,12 @@
 
 use std::io::Write as _;
 
-use super::complain;
 use crate::client::failure::{Failure, Status};
 use crate::client::output::{Format, Printer, Style};
 use crate::client::parts::Parts;
 use crate::client::results::{Done, Outcome, Results, Rows};
 use crate::client::session::Session;
-use crate::client::terminal;
+use crate::client::terminal::{self, complain};
 
 /// The server's error for a write sent to `/db/query`.
 const WRITE_IN_QUERY: &str = "attempt to change database via query operation";

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::source;
@@ -12,7 +11,7 @@ use crate::client::failure::Failure;
 use crate::client::local::Local;
 use crate::client::output::{Loss, Style};
 use crate::client::past::Past;
-use crate::client::results::{Outcome, Results};
+use crate::client::results::Results;
 use crate::client::session::Session;
 
 /// Help text below the options.
@@ -50,8 +49,7 @@ pub(in crate::client) struct Query {
 impl Query {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = Vec::new();
-        self.levels.add_to(&mut asked)?;
+        let mut asked = self.levels.parameters()?;
         self.printing.add_to(&style, &mut asked);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
         let state = self.past.locate(session)?;
@@ -74,14 +72,9 @@ impl Query {
 
 /// Fails if the style promises the stored text, and the server has not given it.
 pub(super) fn check_exact(style: &Style, results: &Results<'_>) -> Result<(), Failure> {
-    for outcome in &results.results {
-        if let Outcome::Rows(rows) = outcome
-            && let Some(loss @ Loss::Bytes(_)) = Loss::of(style, rows)
-        {
-            return Err(results.place.explain(Failure::refused(loss.to_string())));
-        }
-    }
-    Ok(())
+    let mut losses = results.rows().filter_map(|rows| Loss::of(style, rows));
+    let Some(loss) = losses.find(|loss| matches!(loss, Loss::Bytes(_))) else { return Ok(()) };
+    Err(results.place.explain(Failure::refused(loss.to_string())))
 }
 
 /// Returns the batch for the given SQL and parameters, and the individual statements.
@@ -92,14 +85,11 @@ pub(super) fn batch(
     let values = parameters.json()?;
     let statements = source::statements(sql)?;
     if statements.len() > 1 && !parameters.is_empty() {
-        let text = "parameters are for a single statement, and there are several";
-        return Err(Failure::usage(text));
-    }
-    for statement in &statements {
-        parameters.check(statement)?;
+        return Err(Failure::usage("parameters are for a single statement, and there are several"));
     }
     let mut batch = Batch::default();
     for statement in &statements {
+        parameters.check(statement)?;
         batch.push(statement, &values, 1);
     }
     Ok((batch, statements))

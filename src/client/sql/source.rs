@@ -59,8 +59,8 @@ fn bad_sql(error: &io::Error) -> Failure {
 /// Maps a read error to `BadFile` for invalid data, and otherwise to `LocalFile`.
 pub(in crate::client) fn unreadable(what: &str, error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::InvalidData => Failure::new(Status::BadFile, format!("{what}: {error}")),
-        _ => Failure::local(format!("cannot read {what}"), error),
+        io::ErrorKind::InvalidData => Failure::bad_file(format!("{what}: {error}")),
+        _ => Failure::unreadable(what, error),
     }
 }
 
@@ -103,9 +103,7 @@ impl Source {
         let may_wait = if bytes.is_some() { || false } else { || true };
         Ok(Source { name, bytes, may_wait, reader: Box::new(file), progress: Shown::default() })
     }
-}
 
-impl Source {
     /// Starts a progress bar for the bytes read.
     pub(super) fn show(&self, terminal: Terminal, what: &'static str) -> Shown {
         *self.progress.borrow_mut() = Some(terminal.progress(what, self.bytes));

@@ -4,19 +4,19 @@
 //! take the next one.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::batch::Batch;
-use super::levels::Levels;
+use super::batch::{Batch, Levels};
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::{query, source};
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::interrupt;
 use crate::client::output::{Printer, Style};
-use crate::client::results::{Outcome, Received, Results, Rows};
+use crate::client::results::{Received, Results, Rows};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::duration;
@@ -127,7 +127,7 @@ impl Watch {
     /// Returns the request, and the number of its statements. The condition is the last one.
     fn question(&self, style: &Style) -> Result<(Question, usize), Failure> {
         let mut asked = vec!["transaction".to_owned()];
-        self.levels.add_to(&mut asked)?;
+        asked.extend(self.levels.parameters()?);
         self.printing.add_to(style, &mut asked);
         let mut batch = match &self.sql {
             Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
@@ -155,12 +155,7 @@ impl Watch {
         shown: &mut Option<String>,
     ) -> Result<bool, Failure> {
         query::check_exact(style, results)?;
-        let mut all: Vec<&Rows<'_>> = Vec::new();
-        for outcome in &results.results {
-            if let Outcome::Rows(rows) = outcome {
-                all.push(rows);
-            }
-        }
+        let mut all: Vec<_> = results.rows().collect();
         let is_true = |rows: &Rows<'_>| rows.values.iter().flatten().any(|cell| cell.get() == "1");
         let is_met = self.until.is_some() && all.pop().is_some_and(is_true);
         // The tag also changes with the condition.
@@ -190,12 +185,7 @@ impl Watch {
             session.output.write_all(if text.is_empty() { b"\n" } else { &text })?;
             return Ok(session.output.flush()?);
         };
-        let ran = Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::piped()).spawn();
-        let ran = ran.and_then(|mut child| {
-            // The command need not read it.
-            child.stdin.take().map(|mut input| input.write_all(&text).ok());
-            child.wait()
-        });
+        let ran = interrupt::run_command(Command::new("/bin/sh").args(["-c", command]), &text);
         let status = ran.map_err(|error| Failure::local("cannot run /bin/sh", &error))?;
         let failed = || Failure::refused(format!("the command of --exec has failed ({status})"));
         status.success().then_some(()).ok_or_else(failed)
@@ -228,14 +218,10 @@ impl Question {
         let time = wait.saturating_add(session.client.settings().timeout);
         let time = time.min(left.saturating_add(GRACE));
         let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
-        let answer = session.client.send(Call {
-            method: "POST",
-            target: &format!("{}&watch={}ns", self.target, wait.as_nanos()),
-            headers: &headers,
-            body: Body::Json(&self.body),
-            effect: Effect::None,
-            patience: if time == Duration::MAX { Patience::Whole } else { Patience::Within(time) },
-        })?;
+        let patience = if time == Duration::MAX { Patience::Whole } else { Patience::Within(time) };
+        let target = format!("{}&watch={}ns", self.target, wait.as_nanos());
+        let call = Call::post(&target, Body::Json(&self.body), Effect::None);
+        let answer = session.client.send(call.with(&headers).waiting(patience))?;
         let is_proxy_alone = matches!(answer.status, 502 | 504);
         let answer = answer.successful().map_err(|failure| {
             let sql_error = Results::parse(failure.text.as_bytes()).ok().and_then(|results| {

@@ -3,12 +3,17 @@
 //! | file        | purpose                                                  |
 //! |-------------|----------------------------------------------------------|
 //! | `statement` | what a statement does to a session, and needs of it      |
-//! | `spool`     | holds an input that is checked before it runs            |
+//!
+//! Holds the rest of an input in a file, so that a pipe of any length can be read twice.
 
-mod spool;
 mod statement;
 
-use serde::Deserialize;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -17,8 +22,10 @@ use super::failure::{Failure, Status};
 use super::results::{Done, Place, Received};
 use super::session::Session;
 use crate::api::HranaResult;
+use crate::client::inspect::scratch_folder;
 use crate::db::class::Class;
-pub(super) use spool::Spool;
+use crate::os;
+
 pub(super) use statement::{Need, Nesting, Statement, Switch};
 
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
@@ -267,9 +274,8 @@ pub(super) fn switch_cluster(session: &mut Session, is_on: bool) -> Result<(), F
 /// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
 pub(super) fn set_cluster_keys(client: &mut Client, is_on: bool) -> Result<(), Failure> {
     let json = format!(r#"["PRAGMA foreign_keys={}"]"#, if is_on { "ON" } else { "OFF" });
-    let (body, effect, patience) = (Body::Json(json.as_bytes()), Effect::Some, Patience::Whole);
-    let call = Call { method: "POST", target: "db/request", headers: &[], body, effect, patience };
-    let received = Received::of(client.send(call)?, effect)?;
+    let answer = client.post("db/request", json.as_bytes(), Effect::Some)?;
+    let received = Received::of(answer, Effect::Some)?;
     received.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
 }
 
@@ -280,7 +286,36 @@ fn post(
     foreign_keys: Option<bool>,
 ) -> Result<Answer, Failure> {
     let setting = foreign_keys.map_or("cluster", |is_on| if is_on { "on" } else { "off" });
-    let (headers, body) = (&[(FOREIGN_KEYS, setting.to_owned())], Body::Json(body));
-    let (target, patience) = ("v3/pipeline", Patience::Printing);
-    client.send(Call { method: "POST", target, headers, body, effect, patience })
+    let call = Call::post("v3/pipeline", Body::Json(body), effect).waiting(Patience::Printing);
+    client.send(call.with(&[(FOREIGN_KEYS, setting.to_owned())]))
+}
+
+/// A file without a name, which holds values in order.
+pub(in crate::client) struct Spool(BufWriter<File>);
+
+impl Spool {
+    pub(in crate::client) fn new() -> Result<Spool, Failure> {
+        let path = scratch_folder().join(format!("quorlite-{}", os::random_name()));
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
+        let file = file.and_then(|file| fs::remove_file(&path).map(|()| file));
+        Ok(Spool(BufWriter::new(file.map_err(failed)?)))
+    }
+
+    pub(in crate::client) fn push(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+        serde_json::to_writer(&mut self.0, value).map_err(failed)
+    }
+
+    pub(in crate::client) fn read<T: DeserializeOwned + 'static>(
+        self,
+    ) -> Result<impl Iterator<Item = Result<T, Failure>>, Failure> {
+        let mut file = self.0.into_inner().map_err(failed)?;
+        file.rewind().map_err(failed)?;
+        let values = serde_json::Deserializer::from_reader(BufReader::new(file)).into_iter();
+        Ok(values.map(|value| value.map_err(failed)))
+    }
+}
+
+fn failed(error: impl Into<io::Error>) -> Failure {
+    let what = format!("cannot keep the input in {}", scratch_folder().display());
+    Failure::local(what, &error.into())
 }

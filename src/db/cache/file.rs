@@ -11,17 +11,23 @@
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::{io, ptr};
 
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::{Cache, Version};
-use crate::db::files::resident::Padded;
+use crate::db::files::resident::Shelf;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
 use crate::db::run::{checked, raw, vfs};
 
 const NAME: &CStr = c"quorlite-cache";
+
+/// The flag of a leaf in a page's first byte (SQLite: fileformat2.html, section 1.6).
+const LEAF: u8 = 8;
+
+/// A search reads too little of a larger page.
+const PREFETCHED_BYTES_MAX: usize = 4096;
 
 thread_local! {
     /// The cache for the connection that this thread is opening.
@@ -39,8 +45,10 @@ struct Shown {
     is_retrying: bool,
     /// The first block of the index, of which only the start is ever touched.
     index: *mut u8,
-    /// The pages that SQLite has the address of. It gives back the latest first, as a rule.
-    fetched: Vec<Padded>,
+    /// Set with the version.
+    shelf: Option<Arc<Shelf>>,
+    /// How many pages SQLite has the address of. It gives all back before it ends a transaction.
+    fetched: usize,
 }
 
 /// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
@@ -119,10 +127,21 @@ impl Shown {
         if std::mem::take(&mut self.is_retrying) {
             return;
         }
-        let number = self.version.insert(self.cache.version()).number;
+        self.end();
+        let version = self.version.insert(self.cache.version());
+        let number = version.number;
+        self.shelf = version.stored.sums().resident().shelf();
         if number != self.number {
             (self.number, self.is_retrying) = (number, true);
             self.write_header();
+        }
+    }
+
+    fn end(&mut self) {
+        let held = (self.version.take(), self.shelf.take());
+        if self.fetched > 0 {
+            // It would be a defect of SQLite's. A leak is better than a read of freed memory.
+            std::mem::forget(held);
         }
     }
 
@@ -150,7 +169,8 @@ unsafe extern "C" fn open(
             number: 0,
             is_retrying: false,
             index,
-            fetched: Vec::new(),
+            shelf: None,
+            fetched: 0,
         }))
     } else {
         // SAFETY: these are SQLite's own arguments, and the default VFS gets its own pointer.
@@ -212,13 +232,32 @@ unsafe extern "C" fn fetch(
     // SAFETY: SQLite passes an open file.
     let found = unsafe { shown(file) }.and_then(|shown| {
         let number = u32::try_from(at.checked_div(length.into())? + 1).ok()?;
-        let page = shown.version.as_ref()?.fetch(number)?;
-        let page = Some(page).filter(|it| it.page().len() == length.unsigned_abs() as usize)?;
-        Some(shown.fetched.push_mut(page).as_ptr())
+        let fits = |version: &&Version| version.page_bytes() == length.unsigned_abs() as usize;
+        let version = shown.version.as_ref().filter(fits)?;
+        version.fetch(number, shown.shelf.as_deref()).inspect(|page| {
+            shown.fetched += 1;
+            // SAFETY: the version or the shelf keeps the page.
+            prefetch(unsafe { std::slice::from_raw_parts(*page, version.page_bytes()) });
+        })
     });
     // SAFETY: the output pointer is valid. SQLite never writes to a mapped page.
     unsafe { *address = found.unwrap_or_default().cast_mut().cast() };
     ffi::SQLITE_OK
+}
+
+/// Loads all of a leaf into the processor's cache at once. A search would wait for cell after cell.
+fn prefetch(page: &[u8]) {
+    if page.len() > PREFETCHED_BYTES_MAX || page[0] & LEAF == 0 {
+        return;
+    }
+    for _line in page.as_chunks::<64>().0 {
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: it is only a hint, and every such processor has it.
+        unsafe {
+            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+            _mm_prefetch::<_MM_HINT_T0>(_line.as_ptr().cast());
+        }
+    }
 }
 
 unsafe extern "C" fn unfetch(
@@ -227,10 +266,8 @@ unsafe extern "C" fn unfetch(
     address: *mut c_void,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    if let Some(Shown { fetched, .. }) = unsafe { shown(file) }
-        && let Some(place) = fetched.iter().rposition(|it| ptr::addr_eq(it.as_ptr(), address))
-    {
-        fetched.remove(place);
+    if let Some(shown) = unsafe { shown(file) }.filter(|_| !address.is_null()) {
+        shown.fetched -= 1;
     }
     ffi::SQLITE_OK
 }
@@ -293,7 +330,7 @@ unsafe extern "C" fn lock_index(
     if flags & ffi::SQLITE_SHM_LOCK != 0 {
         shown.begin();
     } else if !shown.is_retrying {
-        shown.version = None;
+        shown.end();
     }
     ffi::SQLITE_OK
 }

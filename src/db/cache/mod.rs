@@ -7,20 +7,20 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `page_map` | finds a cached page by its number |
 //! | `slots` | where cached pages are kept: in memory, or beyond the budget in a temporary file |
 //! | `stored` | the pages in the main file and the WAL, as of one commit |
 //! | `file` | the VFS through which a read connection sees a version |
 
 mod file;
+mod page_map;
 mod slots;
 mod stored;
 
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use rpds::HashTrieMapSync;
-
-use super::files::resident::Padded;
+use super::files::resident::Shelf;
 use super::files::seal;
 use super::files::seal::PageId;
 use crate::os;
@@ -30,7 +30,7 @@ pub(in crate::db) use slots::{Page, Slots};
 pub(in crate::db) use stored::{OldReads, Stored};
 
 /// Cached pages by number. A clone shares them and costs nothing.
-pub(in crate::db) type Pages = HashTrieMapSync<u32, Arc<Page>>;
+pub(in crate::db) type Pages = page_map::PageMap<Arc<Page>>;
 
 /// The database after one entry.
 #[derive(Clone)]
@@ -71,20 +71,19 @@ impl Version {
         }
     }
 
-    /// Returns a page that is in memory, without a copy.
-    fn fetch(&self, number: u32) -> Option<Padded> {
-        self.changed(number).map_or_else(|| self.stored.fetch(number), |page| page.in_memory())
+    /// Returns the address of a page in memory. It is valid as long as this version and the shelf.
+    fn fetch(&self, number: u32, shelf: Option<&Shelf>) -> Option<*const u8> {
+        self.changed(number).map_or_else(|| self.stored.fetch(number, shelf?), |it| it.address())
     }
 
     fn changed(&self, number: u32) -> Option<&Arc<Page>> {
-        let find = |pages| Some(pages).filter(|it: &&Pages| !it.is_empty())?.get(&number);
-        find(&self.newer).or_else(|| find(&self.older))
+        self.newer.get(number).or_else(|| self.older.get(number))
     }
 
     /// Returns a version of a page, if the cache or the files have it intact.
     pub(in crate::db) fn find(&self, id: PageId) -> Option<Vec<u8>> {
         let mut bytes = vec![0; self.page_bytes()];
-        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(&id.page));
+        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(id.page));
         let is_found = cached
             .any(|page| page.read(&mut bytes).is_ok() && seal::sum(&bytes) == id.sum)
             || self.stored.find(id, &mut bytes);

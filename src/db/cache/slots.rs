@@ -2,6 +2,8 @@
 //!
 //! The file's slots are reused, so they mostly stay in the kernel's cache and spare the device.
 
+#![allow(unsafe_code, reason = "pages in memory are slots of one mapping")]
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -10,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::db::files::resident::{EXTRA_BYTES, Padded};
+use crate::db::files::mapping::{Mapping, PADDING_BYTES};
 use crate::db::files::seal;
 use crate::os;
 use crate::stats::{self, Stat};
@@ -23,7 +25,7 @@ const ENTRY_BYTES: usize = 192;
 /// cache of pages of the usual size.
 const ENTRIES_BYTES_MAX: usize = 8 << 20;
 
-/// The file is cut once this much at its end is free. Steady writes soon reuse a smaller part.
+/// A row is cut once this much at its end is free. Steady writes soon reuse a smaller part.
 const UNUSED_BYTES_MAX: u64 = 64 << 20;
 
 /// The memory of all pages. Old reads keep theirs after a database is replaced, so it is one count.
@@ -34,19 +36,49 @@ pub(in crate::db) struct Slots {
     folder: PathBuf,
     page_bytes: usize,
     memory_bytes_max: usize,
-    spill: Mutex<Spill>,
+    memory: Mutex<Row<Mapping>>,
+    spill: Mutex<Row<File>>,
 }
 
-#[derive(Default)]
-struct Spill {
+/// The slots of a mapping or of a file.
+struct Row<T> {
     /// It exists while a slot is in use.
-    file: Option<Arc<File>>,
+    store: Option<Arc<T>>,
     /// The slots up to the last one in use.
     count: u32,
-    /// The lowest is used first, so that the end of the file becomes free.
+    /// The lowest is used first, so that the end of the row becomes free.
     free: BTreeSet<u32>,
-    /// The slots that the file has.
+    /// The slots that take room.
     length: u32,
+}
+
+impl<T> Row<T> {
+    const EMPTY: Self = Self { store: None, count: 0, free: BTreeSet::new(), length: 0 };
+
+    fn take(&mut self, open: impl FnOnce() -> Option<T>) -> Option<(Arc<T>, u32)> {
+        if self.store.is_none() {
+            self.store = Some(Arc::new(open()?));
+        }
+        let slot = self.free.pop_first().unwrap_or(self.count);
+        self.count = self.count.max(slot + 1);
+        self.length = self.length.max(self.count);
+        Some((self.store.clone()?, slot))
+    }
+
+    /// Calls `cut` with the slots that are left, if much at the end has become free.
+    fn give_back(&mut self, slot: u32, page_bytes: usize, cut: impl FnOnce(u32)) {
+        self.free.insert(slot);
+        while self.free.last().is_some_and(|last| last + 1 == self.count) {
+            self.free.pop_last();
+            self.count -= 1;
+        }
+        if self.count == 0 {
+            *self = Self::EMPTY;
+        } else if u64::from(self.length - self.count) * page_bytes as u64 > UNUSED_BYTES_MAX {
+            self.length = self.count;
+            cut(self.count);
+        }
+    }
 }
 
 /// One version of a page. Dropping it frees its place.
@@ -56,19 +88,21 @@ pub(in crate::db) struct Page {
 }
 
 enum Content {
-    Memory(Padded),
+    /// The slot.
+    Memory(Arc<Mapping>, u32),
     /// The slot, and the page's checksum.
     File(Arc<File>, u32, u32),
 }
 
 impl Slots {
     pub(in crate::db) fn new(folder: &Path, page_bytes: usize, memory_bytes_max: usize) -> Self {
-        Self { folder: folder.to_owned(), page_bytes, memory_bytes_max, spill: Mutex::default() }
+        let (memory, spill) = (Mutex::new(Row::EMPTY), Mutex::new(Row::EMPTY));
+        Self { folder: folder.to_owned(), page_bytes, memory_bytes_max, memory, spill }
     }
 
     /// How many pages fit for certain, if no old read holds any.
     pub(in crate::db) fn pages_max(&self) -> usize {
-        let in_memory = self.memory_bytes_max / (self.page_bytes + EXTRA_BYTES + ENTRY_BYTES);
+        let in_memory = self.memory_bytes_max / (self.slot_bytes() + ENTRY_BYTES);
         in_memory.max(self.entries_bytes() / ENTRY_BYTES)
     }
 
@@ -84,52 +118,49 @@ impl Slots {
 
     /// Stores a page. Returns `None` if there is no room for it.
     pub(in crate::db) fn keep(self: &Arc<Self>, bytes: &[u8]) -> Option<Page> {
-        let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Relaxed));
-        if left >= self.entries_bytes() + bytes.len() + EXTRA_BYTES + ENTRY_BYTES {
-            return Some(self.page(Content::Memory(Padded::of(bytes))));
+        let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire));
+        let spare = self.memory_bytes_max - self.entries_bytes();
+        if left >= self.entries_bytes() + self.slot_bytes() + ENTRY_BYTES
+            && let Some((mapping, slot)) = os::lock(&self.memory).take(|| Mapping::new(spare, 0))
+        {
+            // SAFETY: this thread has just taken the slot.
+            let into = unsafe {
+                std::slice::from_raw_parts_mut(self.address(&mapping, slot), self.page_bytes)
+            };
+            into.copy_from_slice(bytes);
+            return Some(self.page(Content::Memory(mapping, slot)));
         }
         if left < ENTRY_BYTES {
             return None;
         }
-        let (file, slot) = self.take_slot().ok()?;
+        let (file, slot) = self.take_slot()?;
         let page = self.page(Content::File(Arc::clone(&file), slot, seal::sum(bytes)));
         file.write_all_at(bytes, self.offset(slot)).ok().map(|()| page)
     }
 
     fn page(self: &Arc<Self>, content: Content) -> Page {
-        USED_BYTES.fetch_add(content.memory_bytes(), Ordering::Relaxed);
+        USED_BYTES.fetch_add(self.memory_bytes(&content), Ordering::Relaxed);
         Page { content, slots: Arc::clone(self) }
     }
 
-    fn take_slot(&self) -> io::Result<(Arc<File>, u32)> {
+    fn take_slot(&self) -> Option<(Arc<File>, u32)> {
         let mut spill = os::lock(&self.spill);
-        let file = match &spill.file {
-            Some(file) => Arc::clone(file),
-            None => Arc::new(durable::unnamed(&self.folder.join("cache"))?),
-        };
-        spill.file.get_or_insert_with(|| Arc::clone(&file));
-        let slot = spill.free.pop_first().unwrap_or(spill.count);
-        spill.count = spill.count.max(slot + 1);
-        if spill.count > spill.length {
-            spill.length = spill.count;
-            stats::add(Stat::WrittenTemporary, self.page_bytes as u64);
-        }
-        Ok((file, slot))
+        let length = spill.length;
+        let taken = spill.take(|| durable::unnamed(&self.folder.join("cache")).ok());
+        stats::add(Stat::WrittenTemporary, self.offset(spill.length - length));
+        taken
     }
 
-    fn free_slot(&self, slot: u32) {
-        let spill = &mut *os::lock(&self.spill);
-        spill.free.insert(slot);
-        while spill.count > 0 && spill.free.remove(&(spill.count - 1)) {
-            spill.count -= 1;
-        }
-        if spill.count == 0 {
-            *spill = Spill::default();
-        } else if self.offset(spill.length - spill.count) > UNUSED_BYTES_MAX {
-            spill.length = spill.count;
-            // If this fails, the file only stays larger.
-            spill.file.iter().for_each(|file| drop(file.set_len(self.offset(spill.count))));
-        }
+    fn slot_bytes(&self) -> usize {
+        self.page_bytes + PADDING_BYTES
+    }
+
+    fn memory_bytes(&self, content: &Content) -> usize {
+        ENTRY_BYTES + if let Content::Memory(..) = content { self.slot_bytes() } else { 0 }
+    }
+
+    fn address(&self, mapping: &Mapping, slot: u32) -> *mut u8 {
+        mapping.at(slot as usize * self.slot_bytes(), self.slot_bytes())
     }
 
     fn offset(&self, slot: u32) -> u64 {
@@ -137,24 +168,18 @@ impl Slots {
     }
 }
 
-impl Content {
-    fn memory_bytes(&self) -> usize {
-        match self {
-            Self::Memory(bytes) => ENTRY_BYTES + EXTRA_BYTES + bytes.page().len(),
-            Self::File(..) => ENTRY_BYTES,
-        }
-    }
-}
-
 impl Page {
-    pub(super) fn in_memory(&self) -> Option<Padded> {
-        if let Content::Memory(bytes) = &self.content { Some(bytes.clone()) } else { None }
+    pub(super) fn address(&self) -> Option<*const u8> {
+        let Content::Memory(mapping, slot) = &self.content else { return None };
+        Some(self.slots.address(mapping, *slot))
     }
 
     pub(in crate::db) fn read(&self, into: &mut [u8]) -> io::Result<()> {
         match &self.content {
-            Content::Memory(bytes) => {
-                into.copy_from_slice(bytes.page());
+            Content::Memory(mapping, slot) => {
+                let (address, length) = (self.slots.address(mapping, *slot), self.slots.page_bytes);
+                // SAFETY: nobody writes the slot until this page has given it back.
+                into.copy_from_slice(unsafe { std::slice::from_raw_parts(address, length) });
                 Ok(())
             }
             Content::File(file, slot, sum) => {
@@ -170,16 +195,47 @@ impl Page {
 
 impl Drop for Page {
     fn drop(&mut self) {
-        USED_BYTES.fetch_sub(self.content.memory_bytes(), Ordering::Relaxed);
-        if let Content::File(_, slot, _) = self.content {
-            self.slots.free_slot(slot);
+        let slots = &self.slots;
+        match &self.content {
+            Content::Memory(mapping, slot) => {
+                // SAFETY: the slots behind `count` are free, and the lock keeps them so.
+                let cut =
+                    |count| unsafe { mapping.release_from(count as usize * slots.slot_bytes()) };
+                os::lock(&slots.memory).give_back(*slot, slots.page_bytes, cut);
+            }
+            Content::File(file, slot, _) => {
+                // If this fails, the file only stays larger.
+                let cut = |count| drop(file.set_len(slots.offset(count)));
+                os::lock(&slots.spill).give_back(*slot, slots.page_bytes, cut);
+            }
         }
+        // Only now, so that the mapping has a slot for each page that the count allows.
+        USED_BYTES.fetch_sub(slots.memory_bytes(&self.content), Ordering::Release);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pages_keep_their_bytes_while_slots_are_reused_and_memory_is_given_back() {
+        let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
+        let slots = Arc::new(Slots::new(folder.path(), page_bytes, 100 << 20));
+        let content = |number: u32| number.to_le_bytes().repeat(page_bytes / 4);
+        let keep = |number| (number, slots.keep(&content(number)).unwrap());
+        let mut pages: Vec<_> = (1..1600).map(keep).collect();
+        assert!(pages[0].1.address().is_some() && pages[1598].1.address().is_none());
+        pages.retain(|(number, _)| number % 3 == 0 && *number < 100);
+        assert_eq!(os::lock(&slots.memory).length, 99);
+        pages.extend((2000..2200).map(keep));
+        let mut bytes = vec![0; page_bytes];
+        for (number, page) in pages {
+            page.read(&mut bytes).unwrap();
+            assert!(bytes == content(number), "page {number}");
+        }
+        assert!(os::lock(&slots.memory).store.is_none());
+    }
 
     #[test]
     fn the_file_shrinks_while_a_page_is_still_in_it() {

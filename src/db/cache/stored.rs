@@ -5,17 +5,20 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use crate::db::files::page_sums::{Place, Sums};
-use crate::db::files::resident::Padded;
+use crate::db::files::resident::Shelf;
 use crate::db::files::seal::PageId;
 use crate::db::files::wal_index::{self, Position};
 use crate::db::files::{seal, wal};
 use crate::db::run::fault::Damage;
+use crate::db::run::slices::Slices;
 use crate::os;
+use crate::stats::{self, Stat};
 use crate::storage::durable;
 
 /// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
@@ -50,7 +53,10 @@ impl OldReads {
     }
 
     pub(in crate::db) fn exist(&self) -> bool {
-        self.0.iter().any(|stored| stored.strong_count() > 0)
+        let exist = self.0.iter().any(|stored| stored.strong_count() > 0);
+        // The count is a relaxed load, and a checkpoint must write after the last read has ended.
+        fence(Ordering::Acquire);
+        exist
     }
 }
 
@@ -63,7 +69,7 @@ impl Stored {
             file.map_err(|error| durable::at(path, &error))
         };
         let files = Files {
-            main: open(path, false)?,
+            main: open(path, true)?,
             wal: open(&wal::path_of(path), true)?,
             index: open(&wal::shared_memory_of(path), false)?,
             sums,
@@ -101,8 +107,34 @@ impl Stored {
     /// state after the last commit.
     pub(in crate::db) fn note_copied(&self) {
         if self.position().is_ok_and(|at| at.copied == at.frames) {
-            self.is_copied.store(true, Ordering::Relaxed);
+            self.is_copied.store(true, Ordering::Release);
         }
+    }
+
+    /// Whether the checkpoint that SQLite has just begun was free to copy all frames. Each later
+    /// read then takes their pages from the WAL, until a checkpoint ends or a transaction commits.
+    pub(in crate::db) fn may_copy_all(&self) -> bool {
+        wal_index::attempted(&self.files.index).is_ok_and(|frames| frames == self.at.frames)
+    }
+
+    /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
+    /// trouble, so that a bad frame is healed and a full disk is reported as usual.
+    pub(in crate::db) fn copy_rest(&self, slices: &mut Slices) -> Option<()> {
+        let (Files { main, wal, sums, .. }, mut bytes) = (&*self.files, vec![0; self.page_bytes()]);
+        let copied = self.position().ok()?.copied;
+        for &(page, frame) in self.frames.iter().take_while(|(page, _)| *page <= self.pages) {
+            if frame < copied || slices.is_done(frame) {
+                continue;
+            }
+            sums.read(wal, Place::Frame(frame), &mut bytes).ok()?;
+            let id = PageId { page, sum: seal::sum(&bytes) };
+            sums.in_wal(self.at.salts, frame).filter(|expected| *expected == id)?;
+            sums.note_page(page, &bytes).ok()?;
+            main.write_all_at(&bytes, sums.offset(Place::Main(page))).ok()?;
+            stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
+            slices.note_done(frame);
+        }
+        Some(())
     }
 
     /// Keeps other programs from checkpointing, which would change pages without their checksums.
@@ -164,8 +196,7 @@ impl Stored {
                 checked => return checked,
             }
         }
-        if let Some(page) = sums.resident().get(number) {
-            into.copy_from_slice(page.page());
+        if sums.resident().read(number, into) {
             return Ok(());
         }
         let place = Place::Main(number);
@@ -174,15 +205,15 @@ impl Stored {
         sums.check_as(place, id, into).map(|()| sums.resident().note_read(id, into))
     }
 
-    /// Returns a page that is in memory.
-    pub(super) fn fetch(&self, number: u32) -> Option<Padded> {
+    /// Returns the address of a page that is on the shelf.
+    pub(super) fn fetch(&self, number: u32, shelf: &Shelf) -> Option<*const u8> {
         let is_in_main = number <= self.pages && self.frame_of(number).is_none();
-        is_in_main.then(|| self.sums().resident().get(number))?
+        is_in_main.then(|| shelf.find(number).map(<*mut u8>::cast_const))?
     }
 
     /// The last frame of a page that the main file may lack.
     fn frame_of(&self, number: u32) -> Option<u32> {
-        let frames = Some(&self.frames).filter(|_| !self.is_copied.load(Ordering::Relaxed))?;
+        let frames = Some(&self.frames).filter(|_| !self.is_copied.load(Ordering::Acquire))?;
         frames.binary_search_by_key(&number, |(page, _)| *page).ok().map(|at| frames[at].1)
     }
 

@@ -5,19 +5,15 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `recorder` | decides which changes become events |
-//! | `journal` | holds the events and follows transactions and savepoints |
-//! | `event` | the JSON of one event |
+//! | `recorder` | decides which changes become events; finds the changes that have no callback |
+//! | `journal` | holds the events and follows transactions and savepoints; the JSON of one event |
 //! | `hooks` | SQLite's callbacks |
-//! | `unhooked` | finds the changes that have no callback |
 
-mod event;
 mod hooks;
 mod journal;
 mod recorder;
 #[cfg(test)]
 mod tests;
-mod unhooked;
 
 pub(in crate::db) use recorder::Recorder;
 pub use recorder::Wanted;

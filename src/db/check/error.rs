@@ -132,9 +132,6 @@ impl From<rusqlite::Error> for LoadError {
 impl From<io::Error> for LoadError {
     /// Extracts the `LoadError` wrapped in an upload's read error, if any.
     fn from(error: io::Error) -> Self {
-        match error.downcast::<Self>() {
-            Ok(inner) => inner,
-            Err(outer) => Self::Read(outer),
-        }
+        error.downcast().unwrap_or_else(Self::Read)
     }
 }

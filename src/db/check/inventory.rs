@@ -8,8 +8,8 @@ use std::io::Read as _;
 use std::path::Path;
 
 use super::load::{self, LoadError};
-use crate::db::copies::dump::Shadows;
 use crate::db::copies::dump::literal::quote_name;
+use crate::db::copies::dump::{Shadows, lossy};
 use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
 use crate::db::sql::scan;
 
@@ -86,9 +86,7 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     let damaged = |error: rusqlite::Error| LoadError::Damaged(error.to_string());
     let mut statement = connection.prepare(SCHEMA_SQL).map_err(damaged)?;
     let found = statement.query_map([], |row| {
-        let text = |at: usize| -> rusqlite::Result<String> {
-            Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
-        };
+        let text = |at| lossy(row, at);
         Ok(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
     });
     let mut elements: Vec<Element> =

@@ -7,18 +7,19 @@ use std::path::Path;
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
+use super::untrusted::{Watch, distrust};
+use super::{schema, soundness};
+use crate::db::run::authorizer;
+use crate::db::run::schema::SchemaSize;
+use crate::memory;
+
 pub use super::error::{LoadError, Pack};
 pub(crate) use super::soundness::Verdict;
-use super::untrusted::distrust;
 pub(in crate::db) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
-use super::watch::Watch;
-use super::{schema, soundness};
-use crate::db::copies::dump::Module;
-use crate::db::run::authorizer;
-pub(crate) use crate::db::run::schema_size::LargeSchema;
-use crate::db::run::schema_size::SchemaSize;
-use crate::memory;
+pub(crate) use crate::db::run::schema::LargeSchema;
+#[doc(hidden)]
+pub use crate::released::load::check_stranger;
 
 impl Verdict {
     /// Returns the warnings of a file that can be loaded. A broken index rules that out, because
@@ -52,15 +53,6 @@ pub fn check(
     goes_on: impl FnMut() -> bool + Send + 'static,
 ) -> Result<Vec<String>, LoadError> {
     examine(path, goes_on)?.loadable()
-}
-
-/// The same as [`check`].
-#[doc(hidden)]
-pub fn check_stranger(
-    path: &Path,
-    goes_on: impl FnMut() -> bool + Send + 'static,
-) -> Result<Vec<String>, LoadError> {
-    check(path, goes_on)
 }
 
 /// Like [`check`], but leaves it to the caller what becomes of a file with broken indexes.
@@ -129,15 +121,6 @@ pub(crate) fn large_schema(path: &Path) -> Result<Option<LargeSchema>, LoadError
 
 /// Finds a virtual table that gives access to the raw pages.
 fn find_table_of_pages(connection: &Connection) -> rusqlite::Result<Option<String>> {
-    let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
-    let mut statement = connection.prepare(sql)?;
-    let mut rows = statement.query([])?;
-    while let Some(row) = rows.next()? {
-        let text: Option<String> = row.get(1)?;
-        let module = text.as_deref().and_then(Module::parse);
-        if module.is_some_and(|module| authorizer::shows_pages(&module.name)) {
-            return row.get(0).map(Some);
-        }
-    }
-    Ok(None)
+    let mut tables = soundness::virtual_tables(connection)?.into_iter();
+    Ok(tables.find(|(_, module)| authorizer::shows_pages(&module.name)).map(|(name, _)| name))
 }

@@ -12,4 +12,3 @@ pub mod scrub;
 mod soundness;
 mod untrusted;
 pub mod upload;
-mod watch;

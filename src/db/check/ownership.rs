@@ -38,7 +38,8 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
     let head = Page::read(connection, 1)?;
     let layout = Layout::of(&head);
     let mut pages = Pages::new(connection)?;
-    let mut statement = connection.prepare("SELECT pageno FROM dbstat('main')")?;
+    // Without `temp`, a user's table of this name would hide SQLite's.
+    let mut statement = connection.prepare("SELECT pageno FROM temp.dbstat('main')")?;
     let mut rows = statement.query([])?;
     while let Some(row) = rows.next()? {
         pages.claim(row.get(0)?)?;
@@ -160,9 +161,7 @@ impl Pages {
     fn check_all(&self, layout: &Layout) -> Result<(), LoadError> {
         for page in 1..=self.count {
             match (layout.is_kept(page), self.is_claimed(page)) {
-                (true, true) => {
-                    return damaged(format!("page {page} is reserved but in use"));
-                }
+                (true, true) => return damaged(format!("page {page} is reserved but in use")),
                 (false, false) => return damaged(format!("page {page} is never used")),
                 _ => {}
             }

@@ -87,9 +87,8 @@ fn run(
     source: &mut dyn Read,
     bytes_max: Option<u64>,
 ) -> Result<(), RehearsalError> {
-    let now = os::wall_clock().as_millis();
     let stamp = Stamp {
-        unix_milliseconds: i64::try_from(now).unwrap_or(i64::MAX),
+        unix_milliseconds: os::unix_milliseconds(),
         seed: os::random_u64(),
         database_blocks_max: bytes_max.map_or(0, |bytes| (bytes / BLOCK_BYTES).max(1)),
     };

@@ -9,9 +9,10 @@ use std::{fmt, io};
 
 use rusqlite::{Connection, ErrorCode};
 
-use super::soundness;
-use crate::db::copies::snapshot::Snapshot;
-use crate::db::files::page_check::Witness;
+use super::soundness::{self, PAGES, Scope};
+use crate::db::copies::dump::lossy;
+use crate::db::copies::snapshot::{Snapshot, read_page};
+use crate::db::files::page_sums::Witness;
 use crate::db::files::{seal, wal};
 
 /// Maximum findings taken from one `quick_check` message.
@@ -142,13 +143,7 @@ impl Slice {
         self.snapshot.read(|connection| {
             let read = || -> rusqlite::Result<Vec<String>> {
                 let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
-                // SQL cannot name a table whose name is not UTF-8. Its pages are checked anyway.
-                let name = |row: &rusqlite::Row<'_>| Ok(row.get(0).ok());
-                connection
-                    .prepare(sql)?
-                    .query_map([], name)?
-                    .filter_map(Result::transpose)
-                    .collect()
+                connection.prepare(sql)?.query_map([], |row| lossy(row, 0))?.collect()
             };
             let whole = |error: rusqlite::Error| Finding {
                 page: None,
@@ -191,31 +186,28 @@ impl Slice {
     }
 }
 
-fn read_page<T>(
-    connection: &Connection,
-    page: u32,
-    read: impl FnOnce(&[u8]) -> T,
-) -> rusqlite::Result<T> {
-    let mut statement =
-        connection.prepare_cached("SELECT data FROM sqlite_dbpage WHERE pgno = ?1")?;
-    statement.query_row([page], |row| Ok(read(row.get_ref(0)?.as_blob()?)))
-}
-
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {
-    // SQLite reads an all-digit name as an error limit, and then checks the whole database.
-    let sql = format!("PRAGMA main.quick_check('{}')", table.replace('\'', "''"));
-    let mut statement = connection.prepare(&sql)?;
-    let mut rows = statement.query([])?;
+    let mut names = vec![table.as_bytes().to_vec()];
+    // Names that are not UTF-8 are listed with U+FFFD, so several may look alike.
+    if table.contains(char::REPLACEMENT_CHARACTER) {
+        names = soundness::tables(connection)?.into_iter().map(|(name, _)| name).collect();
+        names.retain(|name| String::from_utf8_lossy(name) == table);
+    }
     let mut findings = Vec::new();
-    while let Some(row) = rows.next()? {
-        let what: String = row.get(0)?;
-        if soundness::is_of_rows(&what) {
-            continue;
-        }
-        let faults = what.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
-        for line in faults.take(FAULTS_MAX) {
-            let page = page_named(line);
-            findings.push(Finding { page, table: Some(table.to_owned()), what: line.to_owned() });
+    for name in names {
+        // SQLite reads an all-digit name as an error limit, and then checks the whole database.
+        let mut statement = soundness::prepare(connection, PAGES, Scope::Table(&name))?;
+        let mut rows = statement.raw_query();
+        while let Some(row) = rows.next()? {
+            let what = lossy(row, 0)?;
+            if soundness::is_of_rows(&what) {
+                continue;
+            }
+            let faults = what.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
+            for line in faults.take(FAULTS_MAX) {
+                let (page, table) = (page_named(line), Some(table.to_owned()));
+                findings.push(Finding { page, table, what: line.to_owned() });
+            }
         }
     }
     Ok(findings)
@@ -275,6 +267,26 @@ mod tests {
         assert_eq!(page_named("Tree 2 page 7: btreeInitPage() returns error code 11"), Some(7));
         assert_eq!(page_named("Tree 2 page 7 cell 3: Offset 9 out of range"), Some(7));
         assert_eq!(page_named("row 3 missing from index i"), None);
+    }
+
+    #[test]
+    fn a_table_in_latin_1_is_checked() {
+        let connection = Connection::open_in_memory().unwrap();
+        let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(NULL); CREATE INDEX i ON t(a) WHERE 0;
+            PRAGMA writable_schema=ON;
+            UPDATE sqlite_schema SET name = replace(name, 't', 'caf' || x'e9'),
+                tbl_name = 'caf' || x'e9', sql = replace(sql, 't(', 'caf' || x'e9' || '(');
+            UPDATE sqlite_schema SET sql = replace(sql, '(a)', '(a NOT NULL)') WHERE name <> 'i';
+            PRAGMA writable_schema=RESET";
+        connection.execute_batch(sql).unwrap();
+        // The message about the NULL names the table.
+        assert_eq!(quick_check(&connection, "caf\u{fffd}").unwrap(), []);
+        let sql = "PRAGMA writable_schema=ON;
+            UPDATE sqlite_schema SET sql = replace(sql, 'WHERE 0', '');
+            PRAGMA writable_schema=RESET";
+        connection.execute_batch(sql).unwrap();
+        let findings = quick_check(&connection, "caf\u{fffd}").unwrap();
+        assert_eq!(findings[0].what, "wrong # of entries in index i");
     }
 
     #[test]

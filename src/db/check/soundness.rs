@@ -9,14 +9,15 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, ErrorCode, Params};
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, ErrorCode, Params, Row, Statement};
 
 use super::error::LoadError;
 use super::ownership;
 use super::scan::{self, Doubts};
-use super::watch::Watch;
+use super::untrusted::Watch;
 use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Module, Rows};
+use crate::db::copies::dump::{Module, Rows, lossy, quote};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -61,10 +62,22 @@ const OF_INDEXES: &[&str] = &[
 ];
 
 /// Checks each page.
-const PAGES: &str = "quick_check";
+pub(super) const PAGES: &str = "quick_check";
 
 /// Also looks up each row in each index.
 const INDEXES: &str = "integrity_check";
+
+/// The highest limit on messages that SQLite takes.
+const NO_LIMIT: usize = i32::MAX as usize;
+
+/// What a check pragma covers.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    /// All tables, until there are so many messages.
+    All(usize),
+    /// An old file may have the name in Latin-1.
+    Table(&'a [u8]),
+}
 
 /// What the check found in a file whose pages and tables are sound.
 #[derive(Debug)]
@@ -88,9 +101,8 @@ struct Findings {
 
 impl Findings {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
-        let is_external = |module: Module| module.name == "fts4" && module.rows() != Rows::Own;
-        let mut tables = definitions(connection, "type = 'table' AND rootpage = 0", [])?;
-        tables.retain(|(_, sql)| Module::parse(sql).is_some_and(is_external));
+        let mut tables = virtual_tables(connection)?;
+        tables.retain(|(_, module)| module.name == "fts4" && module.rows() != Rows::Own);
         Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
     }
 
@@ -125,8 +137,8 @@ impl Findings {
             .then_some("INSERT INTO t(t) VALUES('rebuild') builds the index of a table t anew")
     }
 
-    fn needs_application(&mut self, table: &str, error: &rusqlite::Error) {
-        let start = format!("table {table} needs its application");
+    fn needs_application(&mut self, table: &[u8], error: &rusqlite::Error) {
+        let start = format!("table {} needs its application", String::from_utf8_lossy(table));
         if !self.warnings.iter().any(|said| said.starts_with(&start)) {
             self.warnings.push(format!("{start}: {error}"));
         }
@@ -171,10 +183,10 @@ pub(super) fn check(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
 fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
     let mut found = Findings::new(connection)?;
     let mut is_whole = true;
-    let mut asked = ask(connection, PAGES, &FINDINGS_MAX.to_string(), &mut found);
+    let mut asked = ask(connection, PAGES, Scope::All(FINDINGS_MAX), &mut found);
     if found.faults.is_empty() && matches!(asked, Ok(FINDINGS_MAX..)) {
         // Lesser messages have used up the limit. The b-trees were checked before them.
-        asked = ask(connection, PAGES, &i32::MAX.to_string(), &mut found);
+        asked = ask(connection, PAGES, Scope::All(NO_LIMIT), &mut found);
     }
     match asked {
         Ok(_) => {}
@@ -187,7 +199,7 @@ fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
     found.refuse_faults()?;
     // SQLite skips the free list if it visits a view first. Checking `sqlite_schema` covers the
     // free list. See `ownership`.
-    ask(connection, PAGES, "sqlite_schema", &mut found)?;
+    ask(connection, PAGES, Scope::Table(b"sqlite_schema"), &mut found)?;
     found.refuse_faults()?;
     ownership::check(connection, is_whole)?;
     Ok(found)
@@ -197,7 +209,7 @@ fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
 fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result<()> {
     let mut unknown = Vec::new();
     for (table, has_pages) in tables(connection)? {
-        match ask(connection, PAGES, &quoted(&table), found) {
+        match ask(connection, PAGES, Scope::Table(&table), found) {
             Ok(_) => {}
             Err(error) if needs_an_application(&error) => {
                 found.needs_application(&table, &error);
@@ -209,7 +221,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
     // The page check ignores index order, so any collation will do.
     raw::feign_collations(connection);
     for table in unknown {
-        match ask(connection, PAGES, &quoted(&table), found) {
+        match ask(connection, PAGES, Scope::Table(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -224,18 +236,18 @@ fn check_indexes(
     found: &mut Findings,
 ) -> rusqlite::Result<()> {
     let check_all =
-        |found: &mut Findings| match ask(connection, INDEXES, &i32::MAX.to_string(), found) {
+        |found: &mut Findings| match ask(connection, INDEXES, Scope::All(NO_LIMIT), found) {
             Err(error) if needs_an_application(&error) => Ok(false),
             asked => asked.map(|_| true),
         };
-    let doubted = match doubts {
-        Doubts::Tables(tables) => tables.clone(),
+    let doubted: Vec<_> = match doubts {
+        Doubts::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
         Doubts::Everything if check_all(found)? => return Ok(()),
         Doubts::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
     };
     let mut is_cut = false;
     for table in doubted {
-        match ask(connection, INDEXES, &quoted(&table), found) {
+        match ask(connection, INDEXES, Scope::Table(&table), found) {
             Ok(messages) => is_cut |= messages >= TABLE_MESSAGES_MAX,
             Err(error) if needs_an_application(&error) => found.needs_application(&table, &error),
             Err(error) => return Err(error),
@@ -266,7 +278,7 @@ fn count_partial(
             let Some(filter) = scan::filter_of(&sql) else { continue };
             // Each cell of an index is an entry, also on an inner page.
             let sql = format!(
-                "SELECT (SELECT sum(ncell) FROM dbstat('main') WHERE name = ?1) IS count(*)
+                "SELECT (SELECT sum(ncell) FROM temp.dbstat('main') WHERE name = ?1) IS count(*)
                  FROM main.{} NOT INDEXED {filter}",
                 quote_name(&table)
             );
@@ -274,13 +286,21 @@ fn count_partial(
                 Ok(true) => {}
                 Ok(false) => drop(found.add(&format!("wrong # of entries in index {index}"))),
                 Err(error) if needs_an_application(&error) => {
-                    found.needs_application(&table, &error);
+                    found.needs_application(table.as_bytes(), &error);
                 }
                 Err(error) => return Err(error),
             }
         }
     }
     Ok(())
+}
+
+/// Returns the name and module of each virtual table. Its SQL need not be UTF-8.
+pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(String, Module)>> {
+    let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
+    let read = |row: &Row<'_>| lossy(row, 0).ok().zip(Module::parse(&lossy(row, 1).ok()?));
+    let mut statement = connection.prepare(sql)?;
+    statement.query_map([], |row| Ok(read(row)))?.filter_map(Result::transpose).collect()
 }
 
 /// Returns the name and SQL of the rows of the schema that meet `condition`. It leaves out those
@@ -298,8 +318,13 @@ fn definitions(
 
 /// Builds all indexes anew from their tables, except those that need an application.
 pub(super) fn reindex(connection: &Connection) -> rusqlite::Result<()> {
-    for (table, _) in tables(connection)?.iter().filter(|(_, has_pages)| *has_pages) {
-        match connection.execute_batch(&format!("REINDEX main.{}", quote_name(table))) {
+    let mut stored = tables(connection)?;
+    stored.retain(|(_, has_pages)| *has_pages);
+    let names = stored.iter().map(|(name, _)| str::from_utf8(name));
+    // SQL cannot name a table whose name is not UTF-8.
+    let all = names.clone().any(|name| name.is_err()).then(|| "REINDEX".to_owned());
+    for sql in names.flatten().map(|name| format!("REINDEX main.{}", quote_name(name))).chain(all) {
+        match connection.execute_batch(&sql) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -308,23 +333,44 @@ pub(super) fn reindex(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 /// Returns the name of each table, and whether it has pages.
-fn tables(connection: &Connection) -> rusqlite::Result<Vec<(String, bool)>> {
+pub(super) fn tables(connection: &Connection) -> rusqlite::Result<Vec<(Vec<u8>, bool)>> {
     let sql = "SELECT name, rootpage > 0 FROM sqlite_schema WHERE type = 'table'";
-    connection.prepare(sql)?.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+    let read = |row: &Row<'_>| Ok((row.get_ref(0)?.as_bytes()?.to_vec(), row.get(1)?));
+    connection.prepare(sql)?.query_map([], read)?.collect()
 }
 
-/// Runs a check pragma and counts its messages. `argument` is a table name or a message limit.
+/// Prepares a check pragma for `raw_query`.
+pub(super) fn prepare<'c>(
+    connection: &'c Connection,
+    pragma: &str,
+    scope: Scope<'_>,
+) -> rusqlite::Result<Statement<'c>> {
+    let argument = match scope {
+        Scope::All(limit) => limit.to_string(),
+        Scope::Table(name) if let Ok(name) = str::from_utf8(name) => quote(name),
+        Scope::Table(name) => {
+            // Only this form takes bytes. In `temp`, no table of the file can stand in for it.
+            let sql = format!("SELECT * FROM temp.pragma_{pragma}(?1, 'main')");
+            let mut statement = connection.prepare(&sql)?;
+            statement.raw_bind_parameter(1, ToSqlOutput::Borrowed(ValueRef::Text(name)))?;
+            return Ok(statement);
+        }
+    };
+    connection.prepare(&format!("PRAGMA main.{pragma}({argument})"))
+}
+
+/// Runs a check pragma and counts its messages.
 fn ask(
     connection: &Connection,
     pragma: &str,
-    argument: &str,
+    scope: Scope<'_>,
     found: &mut Findings,
 ) -> rusqlite::Result<usize> {
-    let mut statement = connection.prepare(&format!("PRAGMA main.{pragma}({argument})"))?;
-    let mut rows = statement.query([])?;
+    let mut statement = prepare(connection, pragma, scope)?;
+    let mut rows = statement.raw_query();
     let (mut messages, mut of_damage) = (0, 0);
     while let Some(row) = rows.next()? {
-        let message: String = row.get(0)?;
+        let message = lossy(row, 0)?;
         if message != "ok" {
             messages += 1;
             of_damage += usize::from(found.add(&message.replace('\n', ", ")));
@@ -343,8 +389,4 @@ fn needs_an_application(error: &rusqlite::Error) -> bool {
         rusqlite::Error::SqlInputError { .. } => true,
         error => error.sqlite_error_code() == Some(ErrorCode::Unknown),
     }
-}
-
-fn quoted(name: &str) -> String {
-    format!("'{}'", name.replace('\'', "''"))
 }

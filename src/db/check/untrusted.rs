@@ -1,13 +1,20 @@
 //! Opens a database whose pages may be damaged and whose schema must not run.
+//!
+//! Lets the caller of a check, or one of its threads, stop all its connections and scans.
 
-use std::fmt::Write as _;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 
 use super::error::LoadError;
 use crate::db::run::extensions;
+use crate::os;
+
+/// SQLite instructions between cancellation checks: a few milliseconds of work.
+const CHECK_INSTRUCTIONS: i32 = 100_000;
 
 /// Opens an untrusted file that no other connection uses. `immutable` keeps SQLite from taking
 /// locks and creating side files.
@@ -32,15 +39,42 @@ pub(super) fn distrust(connection: Connection) -> rusqlite::Result<Connection> {
 }
 
 pub(in crate::db) fn immutable_uri(path: &Path) -> String {
-    use std::os::unix::ffi::OsStrExt as _;
-    let mut uri = "file:".to_owned();
-    for byte in path.as_os_str().as_bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'-' | b'_' => {
-                uri.push(char::from(*byte));
-            }
-            _ => write!(uri, "%{byte:02x}").expect("a String takes everything"),
-        }
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+    format!("file:{}?immutable=1", percent_encode(path.as_os_str().as_encoded_bytes(), ESCAPED))
+}
+
+type GoesOn = Box<dyn FnMut() -> bool + Send>;
+
+/// Holds the caller's question until the check is stopped.
+#[derive(Clone)]
+pub(super) struct Watch(Arc<Mutex<Option<GoesOn>>>);
+
+impl Watch {
+    pub(super) fn new(goes_on: impl FnMut() -> bool + Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(Some(Box::new(goes_on)))))
     }
-    uri + "?immutable=1"
+
+    /// Once this is false, it stays false.
+    pub(super) fn goes_on(&self) -> bool {
+        let mut asked = os::lock(&self.0);
+        asked.take_if(|goes_on| !goes_on());
+        asked.is_some()
+    }
+
+    pub(super) fn stop(&self) {
+        *os::lock(&self.0) = None;
+    }
+
+    /// Opens an untrusted file. Its statements are interrupted when the check stops.
+    pub(super) fn open(&self, path: &Path) -> Result<Connection, LoadError> {
+        self.over(open_untrusted(path)?)
+    }
+
+    /// Interrupts the statements of `connection` when the check stops.
+    pub(super) fn over(&self, mut connection: Connection) -> Result<Connection, LoadError> {
+        let watch = self.clone();
+        connection.progress_handler(CHECK_INSTRUCTIONS, Some(move || !watch.goes_on()))?;
+        Ok(connection)
+    }
 }

@@ -14,8 +14,8 @@ use super::archive::{self, Archive};
 use super::load::{LoadError, Pack};
 use crate::db::files::header::{BEGINNING, HEADER_BYTES, Header};
 use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
-use crate::os;
 use crate::text::{self, Malformed, Utf8};
+use crate::{os, streams};
 
 /// The gzip magic bytes (RFC 1952, section 2.3.1).
 pub const GZIP: [u8; 2] = [0x1f, 0x8b];
@@ -73,10 +73,13 @@ pub struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Reads the start of `source`, detects its format, and validates a database's header.
-    pub fn new(source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
+    pub fn new(mut source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
         let source_error = Arc::new(Mutex::new(None));
-        let mut source = Noted { source, error: Arc::clone(&source_error) };
-        let packed_head = read_head(&mut source, ZSTD.len())
+        let noted = Arc::clone(&source_error);
+        let mut source = streams::from_fn(move |buffer| {
+            source.read(buffer).map_err(|error| streams::set_aside(error, &mut os::lock(&noted)))
+        });
+        let packed_head = streams::start(&mut source, ZSTD.len() as u64)
             .map_err(|error| LoadError::Read(os::lock(&source_error).take().unwrap_or(error)))?;
         let pack = pack_of(&packed_head);
         let source = Cursor::new(packed_head).chain(source);
@@ -106,7 +109,7 @@ impl<'a> Upload<'a> {
             room_check_at: 0,
             text: Text::default(),
         };
-        let head = read_head(&mut upload.source, archive::HEAD_BYTES);
+        let head = streams::start(&mut upload.source, archive::HEAD_BYTES as u64);
         let head = head.map_err(|error| upload.explain(error))?;
         upload.recognise(head)?;
         Ok(upload)
@@ -225,25 +228,6 @@ impl fmt::Debug for Upload<'_> {
     }
 }
 
-/// A reader that saves its error for later inspection.
-struct Noted<R> {
-    source: R,
-    error: Arc<Mutex<Option<io::Error>>>,
-}
-
-impl<R: Read> Read for Noted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.source.read(buffer).map_err(|error| {
-            if error.kind() == io::ErrorKind::Interrupted {
-                return error;
-            }
-            let kind = error.kind();
-            *os::lock(&self.error) = Some(error);
-            io::Error::from(kind)
-        })
-    }
-}
-
 /// Checks incrementally that a stream is UTF-8 without NUL.
 #[derive(Default)]
 struct Text {
@@ -253,21 +237,16 @@ struct Text {
 }
 
 impl Text {
-    fn take(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
-        let mut bytes = bytes;
+    fn take(&mut self, mut bytes: &[u8]) -> Result<(), LoadError> {
         while !self.partial.is_empty() && !bytes.is_empty() {
-            self.partial.push(bytes[0]);
-            bytes = &bytes[1..];
+            self.partial.extend(bytes.split_off_first());
             match std::str::from_utf8(&self.partial) {
-                Ok(_) => {
-                    self.checked += self.partial.len() as u64;
-                    self.partial.clear();
-                }
+                Ok(_) => self.checked += self.partial.drain(..).len() as u64,
                 Err(error) if error.error_len().is_some() => return self.refuse(0),
                 Err(_) => {}
             }
         }
-        let nul = bytes.iter().position(|byte| *byte == 0);
+        let nul = memchr::memchr(0, bytes);
         let good = match std::str::from_utf8(&bytes[..nul.unwrap_or(bytes.len())]) {
             Ok(text) => text.len(),
             Err(error) if error.error_len().is_some() => return self.refuse(error.valid_up_to()),
@@ -307,13 +286,6 @@ fn pack_of(start: &[u8]) -> Option<Pack> {
 pub fn judge_length(start: &[u8], bytes: u64) -> Option<LoadError> {
     let header = Header::parse(start.first_chunk::<HEADER_BYTES>()?).ok()?;
     header.check_length(bytes).err()
-}
-
-/// Reads `count` bytes, or less if the source ends.
-fn read_head(source: &mut impl Read, count: usize) -> io::Result<Vec<u8>> {
-    let mut head = Vec::with_capacity(count);
-    source.by_ref().take(count as u64).read_to_end(&mut head)?;
-    Ok(head)
 }
 
 #[cfg(test)]

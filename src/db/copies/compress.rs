@@ -64,7 +64,7 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
     let block_bytes = BLOCK_BYTES.min(chunk_bytes());
     let mut is_over = false;
     let mut is_first = true;
-    while !is_over || !under_way.is_empty() {
+    loop {
         while !is_over && under_way.len() <= PACKERS {
             let mut block = Vec::with_capacity(block_bytes);
             source.by_ref().take(block_bytes as u64).read_to_end(&mut block)?;
@@ -77,12 +77,9 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
             jobs.send(Job { block, packed }).map_err(|_| gone())?;
             under_way.push_back(result);
         }
-        let Some(result): Option<Receiver<io::Result<Vec<u8>>>> = under_way.pop_front() else {
-            break;
-        };
+        let Some(result) = under_way.pop_front() else { return Ok(()) };
         sink.write_all(&result.recv().map_err(|_| gone())??)?;
     }
-    Ok(())
 }
 
 fn pack_all(queue: &Receiver<Job>) {

@@ -3,7 +3,7 @@
 //! The source holds a read transaction, so concurrent writes never restart the copy. It runs in
 //! steps only so that it can be cancelled. The result is a single file in rollback-journal mode.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -31,12 +31,9 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Copies `snapshot` into a new, private file. Polls `goes_on` every few milliseconds and cancels
 /// if it returns false. On error, the caller removes the partial file.
 pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|error| durable::at(path, &error))?;
+    let failed = |error| durable::at(path, &error);
+    let file =
+        File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
     snapshot.read(|from| {
         let mut to = open(path).map_err(io::Error::other)?;
         let backup = Backup::new(from, &mut to).map_err(io::Error::other)?;
@@ -54,8 +51,7 @@ pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool)
         drop(backup);
         compare(snapshot, path, &mut goes_on)
     })?;
-    file.write_all_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64)
-        .map_err(|error| durable::at(path, &error))
+    file.write_all_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map_err(failed)
 }
 
 /// Verifies the copy's page checksums. Skips page 1, whose counters and version differ.
@@ -91,10 +87,7 @@ pub fn vacuum_into(
     connection
         .progress_handler(VACUUM_INSTRUCTIONS, Some(move || !goes_on()))
         .and_then(|()| connection.execute_batch("PRAGMA query_only=OFF; PRAGMA synchronous=OFF"))
-        .and_then(|()| {
-            let path = to.to_string_lossy().into_owned();
-            connection.execute("VACUUM main INTO ?1", [path])
-        })
+        .and_then(|()| connection.execute("VACUUM main INTO ?1", [to.to_string_lossy()]))
         .map_err(|error| of_step(to, &error))?;
     Ok(())
 }
@@ -108,7 +101,7 @@ fn of_step(path: &Path, error: &rusqlite::Error) -> io::Error {
     io::Error::new(kind, format!("{}: {error}", path.display()))
 }
 
-fn given_up() -> io::Error {
+pub(super) fn given_up() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the copy was given up")
 }
 

@@ -3,7 +3,7 @@
 //! The stream must yield exactly [`Pages::length`] bytes or fail. A silently truncated stream could
 //! be mistaken for a valid backup.
 
-use std::io::{self, Read};
+use std::io::{self, BufRead as _, Cursor, Read};
 
 use super::snapshot::Snapshot;
 use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
@@ -37,8 +37,7 @@ pub struct Pages {
     /// Whether the header loses what differs between nodes.
     is_uniform: bool,
     next_page: u32,
-    chunk: Vec<u8>,
-    chunk_at: usize,
+    chunk: Cursor<Vec<u8>>,
 }
 
 impl Pages {
@@ -66,11 +65,10 @@ impl Pages {
     ) -> io::Result<Self> {
         let (offset, page_bytes) = (offset.min(snapshot.bytes()), u64::from(snapshot.page_bytes()));
         let next_page = u32::try_from(offset / page_bytes).expect("it lies in the snapshot") + 1;
-        let mut pages =
-            Self { snapshot, journal, is_uniform, next_page, chunk: Vec::new(), chunk_at: 0 };
+        let mut pages = Self { snapshot, journal, is_uniform, next_page, chunk: Cursor::default() };
         if next_page <= pages.snapshot.pages() {
             pages.fill()?;
-            pages.chunk_at = usize::try_from(offset % page_bytes).expect("it lies in a page");
+            pages.chunk.set_position(offset % page_bytes);
         }
         Ok(pages)
     }
@@ -87,12 +85,11 @@ impl Pages {
 
     /// Reads the next chunk. The chunk is empty at the end of the database.
     fn fill(&mut self) -> io::Result<()> {
-        let mut chunk = std::mem::take(&mut self.chunk);
-        self.chunk_at = 0;
+        let mut chunk = std::mem::take(&mut self.chunk).into_inner();
         chunk.resize(CHUNK_BYTES, 0);
         let count = self.read_whole_pages(&mut chunk)?;
         chunk.truncate(count);
-        self.chunk = chunk;
+        self.chunk = Cursor::new(chunk);
         Ok(())
     }
 
@@ -129,15 +126,12 @@ impl Pages {
 
 impl Read for Pages {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.chunk_at == self.chunk.len() && self.next_page <= self.snapshot.pages() {
+        if self.chunk.fill_buf()?.is_empty() && self.next_page <= self.snapshot.pages() {
             if buffer.len() >= PAGE_BYTES_MAX {
                 return self.read_whole_pages(buffer);
             }
             self.fill()?;
         }
-        let count = buffer.len().min(self.chunk.len() - self.chunk_at);
-        buffer[..count].copy_from_slice(&self.chunk[self.chunk_at..self.chunk_at + count]);
-        self.chunk_at += count;
-        Ok(count)
+        self.chunk.read(buffer)
     }
 }

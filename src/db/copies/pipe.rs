@@ -3,7 +3,7 @@
 //! The reader sees EOF only if the producer succeeds. A producer's error or panic becomes a read
 //! error. Dropping the reader stops the producer at its next chunk.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead as _, Cursor, Read, Write};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
@@ -39,8 +39,7 @@ enum Piece {
 pub struct Pipe {
     pieces: Receiver<Piece>,
     empties: Sender<Vec<u8>>,
-    chunk: Vec<u8>,
-    chunk_at: usize,
+    chunk: Cursor<Vec<u8>>,
     is_over: bool,
 }
 
@@ -62,53 +61,40 @@ impl Pipe {
         let (sender, empties) = bounded(CHUNKS_WAITING + 2);
         let mut sink = Sink { pieces, empties, chunk: Vec::with_capacity(chunk_bytes()) };
         os::spawn(name, move || {
-            let result = work(&mut sink).and_then(|()| sink.hand_on());
+            let result = work(&mut sink).and_then(|()| sink.hand_on(|| Ok(())));
             let last = result.map_or_else(Piece::Failed, |()| Piece::End);
             // The send fails only if the reader is gone.
             drop(sink.pieces.send(last));
         })?;
-        let mut pipe = Self {
-            pieces: receiver,
-            empties: sender,
-            chunk: Vec::new(),
-            chunk_at: 0,
-            is_over: false,
-        };
+        let mut pipe =
+            Self { pieces: receiver, empties: sender, chunk: Cursor::default(), is_over: false };
         pipe.receive()?;
         Ok(pipe)
     }
 
     fn receive(&mut self) -> io::Result<()> {
-        let broken = || Err(io::Error::other("the thread that makes the copy has died"));
-        match self.pieces.recv() {
-            Ok(Piece::Chunk(chunk)) => {
-                let empty = std::mem::replace(&mut self.chunk, chunk);
-                self.chunk_at = 0;
+        let broken = |_| io::Error::other("the thread that makes the copy has died");
+        match self.pieces.recv().map_err(broken)? {
+            Piece::Chunk(chunk) => {
+                let empty = std::mem::replace(&mut self.chunk, Cursor::new(chunk)).into_inner();
                 // Recycle the buffer, unless a large value has grown it or enough are queued.
                 if empty.capacity() <= 2 * chunk_bytes() {
                     drop(self.empties.try_send(empty));
                 }
-                Ok(())
             }
-            Ok(Piece::End) => {
-                self.is_over = true;
-                Ok(())
-            }
-            Ok(Piece::Failed(error)) => Err(error),
-            Err(_) => broken(),
+            Piece::End => self.is_over = true,
+            Piece::Failed(error) => return Err(error),
         }
+        Ok(())
     }
 }
 
 impl Read for Pipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk_at == self.chunk.len() && !self.is_over {
+        while self.chunk.fill_buf()?.is_empty() && !self.is_over {
             self.receive()?;
         }
-        let count = buffer.len().min(self.chunk.len() - self.chunk_at);
-        buffer[..count].copy_from_slice(&self.chunk[self.chunk_at..self.chunk_at + count]);
-        self.chunk_at += count;
-        Ok(count)
+        self.chunk.read(buffer)
     }
 }
 
@@ -124,18 +110,11 @@ impl Sink {
         if self.chunk.len() < chunk_bytes() {
             return Ok(());
         }
-        self.hand_on_while(may_go_on)
+        self.hand_on(may_go_on)
     }
 
     /// Sends the chunk even if it is not full.
-    pub(super) fn hand_on(&mut self) -> io::Result<()> {
-        self.hand_on_while(|| Ok(()))
-    }
-
-    pub(super) fn hand_on_while(
-        &mut self,
-        may_go_on: impl Fn() -> io::Result<()>,
-    ) -> io::Result<()> {
+    fn hand_on(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());
         }

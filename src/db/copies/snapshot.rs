@@ -17,8 +17,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
 use crate::db::files::mark::Standing;
-use crate::db::files::page_check::Witness;
-use crate::db::files::page_sums::Place;
+use crate::db::files::page_sums::{Place, Witness};
 use crate::db::files::seal;
 use crate::db::run::fault::Fault;
 use crate::db::run::{checked, extensions, raw};
@@ -167,12 +166,14 @@ fn open(database: &Path) -> rusqlite::Result<Connection> {
 }
 
 /// Reads a page through SQLite, which knows its place in the WAL.
-fn select_page(connection: &Connection, page: u32, bytes: &mut [u8]) -> rusqlite::Result<()> {
-    let sql = "SELECT data FROM sqlite_dbpage WHERE pgno = ?1";
-    connection.prepare_cached(sql)?.query_row([page], |row| {
-        bytes.copy_from_slice(row.get_ref(0)?.as_blob()?);
-        Ok(())
-    })
+pub(in crate::db) fn read_page<T>(
+    connection: &Connection,
+    page: u32,
+    read: impl FnOnce(&[u8]) -> T,
+) -> rusqlite::Result<T> {
+    let mut statement =
+        connection.prepare_cached("SELECT data FROM sqlite_dbpage WHERE pgno = ?1")?;
+    statement.query_row([page], |row| Ok(read(row.get_ref(0)?.as_blob()?)))
 }
 
 impl Snapshot {
@@ -232,11 +233,11 @@ impl Snapshot {
             // One bad sector fails the large read, and each page is then read by itself.
             let is_read = raw::read_main_file(connection, offset, bytes).is_ok();
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
+                let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
                 match self.witness_of(page).filter(|_| is_read) {
                     Some(witness) => witness.sums.check(Place::Main(page), bytes)?,
-                    None => select_page(connection, page, bytes).map_err(|error| {
-                        io::Error::other(format!("page {page} cannot be read: {error}"))
-                    })?,
+                    None => read_page(connection, page, |data| bytes.copy_from_slice(data))
+                        .map_err(failed)?,
                 }
             }
             Ok(())
@@ -286,20 +287,13 @@ impl Snapshot {
             Some(connection) => work(connection),
             None => Err(io::Error::other("the snapshot is closed")),
         };
-        match self.check() {
-            Ok(()) => result,
-            Err(ended) => {
-                *slot = None;
-                Err(ended)
-            }
-        }
+        self.check().inspect_err(|_| *slot = None)?;
+        result
     }
 
     /// Fails if a limit has aborted the snapshot. Long operations call this periodically.
     pub(super) fn check(&self) -> io::Result<()> {
-        let Some(breach) = self.pin.breach.get() else {
-            return Ok(());
-        };
+        let Some(breach) = self.pin.breach.get() else { return Ok(()) };
         Err(io::Error::new(io::ErrorKind::TimedOut, breach.to_string()))
     }
 }

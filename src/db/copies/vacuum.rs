@@ -4,7 +4,7 @@
 //! about a second per gigabyte and then releases the WAL. The copy is vacuumed into a second file,
 //! which is unlinked before it is sent. Files left by a crash end in `.tmp`.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::Path;
 
@@ -73,21 +73,14 @@ fn write_pages(
     path: &Path,
     goes_on: &mut impl FnMut() -> bool,
 ) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .open(path)
-        .map_err(|error| durable::at(path, &error))?;
+    let mut file = File::create_new(path).map_err(|error| durable::at(path, &error))?;
     let mut buffer = vec![0; COPY_BYTES];
-    loop {
-        let count = pages.read(&mut buffer)?;
-        if count == 0 {
-            return Ok(());
-        }
+    while let count @ 1.. = pages.read(&mut buffer)? {
         if !goes_on() {
-            return Err(io::Error::new(io::ErrorKind::BrokenPipe, "the copy was given up"));
+            return Err(copy::given_up());
         }
         file.write_all(&buffer[..count]).map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBackups, count as u64);
     }
+    Ok(())
 }

@@ -1,12 +1,20 @@
-//! Finds the differences between two files.
+//! The differences between two files, as a list or as one transaction of SQL.
+//!
+//! The order is: drop what goes; create tables and change rows; create indexes, views and triggers;
+//! rebuild full-text indexes. A table with another definition is dropped and filled anew.
+//!
+//! The second file already holds the effects of triggers and cascades, so neither may run. The
+//! script switches foreign keys off, and it drops a table's triggers while it changes the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::path::Path;
 
-use super::error::DiffError;
+use super::DiffError;
 use super::rows::{self, Counts};
 use crate::db::check::load;
 use crate::db::copies::dump::Rows;
+use crate::db::copies::dump::literal::{literal_of, quote_name};
 use crate::db::schema::{Element, Partners, Schema, Table};
 
 /// The header fields that applications set.
@@ -39,6 +47,12 @@ pub(in crate::db) struct Pairing {
     /// Why the restore must not run.
     pub(in crate::db) obstacle: Option<String>,
 }
+
+/// An element in the first and in the second file.
+type Sides<'s> = [Option<&'s Element>; 2];
+
+/// The same for a table that was read.
+type Pair<'s> = (Option<Table<'s>>, Option<Table<'s>>);
 
 /// What the SQL of a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,11 +155,10 @@ impl Comparison {
         let both = self.new.elements.iter().chain(&self.old.elements).filter(is_selected);
         let mut elements: Vec<_> =
             both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
-        elements.sort_by_key(|one| (&one.owner, one.kind != "table", &one.name));
+        crate::sorting::by_key(&mut elements, |one| (&one.owner, one.kind != "table", &one.name));
         let mut differences = Vec::new();
         for element in elements {
-            let sides = [&self.old, &self.new]
-                .map(|schema| schema.find(&element.kind, &element.name).filter(is_selected));
+            let sides = self.sides(&element.kind, &element.name).map(|it| it.filter(is_selected));
             let found = self.compare(element, sides);
             differences.extend(found.map_err(|error| error.at(&element.name))?);
         }
@@ -155,7 +168,7 @@ impl Comparison {
     fn compare(
         &self,
         element: &Element,
-        [old, new]: [Option<&Element>; 2],
+        [old, new]: Sides<'_>,
     ) -> Result<Option<Difference>, DiffError> {
         let mut counter = Number::default();
         if new.is_some_and(|new| new.has_word("autoincrement")) {
@@ -166,7 +179,7 @@ impl Comparison {
             counter.new = counter.new.max(counter.old);
         }
         let [old_sql, new_sql] = [old, new].map(|side| side.map(|side| side.sql.clone()));
-        let rows = self.count(old, new)?;
+        let rows = self.count([old, new])?;
         let differs = old_sql != new_sql
             || counter.old != counter.new
             || rows.as_ref().is_some_and(|rows| *rows != Counts::default())
@@ -175,12 +188,8 @@ impl Comparison {
         Ok(differs.then_some(Difference { kind, name, old_sql, new_sql, rows, counter }))
     }
 
-    pub(in crate::db) fn count(
-        &self,
-        old: Option<&Element>,
-        new: Option<&Element>,
-    ) -> Result<Option<Counts>, DiffError> {
-        match self.read_pair(old, new)? {
+    pub(in crate::db) fn count(&self, sides: Sides<'_>) -> Result<Option<Counts>, DiffError> {
+        match self.read_pair(sides)? {
             (None, None) => Ok(None),
             (old, new) => rows::count(old.as_ref(), new.as_ref()).map(Some),
         }
@@ -189,7 +198,7 @@ impl Comparison {
     /// A full-text index without content can be compared only as it is stored.
     pub(in crate::db) fn shadows_differ(&self, index: &Element) -> Result<bool, DiffError> {
         for shadow in index.shadows() {
-            if self.count(Some(&shadow), Some(&shadow))? != Some(Counts::default()) {
+            if self.count([Some(&shadow); 2])? != Some(Counts::default()) {
                 return Ok(true);
             }
         }
@@ -206,11 +215,7 @@ impl Comparison {
     }
 
     /// Reads both sides of a table, set up to be paired.
-    pub(in crate::db) fn read_pair(
-        &self,
-        old: Option<&Element>,
-        new: Option<&Element>,
-    ) -> Result<(Option<Table<'_>>, Option<Table<'_>>), DiffError> {
+    fn read_pair(&self, [old, new]: Sides<'_>) -> Result<Pair<'_>, DiffError> {
         let read = |schema, side: Option<&Element>, is_second| -> Result<_, DiffError> {
             let Some(side) = side.filter(|side| side.rows() == Rows::Own) else { return Ok(None) };
             let mut table = Table::read(schema, side)?;
@@ -224,11 +229,12 @@ impl Comparison {
     }
 
     /// Like [`Self::read_pair`], for the table with this name.
-    pub(in crate::db) fn pair(
-        &self,
-        name: &str,
-    ) -> Result<(Option<Table<'_>>, Option<Table<'_>>), DiffError> {
-        self.read_pair(self.old.find("table", name), self.new.find("table", name))
+    pub(in crate::db) fn pair(&self, name: &str) -> Result<Pair<'_>, DiffError> {
+        self.read_pair(self.sides("table", name))
+    }
+
+    pub(in crate::db) fn sides(&self, kind: &str, name: &str) -> Sides<'_> {
+        [self.old.find(kind, name), self.new.find(kind, name)]
     }
 
     /// The tables that differ.
@@ -238,8 +244,7 @@ impl Comparison {
 
     /// Whether a difference is in `table`, or in one of its indexes or triggers.
     pub(in crate::db) fn owns(&self, table: &str, difference: &Difference) -> bool {
-        let sides =
-            [&self.old, &self.new].map(|side| side.find(&difference.kind, &difference.name));
+        let sides = self.sides(&difference.kind, &difference.name);
         sides.into_iter().flatten().any(|element| element.owner == table)
     }
 
@@ -257,12 +262,121 @@ impl Comparison {
     pub(in crate::db) fn counts(&self, table: &str) -> Counts {
         self.find("table", table).and_then(|one| one.rows.clone()).unwrap_or_default()
     }
+
+    /// Writes the SQL that turns the first file into the second. After an error, the output has
+    /// no COMMIT.
+    pub(in crate::db) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
+        for kind in ["trigger", "view", "index", "table"] {
+            let elements = self.old.elements.iter().filter(|element| element.kind == kind);
+            for element in elements.filter(|element| self.renews(element, Change::Removed)) {
+                writeln!(out, "DROP {} {};", kind.to_uppercase(), quote_name(&element.name))?;
+            }
+        }
+        for table in self.tables() {
+            self.write_table(table, out).map_err(|error| error.at(&table.name))?;
+        }
+        for kind in ["index", "view", "trigger"] {
+            let elements = self.new.elements.iter().filter(|element| element.kind == kind);
+            for element in elements.filter(|element| self.renews(element, Change::Added)) {
+                writeln!(out, "{};", element.sql)?;
+            }
+        }
+        for index in self.resulting().filter(|element| self.is_outdated(element)) {
+            writeln!(out, "INSERT INTO {0}({0}) VALUES('rebuild');", quote_name(&index.name))?;
+        }
+        for (pragma, number) in &self.pragmas {
+            writeln!(out, "PRAGMA {pragma}={};", number.new)?;
+        }
+        Ok(writeln!(out, "COMMIT;")?)
+    }
+
+    /// Whether the script drops an old element (`Removed`) or creates a new one (`Added`).
+    fn renews(&self, element: &Element, way: Change) -> bool {
+        let is_replaced = |kind: &str, name: &str| {
+            self.find(kind, name)
+                .is_some_and(|one| [way, Change::Redefined].contains(&one.change()))
+        };
+        is_replaced(&element.kind, &element.name)
+            || is_replaced("table", &element.owner)
+            || is_replaced("view", &element.owner)
+            || (element.kind == "trigger" && self.find("table", &element.owner).is_some())
+    }
+
+    /// The elements that exist after the script.
+    fn resulting(&self) -> impl Iterator<Item = &Element> {
+        let kept = self.old.elements.iter().filter(|one| !self.renews(one, Change::Removed));
+        kept.chain(self.new.elements.iter().filter(|one| self.renews(one, Change::Added)))
+    }
+
+    fn write_table(&self, table: &Difference, out: &mut dyn Write) -> Result<(), DiffError> {
+        let Some(new) = self.new.find("table", &table.name) else { return Ok(()) };
+        let kept = self.old.find("table", &table.name).filter(|old| old.sql == new.sql);
+        if kept.is_none() {
+            writeln!(out, "{};", new.sql)?;
+        }
+        let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
+        match new.rows() {
+            Rows::Own => {
+                if let (old, Some(new)) = self.read_pair([kept, Some(new)])? {
+                    rows::write(old.as_ref(), &new, out)?;
+                }
+            }
+            Rows::Unreadable if kept.is_some() || self.new.number(&has_rows)? != 0 => {
+                let why = "it is an index without content, so its rows cannot be written as SQL";
+                return Err(DiffError::Unreadable(why.to_owned()));
+            }
+            Rows::Unknown => {
+                return Err(DiffError::Unreadable("its module is not built in".to_owned()));
+            }
+            Rows::Unreadable | Rows::Rebuilt(_) | Rows::None => {}
+        }
+        if new.has_word("autoincrement") {
+            let (name, counter) = (literal_of(new.name.as_str()), table.counter.new);
+            let rows = format!("FROM sqlite_sequence WHERE name={name}");
+            writeln!(out, "DELETE {rows};")?;
+            let insert = format!("INSERT INTO sqlite_sequence SELECT {name},{counter}");
+            if counter != 0 {
+                writeln!(out, "{insert} WHERE NOT EXISTS(SELECT 1 {rows});")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether this is a full-text index of content that the script may change.
+    fn is_outdated(&self, index: &Element) -> bool {
+        let Rows::Rebuilt(content) = index.rows() else { return false };
+        let is_touched = |table: &str| self.find("table", table).is_some();
+        let mut named = self.resulting().filter(|one| one.name.eq_ignore_ascii_case(&content));
+        named.any(|source| match source.kind.as_str() {
+            "table" => is_touched(&content) || is_touched(&index.name),
+            "view" => !self.differences.is_empty(),
+            _ => false,
+        })
+    }
 }
+
+const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables cannot be compared: \
+                        restore a whole file, or correct what quorlite schema shows with U+FFFD";
 
 /// Opens a file that must not change meanwhile.
 pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
     let opened = load::open_untrusted(path);
-    Ok(Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?)?)
+    match Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
+        Err(rusqlite::Error::Utf8Error(..)) => Err(DiffError::Unreadable(NOT_UTF8.to_owned())),
+        read => Ok(read?),
+    }
+}
+
+impl Change {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Added => "added",
+            Self::Removed => "removed",
+            Self::Redefined => "redefined",
+            Self::Changed => "changed",
+        }
+    }
 }
 
 impl Difference {

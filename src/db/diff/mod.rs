@@ -5,19 +5,50 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `comparison` | finds all differences |
+//! | `comparison` | finds all differences; puts the statements in order |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
-//! | `script` | puts the statements in order |
-//! | `error` | why a comparison fails |
 
 mod comparison;
-mod error;
 pub(super) mod rows;
-mod script;
 #[cfg(test)]
 mod tests;
 
+use std::io;
+
 pub(super) use comparison::open;
 pub use comparison::{Change, Comparison, Difference, Number, Purpose};
-pub use error::DiffError;
 pub use rows::{Counts, Tally};
+
+/// Why two files were not compared, or their SQL was not written.
+#[derive(Debug, thiserror::Error)]
+pub enum DiffError {
+    /// A selected table does not exist. The caller must name another.
+    #[error("there is no table {0}")]
+    NoTable(String),
+    /// A file or a table cannot be read, or its rows cannot be written as SQL.
+    #[error("{0}")]
+    Unreadable(String),
+    /// Writing the SQL failed.
+    #[error("cannot write the SQL: {0}")]
+    Output(io::Error),
+}
+
+impl DiffError {
+    /// Names the table that could not be read.
+    pub(in crate::db) fn at(self, table: &str) -> Self {
+        let Self::Unreadable(why) = self else { return self };
+        Self::Unreadable(format!("table {table}: {why}; name the other tables with --table"))
+    }
+}
+
+impl From<rusqlite::Error> for DiffError {
+    fn from(error: rusqlite::Error) -> Self {
+        Self::Unreadable(crate::db::run::fault::message(&error))
+    }
+}
+
+impl From<io::Error> for DiffError {
+    fn from(error: io::Error) -> Self {
+        Self::Output(error)
+    }
+}

@@ -8,7 +8,7 @@ use std::io::Write;
 use rusqlite::Row;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
-use super::error::DiffError;
+use super::DiffError;
 use crate::db::copies::dump::literal::literal_of;
 use crate::db::schema::{KeyPart, Table};
 

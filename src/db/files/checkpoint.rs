@@ -82,7 +82,8 @@ pub enum CheckpointError {
 impl Marked {
     /// Takes over the mark that recovery found.
     pub fn new(folder: PathBuf, mark: Mark) -> Self {
-        let proven = proof::prove(&folder, &mark, Mark::seal_in(&folder), Healer::default());
+        let seal = Mark::read_sealed(&folder).ok().and_then(|(_, seal)| seal);
+        let proven = proof::prove(&folder, &mark, seal, Healer::default());
         Self { folder, mark, proven, has_synced_name: false }
     }
 
@@ -188,12 +189,8 @@ impl Marked {
         }
         let path = wal::path_of(&self.database());
         let header = wal::header(&path).map_err(CheckpointError::Files)?;
-        let header = header.ok_or_else(|| {
-            CheckpointError::Files(io::Error::other(format!(
-                "{}: missing or invalid WAL",
-                path.display()
-            )))
-        })?;
+        let invalid = || io::Error::other(format!("{}: missing or invalid WAL", path.display()));
+        let header = header.ok_or_else(invalid).map_err(CheckpointError::Files)?;
         durable::sync_file(&path).map_err(CheckpointError::Sync)?;
         if !self.has_synced_name {
             // Otherwise a power cut could keep the mark but lose the WAL that it refers to.
@@ -230,7 +227,8 @@ impl Marked {
         if copied == frames {
             self.write_whole(standing).map_err(CheckpointError::Unmarked)?;
         }
-        Ok(Checkpoint::at(standing, frames, copied))
+        let complete = frames == copied;
+        Ok(Checkpoint { compacted_to: standing.applied, complete, frames, copied })
     }
 
     /// The seal of the marked database with `written` on top.
@@ -249,7 +247,7 @@ impl Marked {
     ) {
         if let Ok(seal) = self.seal_after(&Frames { pages, database_pages }) {
             let mark = Mark { standing: standing.clone(), ..self.mark.clone() };
-            spare::append(&self.folder, &mark.to_sealed_text(Some(seal)));
+            spare::append(&self.folder, &mark.to_text(Some(seal)));
         }
     }
 
@@ -278,19 +276,8 @@ impl Marked {
     }
 
     fn write_state(&mut self, standing: &Standing, state: State, seal: Seal) -> io::Result<()> {
-        let mark = Mark {
-            database: self.mark.database.clone(),
-            undo: self.mark.undo.clone(),
-            standing: standing.clone(),
-            state,
-        };
+        let mark = Mark { standing: standing.clone(), state, ..self.mark.clone() };
         if mark == self.mark { Ok(()) } else { self.replace_sealed(mark, seal) }
-    }
-}
-
-impl Checkpoint {
-    fn at(standing: &Standing, frames: u32, copied: u32) -> Self {
-        Self { compacted_to: standing.applied, complete: frames == copied, frames, copied }
     }
 }
 

@@ -107,7 +107,8 @@ impl Header {
     }
 }
 
-fn word(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
+/// The big-endian number at an offset.
+pub(super) fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 

@@ -150,8 +150,9 @@ impl Sums {
                 return Some((own.to_vec(), "its spare copy".to_owned()));
             }
         }
-        if let Some(own) = self.resident().get(id.page).filter(|it| is_it(it.page())) {
-            return Some((own.page().to_vec(), "its copy in memory".to_owned()));
+        let mut own = vec![0; self.page_bytes() as usize];
+        if self.resident().read(id.page, &mut own) && is_it(&own) {
+            return Some((own, "its copy in memory".to_owned()));
         }
         let source = os::lock(&self.healer().0.source).clone()?;
         let mut found = None;

@@ -163,7 +163,7 @@ impl Mark {
     }
 
     pub(super) fn read_sealed(folder: &Path) -> Result<(Self, Option<Seal>), MarkError> {
-        let error = match Self::read_text(folder).map(|text| Self::from_sealed_text(&text)) {
+        let error = match Self::read_text(folder).map(|text| Self::from_text(&text)) {
             Ok(Ok(read)) => return Ok(read),
             Ok(Err(newer @ BadMark::Newer(_))) => {
                 return Err(MarkError::Damaged(newer.to_string()));
@@ -171,7 +171,7 @@ impl Mark {
             Ok(Err(bad)) => MarkError::Damaged(bad.to_string()),
             Err(error) => error,
         };
-        let copy = spare::texts(folder).next().and_then(|text| Self::from_sealed_text(&text).ok());
+        let copy = spare::texts(folder).next().and_then(|text| Self::from_text(&text).ok());
         // After a crash between the two writes, the copy names the database before a load.
         let has_successor = |mark: &Self| folder.join(next_name(&mark.database)).exists();
         copy.filter(|(mark, _)| !has_successor(mark)).ok_or(error)
@@ -199,14 +199,9 @@ impl Mark {
 
     /// Like `write`, with the seal of the database.
     pub(super) fn write_sealed(&self, folder: &Path, seal: Option<Seal>) -> io::Result<()> {
-        let text = self.to_sealed_text(seal);
+        let text = self.to_text(seal);
         durable::replace(&folder.join(NAME), text.as_bytes())?;
         spare::renew(folder, &text)
-    }
-
-    /// Returns the seal in a folder's mark, which `read` has accepted.
-    pub(super) fn seal_in(folder: &Path) -> Option<Seal> {
-        Self::read_sealed(folder).ok()?.1
     }
 
     /// The path of the database file.
@@ -214,12 +209,7 @@ impl Mark {
         folder.join(&self.database)
     }
 
-    #[cfg(any(test, fuzzing))]
-    pub(in crate::db) fn to_text(&self) -> String {
-        self.to_sealed_text(None)
-    }
-
-    pub(super) fn to_sealed_text(&self, seal: Option<Seal>) -> String {
+    pub(in crate::db) fn to_text(&self, seal: Option<Seal>) -> String {
         // `json!` sorts the keys, as every release has written them.
         let mut value = json!(self);
         value["version"] = json!(VERSION);
@@ -229,12 +219,7 @@ impl Mark {
         format!("{line}\ncrc32c {sum:08x}\n")
     }
 
-    #[cfg(any(test, fuzzing))]
-    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<Self, BadMark> {
-        Self::from_sealed_text(bytes).map(|(mark, _)| mark)
-    }
-
-    pub(super) fn from_sealed_text(bytes: &[u8]) -> Result<(Self, Option<Seal>), BadMark> {
+    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<(Self, Option<Seal>), BadMark> {
         let text = std::str::from_utf8(bytes).map_err(|_| BadMark::NotText)?;
         let (line, rest) = text.split_once('\n').ok_or(BadMark::CutShort)?;
         let sum = crc32c::crc32c(line.as_bytes());
@@ -331,13 +316,13 @@ mod tests {
         let whole = State::Whole(Stamp { bytes: 8192, modified: -1_700_000_000_123_456_789 });
         for state in [State::Draining { frames: 9, salts: [u32::MAX, 0] }, whole] {
             let mark = mark(state);
-            assert_eq!(Mark::from_text(mark.to_text().as_bytes()).unwrap(), mark);
+            assert_eq!(Mark::from_text(mark.to_text(None).as_bytes()).unwrap().0, mark);
         }
     }
 
     #[test]
     fn any_changed_or_missing_byte_is_noticed() {
-        let text = mark(State::Draining { frames: 9, salts: [1, 2] }).to_text().into_bytes();
+        let text = mark(State::Draining { frames: 9, salts: [1, 2] }).to_text(None).into_bytes();
         for at in 0..text.len() {
             let mut flipped = text.clone();
             flipped[at] ^= 4;
@@ -373,7 +358,7 @@ mod tests {
             let line = format!(
                 r#"{{{applied},"begins_log":true,{standing},"database":"database-3.sqlite",{membership},"seal":{sealed},{settings},"state":{written},"undo":"database-2.sqlite","version":1}}"#
             );
-            assert_eq!(mark(state).to_sealed_text(seal), summed(&line));
+            assert_eq!(mark(state).to_text(seal), summed(&line));
             let sent = format!("{{{applied},{standing},{membership},{settings}}}").into_bytes();
             assert_eq!(mark(state).standing.encode(), sent);
             let received = Standing { begins_log: false, ..mark(state).standing };
@@ -385,7 +370,7 @@ mod tests {
     fn a_mark_may_lack_the_newer_fields_but_not_leave_its_folder() {
         let line = r#"{"applied":{"index":6,"term":2},"changed":{"index":4,"term":2},"clock":1,"database":"d","membership":"","settings":{"foreign_keys":false},"state":{"whole":{"bytes":8192,"modified":"1"}},"undo":null,"version":1}"#;
         let Standing { changed_seed, chain, begins_log, .. } =
-            Mark::from_text(summed(line).as_bytes()).unwrap().standing;
+            Mark::from_text(summed(line).as_bytes()).unwrap().0.standing;
         assert_eq!((changed_seed, chain, begins_log), (0, None, false));
         for (good, bad) in [(r#""d""#, r#""../d""#), ("null", r#""..""#), (r#""clock":1,"#, "")] {
             assert!(Mark::from_text(summed(&line.replace(good, bad)).as_bytes()).is_err(), "{bad}");

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::healing::{Healer, Wounds};
 use super::resident::Resident;
@@ -132,7 +132,7 @@ impl Sums {
 
     /// Reads a page without a check. A bad sector reads as zeros, so that the page is healed.
     pub(in crate::db) fn read(&self, file: &File, place: Place, into: &mut [u8]) -> io::Result<()> {
-        match sums_table::read_or_zero(file, self.offset(place), into) {
+        match seal::read_or_zero(file, self.offset(place), into) {
             Err(error) if error.raw_os_error() == Some(libc::EIO) => into.fill(0),
             read => read?,
         }
@@ -228,5 +228,37 @@ impl Known {
             Place::Main(page) => Some(PageId { page, sum: self.main.get(page)? }),
             Place::Frame(frame) => self.wal.frames.get(frame as usize).copied(),
         })
+    }
+}
+
+/// Knows where the pages of a database are, as of the start of a read transaction. So it
+/// tells a snapshot which pages it may read straight from the main file, without SQLite.
+///
+/// Pages with a version in the WAL are left out. No checkpoint can write the other pages during the
+/// transaction.
+#[derive(Debug)]
+pub(in crate::db) struct Witness {
+    name: String,
+    /// Frames of the WAL that the main file may lack.
+    frames: u32,
+    /// The sorted page numbers in those frames.
+    in_wal: OnceLock<Vec<u32>>,
+    pub(in crate::db) sums: Sums,
+}
+
+impl Witness {
+    pub(in crate::db) fn new(frames: u32, sums: Sums) -> Self {
+        let name = sums.database().file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Self { name, frames, in_wal: OnceLock::new(), sums }
+    }
+
+    pub(in crate::db) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the WAL has a version of the page. If not, the main file has the current one.
+    pub(in crate::db) fn is_in_wal(&self, page: u32) -> bool {
+        let in_wal = self.in_wal.get_or_init(|| self.sums.pages_in_wal(self.frames));
+        in_wal.binary_search(&page).is_ok()
     }
 }

@@ -93,15 +93,6 @@ pub(super) fn prove(folder: &Path, mark: &Mark, sealed: Option<Seal>, healer: He
     Proven { sums, seal: sealed.or(found).unwrap_or(Seal(0)), marked }
 }
 
-impl Sums {
-    /// The checksums of a file without a WAL, which need not exist.
-    #[cfg(test)]
-    pub(in crate::db) fn of_file(database: &Path) -> Self {
-        let main = read_main(database, None).unwrap_or_else(|_| Table::new(None, PAGE_BYTES));
-        Self::new(database, Known { main, wal: Written::default() }, false, Healer::default())
-    }
-}
-
 fn read_main(database: &Path, mut file: Option<File>) -> io::Result<Table> {
     let mut table = None;
     seal::read_pages(database, |number, page| {
@@ -133,4 +124,17 @@ fn read_wal(database: &Path, frames: u32) -> io::Result<(Written, Frames)> {
         true
     })?;
     Ok((written, frames))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Sums {
+        /// The checksums of a file without a WAL, which need not exist.
+        pub(in crate::db) fn of_file(database: &Path) -> Self {
+            let main = read_main(database, None).unwrap_or_else(|_| Table::new(None, PAGE_BYTES));
+            Self::new(database, Known { main, wal: Written::default() }, false, Healer::default())
+        }
+    }
 }

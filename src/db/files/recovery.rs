@@ -64,9 +64,7 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
         Ok(read) => read,
         Err(MarkError::Missing) if is_before_first_mark(folder)? => create(folder)?,
         Err(MarkError::Read(error)) => return Err(RecoveryError::Files(error)),
-        Err(error) => {
-            return Err(RecoveryError::Mark { folder: folder.to_owned(), error });
-        }
+        Err(error) => return Err(RecoveryError::Mark { folder: folder.to_owned(), error }),
     };
     let database = mark.path(folder);
     let stamp = Stamp::of(&database).map_err(|error| missing(&database, error))?;
@@ -97,7 +95,7 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     }
     sweep(folder, &mark)?;
     let mut marked = Marked::new(folder.to_owned(), mark.clone());
-    let text = mark.to_sealed_text(seal).into_bytes();
+    let text = mark.to_text(seal).into_bytes();
     let is_marked = Mark::read_text(folder).is_ok_and(|stored| stored == text);
     if !is_marked && seal.is_some() {
         log::warn!("the mark in {} is damaged or missing: its copy is used", folder.display());
@@ -160,13 +158,8 @@ fn create(folder: &Path) -> Result<(Mark, Option<Seal>), RecoveryError> {
     }
     let name = next_name("");
     let path = folder.join(&name);
-    let stamp = place_empty(&path)?;
-    let mark = Mark {
-        database: name,
-        undo: None,
-        standing: Standing::default(),
-        state: State::Whole(stamp),
-    };
+    let state = State::Whole(place_empty(&path)?);
+    let mark = Mark { database: name, undo: None, standing: Standing::default(), state };
     let seal = Seal::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
     mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
     Ok((mark, seal))
@@ -208,23 +201,19 @@ fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
 }
 
 fn cut_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), RecoveryError> {
-    let changed = |how: String| RecoveryError::Changed { database: database.to_owned(), how };
     let path = wal::path_of(database);
-    let Some(header) = wal::header(&path).map_err(RecoveryError::Files)? else {
-        return Err(changed(format!(
-            "its WAL, {}, holds committed data and is missing or damaged",
-            path.display()
-        )));
+    let changed = |how: &str| RecoveryError::Changed {
+        database: database.to_owned(),
+        how: format!("its WAL, {}, {how}", path.display()),
     };
+    let header = wal::header(&path).map_err(RecoveryError::Files)?;
+    let header = header.ok_or_else(|| changed("holds committed data and is missing or damaged"))?;
     if header.salts != salts {
-        return Err(changed(format!("its WAL, {}, was started over", path.display())));
+        return Err(changed("was started over"));
     }
     let good = wal::count_good_frames(&path, &header, frames).map_err(RecoveryError::Files)?;
     if good != frames {
-        return Err(changed(format!(
-            "its WAL, {}, has only {good} good frames of {frames}",
-            path.display()
-        )));
+        return Err(changed(&format!("has only {good} good frames of {frames}")));
     }
     wal::cut(&path, &header, frames).map_err(RecoveryError::Files)
 }
@@ -257,7 +246,7 @@ fn recognize(
     if seal.is_none() || seal == sealed || (is_as_summed && sums.next().is_none()) {
         return Ok(seal.map(|_| (mark, seal)));
     }
-    let mut later = spare::texts(folder).filter_map(|text| Mark::from_sealed_text(&text).ok());
+    let mut later = spare::texts(folder).filter_map(|text| Mark::from_text(&text).ok());
     let is_it = |(other, sealed): &(Mark, Option<Seal>)| {
         let is_later = other.standing.applied.index > mark.standing.applied.index;
         *sealed == seal && other.database == mark.database && is_later

@@ -6,8 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::{Checkpoint, Marked};
@@ -123,10 +122,8 @@ fn bring(file: &Path, path: &Path) -> io::Result<()> {
         let copy = || {
             let mut from = File::open(file)?;
             let mode = from.metadata()?.mode();
-            io::copy(
-                &mut from,
-                &mut File::options().write(true).create_new(true).mode(mode).open(path)?,
-            )
+            let mut to = File::options().write(true).create_new(true).mode(mode).open(path)?;
+            io::copy(&mut from, &mut to)
         };
         let copied = copy().map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBodies, copied);

@@ -1,125 +1,221 @@
 //! Keeps checked pages of the main file in memory, for all readers and the draft.
 //!
-//! Each page has one slot, which it shares with others if the database outgrows the budget. A page
-//! is kept from its second read on, so a single scan fills nothing.
+//! The pages lie on a [`Shelf`], where none is ever moved or freed. So a read holds the shelf once,
+//! and takes its pages without a lock. A page is kept from its second read on, so a single scan
+//! fills nothing. A full shelf that keeps refusing pages makes way for an empty one.
 //!
 //! No read meets a page of the main file while a checkpoint writes it, because reads take such a
 //! page from the WAL. So it is enough that each write comes here too.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+#![allow(unsafe_code, reason = "readers share one mapping, as they would share a mapped file")]
 
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+
+use super::mapping::{Mapping, PADDING_BYTES};
 use super::seal::PageId;
-use crate::os;
 
-/// Locks, so that readers rarely wait for each other.
-const SHARDS: usize = 64;
+/// Entries of the index for each slot, so that few pages share an entry.
+const ENTRIES_PER_SLOT: usize = 4;
 
-/// SQLite may read a few bytes beyond a page that is malformed (os_unix.c, `unixFetch`).
-const PADDING_BYTES: usize = 64;
-
-/// The memory that a page takes beside its content: its padding, its counts and malloc's header.
-pub(in crate::db) const EXTRA_BYTES: usize = PADDING_BYTES + 32;
-
-/// A page that SQLite may read in place.
-#[derive(Clone, Debug)]
-pub(in crate::db) struct Padded(Arc<[u8]>);
+/// A shelf makes way after this many refusals for each slot. Filling the next costs less than they.
+const REFUSALS_PER_SLOT: usize = 4;
 
 #[derive(Debug)]
 pub(in crate::db) struct Resident {
-    shards: [Mutex<Vec<Slot>>; SHARDS],
-    /// Slots in each shard. 0 turns it off.
-    slots_max: usize,
+    shelves: RwLock<Shelves>,
+    page_bytes: usize,
+    /// Slots of a shelf. 0 turns it off.
+    slots: usize,
     /// Whether a page was asked for since `release_if_unused`.
     is_used: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Slot {
-    id: PageId,
-    /// `None` after the first read.
-    bytes: Option<Padded>,
-    /// Whether it was found since another page has wanted the slot.
-    is_wanted: bool,
+struct Shelves {
+    open: Option<Arc<Shelf>>,
+    /// The budget has room for one shelf, so the next waits until all reads have left this one.
+    closed: Weak<Shelf>,
 }
 
-impl Padded {
-    pub(in crate::db) fn of(page: &[u8]) -> Self {
-        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, page.len() + PADDING_BYTES).collect();
-        Arc::make_mut(&mut bytes)[..page.len()].copy_from_slice(page);
-        Self(bytes)
+/// One mapping: the index, and then the slots. A slot has a page, and its checksum in the padding.
+///
+/// The index is atomic. A slot is filled before the index names it, and changes afterwards only
+/// while no read wants its page.
+#[derive(Debug)]
+pub(in crate::db) struct Shelf {
+    mapping: Mapping,
+    page_bytes: usize,
+    slots: usize,
+    taken: AtomicUsize,
+    refused: AtomicUsize,
+    /// No kept page has a higher number.
+    highest: AtomicU32,
+    /// Writes no longer come here, so it has no pages.
+    is_closed: AtomicBool,
+}
+
+/// An entry of the index has a page's number, and its slot from 1 on. 0 says that it was read once.
+const fn entry(page: u32, slot: usize) -> u64 {
+    (page as u64) << 32 | slot as u64
+}
+
+const fn slot_in(entry: u64) -> usize {
+    (entry & 0xffff_ffff) as usize
+}
+
+impl Shelf {
+    const fn bytes_per_slot(page_bytes: usize) -> usize {
+        page_bytes + PADDING_BYTES + ENTRIES_PER_SLOT * size_of::<u64>()
     }
 
-    pub(in crate::db) fn page(&self) -> &[u8] {
-        &self.0[..self.0.len() - PADDING_BYTES]
+    fn new(page_bytes: usize, slots: usize) -> Option<Self> {
+        let index_bytes = slots * ENTRIES_PER_SLOT * size_of::<u64>();
+        let mapping = Mapping::new(slots * Self::bytes_per_slot(page_bytes), index_bytes)?;
+        let (taken, refused, highest, is_closed) = Default::default();
+        Some(Self { mapping, page_bytes, slots, taken, refused, highest, is_closed })
     }
 
-    /// The address of the page and its padding.
-    pub(in crate::db) fn as_ptr(&self) -> *const u8 {
-        self.0.as_ptr()
+    fn index(&self) -> &[AtomicU64] {
+        let entries = self.slots * ENTRIES_PER_SLOT;
+        // SAFETY: the mapping is aligned and zeroed, and begins with this many entries.
+        unsafe { std::slice::from_raw_parts(self.mapping.at(0, 0).cast(), entries) }
+    }
+
+    fn entry_of(&self, page: u32) -> &AtomicU64 {
+        let (index, place) = (self.index(), page as usize);
+        index.get(place).unwrap_or_else(|| &index[place % index.len()])
+    }
+
+    fn address(&self, slot: usize) -> *mut u8 {
+        let at = size_of_val(self.index()) + (slot - 1) * (self.page_bytes + PADDING_BYTES);
+        self.mapping.at(at, self.page_bytes + PADDING_BYTES)
+    }
+
+    /// The address of a page and its padding. It is valid as long as the shelf.
+    pub(in crate::db) fn find(&self, page: u32) -> Option<*mut u8> {
+        let found = self.entry_of(page).load(Ordering::Acquire);
+        let is_kept = found >> 32 == u64::from(page) && slot_in(found) > 0;
+        (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| self.address(slot_in(found)))
+    }
+
+    /// # Safety
+    /// `address` must be that of a slot, which nobody else uses meanwhile.
+    unsafe fn fill(&self, address: *mut u8, sum: u32, bytes: &[u8]) {
+        // SAFETY: the slot has room for a page and its padding.
+        unsafe {
+            std::slice::from_raw_parts_mut(address, self.page_bytes).copy_from_slice(bytes);
+            address.add(self.page_bytes).cast::<u32>().write_unaligned(sum);
+        }
+    }
+
+    /// Returns whether the shelf should make way.
+    fn note_read(&self, id: PageId, bytes: &[u8]) -> bool {
+        let (place, seen) = (self.entry_of(id.page), entry(id.page, 0));
+        let found = place.load(Ordering::Relaxed);
+        let replace =
+            |new| place.compare_exchange(found, new, Ordering::Release, Ordering::Relaxed);
+        let next = |taken| (taken < self.slots).then_some(taken + 1);
+        if slot_in(found) == 0 && found != seen {
+            replace(seen).ok();
+        } else if found == seen
+            && let Ok(taken) = self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, next)
+        {
+            // SAFETY: this thread has just taken the slot, and the index does not name it yet.
+            unsafe { self.fill(self.address(taken + 1), id.sum, bytes) };
+            self.highest.fetch_max(id.page, Ordering::Relaxed);
+            replace(entry(id.page, taken + 1)).ok();
+        } else {
+            return self.refused.fetch_add(1, Ordering::Relaxed) == REFUSALS_PER_SLOT * self.slots;
+        }
+        false
     }
 }
 
 impl Resident {
     pub(super) fn new(bytes_max: usize, page_bytes: usize) -> Self {
-        // A vector may have twice the slots that it uses.
-        let each = page_bytes + EXTRA_BYTES + 2 * size_of::<Slot>();
-        let (shards, slots_max) = ([const { Mutex::new(Vec::new()) }; SHARDS], bytes_max / each);
-        Self { shards, slots_max: slots_max / SHARDS, is_used: AtomicBool::new(false) }
+        let slots = bytes_max / Shelf::bytes_per_slot(page_bytes);
+        Self { shelves: RwLock::default(), page_bytes, slots, is_used: AtomicBool::new(false) }
     }
 
-    fn locate(&self, page: u32) -> Option<(MutexGuard<'_, Vec<Slot>>, usize)> {
-        let place = (page as usize / SHARDS).checked_rem(self.slots_max)?;
-        Some((os::lock(&self.shards[page as usize % SHARDS]), place))
-    }
-
-    pub(in crate::db) fn get(&self, page: u32) -> Option<Padded> {
+    fn shelves(&self) -> RwLockReadGuard<'_, Shelves> {
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
         }
-        let (mut slots, place) = self.locate(page)?;
-        let slot = slots.get_mut(place).filter(|slot| slot.id.page == page)?;
-        slot.is_wanted = slot.bytes.is_some();
-        slot.bytes.clone()
+        self.shelves.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self) -> RwLockWriteGuard<'_, Shelves> {
+        self.shelves.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The shelf for a read that takes its pages in place.
+    pub(in crate::db) fn shelf(&self) -> Option<Arc<Shelf>> {
+        self.shelves().open.clone()
+    }
+
+    /// Copies a page, and returns whether it is kept.
+    pub(in crate::db) fn read(&self, page: u32, into: &mut [u8]) -> bool {
+        let shelves = self.shelves();
+        let found = shelves.open.as_ref().and_then(|shelf| shelf.find(page));
+        // SAFETY: the slot is filled, and the lock keeps writes away.
+        let found = found.map(|it| unsafe { std::slice::from_raw_parts(it, self.page_bytes) });
+        found.map(|bytes| into.copy_from_slice(bytes)).is_some()
     }
 
     /// Notes a read of the file that has passed its check.
     pub(in crate::db) fn note_read(&self, id: PageId, bytes: &[u8]) {
-        let Some((mut slots, place)) = self.locate(id.page) else { return };
-        if slots.len() <= place {
-            slots.resize_with(place + 1, Slot::default);
-        }
-        let slot = &mut slots[place];
-        if slot.id.page == id.page {
-            (slot.id, slot.bytes) = (id, Some(Padded::of(bytes)));
-        } else if !std::mem::take(&mut slot.is_wanted) {
-            (slot.id, slot.bytes) = (id, None);
+        let shelves = self.shelves();
+        let is_spent = shelves.open.as_ref().map(|shelf| shelf.note_read(id, bytes));
+        let has_room = self.slots > 0 && shelves.closed.strong_count() == 0;
+        drop(shelves);
+        if is_spent == Some(true) {
+            self.close();
+        } else if is_spent.is_none() && has_room {
+            let mut shelves = self.change();
+            if shelves.open.is_none() && shelves.closed.strong_count() == 0 {
+                shelves.open = Shelf::new(self.page_bytes, self.slots).map(Arc::new);
+                shelves.open.as_ref().map(|shelf| shelf.note_read(id, bytes));
+            }
         }
     }
 
     /// Notes that the file now has this version of a page. Without its bytes, another is forgotten.
     pub(super) fn note_written(&self, id: PageId, bytes: Option<&[u8]>) {
-        if let Some((mut slots, place)) = self.locate(id.page)
-            && let Some(slot) = slots.get_mut(place).filter(|slot| slot.id.page == id.page)
-            && slot.bytes.is_some()
-            && (bytes.is_some() || slot.id != id)
-        {
-            (slot.id, slot.bytes) = (id, bytes.map(Padded::of));
+        let shelves = self.change();
+        let Some(shelf) = &shelves.open else { return };
+        let Some(address) = shelf.find(id.page) else { return };
+        // SAFETY: the lock keeps copies away, and no read has this page in place.
+        unsafe {
+            if let Some(bytes) = bytes {
+                shelf.fill(address, id.sum, bytes);
+            } else if address.add(self.page_bytes).cast::<u32>().read_unaligned() != id.sum {
+                shelf.entry_of(id.page).store(0, Ordering::Release);
+            }
         }
     }
 
     /// Forgets the pages behind the first `pages`.
     pub(super) fn cut(&self, pages: u32) {
-        for shard in &self.shards {
-            let mut slots = os::lock(shard);
-            slots.iter_mut().filter(|it| it.id.page > pages).for_each(|it| *it = Slot::default());
+        let Some(shelf) = self.change().open.clone() else { return };
+        for page in pages + 1..=shelf.highest.swap(pages, Ordering::Relaxed) {
+            shelf.find(page).inspect(|_| shelf.entry_of(page).store(0, Ordering::Release));
         }
+    }
+
+    fn close(&self) {
+        let mut shelves = self.change();
+        let Some(shelf) = shelves.open.take() else { return };
+        shelf.is_closed.store(true, Ordering::Release);
+        shelves.closed = Arc::downgrade(&shelf);
+        // Unmapping takes a while.
+        drop(shelves);
     }
 
     /// Frees all pages, unless one was asked for since the last call.
     pub(in crate::db) fn release_if_unused(&self) {
         if !self.is_used.swap(false, Ordering::Relaxed) {
-            self.shards.iter().for_each(|shard| drop(std::mem::take(&mut *os::lock(shard))));
+            self.close();
         }
     }
 }
@@ -128,9 +224,9 @@ impl Resident {
 mod tests {
     use super::*;
 
-    /// It has one slot in each shard, and has read page 1 twice.
+    /// It has one slot, and has read page 1 twice.
     fn with_first_page() -> Resident {
-        let resident = Resident::new(SHARDS * 1000, 512);
+        let resident = Resident::new(1000, 512);
         for _ in 0..2 {
             assert_eq!(first_byte(&resident, 1), None);
             resident.note_read(PageId { page: 1, sum: 7 }, &[7; 512]);
@@ -140,7 +236,8 @@ mod tests {
     }
 
     fn first_byte(resident: &Resident, page: u32) -> Option<u8> {
-        resident.get(page).map(|it| it.page()[0])
+        let mut bytes = [0; 512];
+        resident.read(page, &mut bytes).then_some(bytes[0])
     }
 
     #[test]
@@ -157,16 +254,32 @@ mod tests {
     }
 
     #[test]
-    fn a_page_stays_while_it_is_used() {
-        let (resident, rival) = (with_first_page(), PageId { page: 65, sum: 1 });
-        for _ in 0..3 {
-            resident.note_read(rival, &[1; 512]);
-            resident.release_if_unused();
-            assert_eq!([1, 65].map(|page| first_byte(&resident, page)), [Some(7), None]);
+    fn pages_stay_until_others_are_refused_often_or_none_is_used() {
+        // The first shares the entry of page 1, and the second finds no slot.
+        for page in [5, 2] {
+            let (resident, rival) = (with_first_page(), PageId { page, sum: 1 });
+            for _ in 0..REFUSALS_PER_SLOT {
+                resident.note_read(rival, &[1; 512]);
+                resident.release_if_unused();
+                assert_eq!([1, page].map(|page| first_byte(&resident, page)), [Some(7), None]);
+            }
+            (0..4).for_each(|_| resident.note_read(rival, &[1; 512]));
+            assert_eq!([1, page].map(|page| first_byte(&resident, page)), [None, Some(1)]);
+            (0..2).for_each(|_| resident.release_if_unused());
+            assert_eq!(first_byte(&resident, page), None);
         }
-        (0..3).for_each(|_| resident.note_read(rival, &[1; 512]));
-        assert_eq!([1, 65].map(|page| first_byte(&resident, page)), [None, Some(1)]);
-        (0..2).for_each(|_| resident.release_if_unused());
-        assert_eq!(first_byte(&resident, 65), None);
+    }
+
+    #[test]
+    fn a_closed_shelf_shows_no_page_and_has_no_successor_while_it_is_held() {
+        let (resident, id) = (with_first_page(), PageId { page: 1, sum: 8 });
+        let held = resident.shelf().unwrap();
+        assert!(held.find(1).is_some());
+        resident.close();
+        (0..2).for_each(|_| resident.note_read(id, &[8; 512]));
+        assert_eq!((held.find(1), first_byte(&resident, 1)), (None, None));
+        drop(held);
+        (0..2).for_each(|_| resident.note_read(id, &[8; 512]));
+        assert_eq!(first_byte(&resident, 1), Some(8));
     }
 }

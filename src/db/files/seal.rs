@@ -6,11 +6,12 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::header::{HEADER_BYTES, Header};
 use super::wal::Frames;
-use crate::db::run::meanwhile;
+use crate::db::run::{meanwhile, random};
 
 /// Bytes read at a time: few system calls, and still within the processor's cache.
 const READ_BYTES: usize = 256 << 10;
@@ -24,11 +25,30 @@ pub(crate) struct PageId {
 
 /// The checksum of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seal(pub(super) u64);
+pub(in crate::db) struct Seal(pub(super) u64);
 
 /// The checksum of a page's bytes. It is never 0, which version 1 of `sums` has for "unknown".
 pub(in crate::db) fn sum(page: &[u8]) -> u32 {
     crc32c::crc32c(page).max(1)
+}
+
+/// Reads until `into` is full or the file ends. Returns the number of bytes read.
+pub(in crate::db) fn read_up_to(file: &File, offset: u64, into: &mut [u8]) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < into.len() {
+        match file.read_at(&mut into[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
+}
+
+/// Fills what lies behind the end of the file with zeros, as SQLite does.
+pub(super) fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) -> io::Result<()> {
+    read_up_to(file, offset, into).map(|count| into[count..].fill(0))
 }
 
 /// Shows each page of a file to `see`. A file that is no database has none. SQLite must not have the
@@ -93,14 +113,8 @@ impl Seal {
     }
 
     pub(super) fn change(&mut self, page: u32, old: u32, new: u32) {
-        self.0 = self.0.wrapping_sub(term(page, old)).wrapping_add(term(page, new));
+        // Without the mixing, two pages could change places unnoticed.
+        let term = |sum| random::mix(u64::from(page) << 32 | u64::from(sum));
+        self.0 = self.0.wrapping_sub(term(old)).wrapping_add(term(new));
     }
-}
-
-/// The SplitMix64 finalizer. Without it, two pages could change places unnoticed.
-fn term(page: u32, sum: u32) -> u64 {
-    let mut bits = u64::from(page) << 32 | u64::from(sum);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
 }

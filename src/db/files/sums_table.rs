@@ -22,7 +22,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::mark;
-use super::seal::{self, Seal};
+use super::seal::{self, Seal, read_or_zero};
 use super::wal::Frames;
 use crate::memory;
 use crate::stats::{self, Stat};
@@ -204,20 +204,6 @@ impl Table {
     fn offset(&self, place: usize) -> u64 {
         BLOCK_BYTES as u64 + u64::from(self.page_bytes) + 4 * place as u64
     }
-}
-
-/// Fills what lies behind the end of the file with zeros, as SQLite does.
-pub(super) fn read_or_zero(file: &File, mut offset: u64, mut into: &mut [u8]) -> io::Result<()> {
-    while !into.is_empty() {
-        match file.read_at(into, offset) {
-            Ok(0) => break,
-            Ok(count) => (into, offset) = (&mut into[count..], offset + count as u64),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    into.fill(0);
-    Ok(())
 }
 
 /// Reads the checksums of a file of version 1, if it is intact and belongs to the folder's mark.

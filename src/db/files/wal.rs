@@ -22,6 +22,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use super::header::word;
 use super::seal::{self, PageId};
 use crate::storage::durable;
 
@@ -56,12 +57,12 @@ pub struct Header {
 
 /// Where SQLite keeps the WAL of a database.
 pub fn path_of(database: &Path) -> PathBuf {
-    with_ending(database, "-wal")
+    beside(database, "-wal")
 }
 
 /// The path of a database's WAL index.
 pub fn shared_memory_of(database: &Path) -> PathBuf {
-    with_ending(database, "-shm")
+    beside(database, "-shm")
 }
 
 /// Reads the header. Returns `None` if the file is missing or the header is invalid.
@@ -85,6 +86,10 @@ pub(in crate::db) fn trim(path: &Path, frame_bytes: u64) -> io::Result<()> {
     if !std::fs::metadata(path).is_ok_and(|found| found.len() > length) {
         return Ok(());
     }
+    set_length(path, length)
+}
+
+fn set_length(path: &Path, length: u64) -> io::Result<()> {
     let cut = OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(length));
     cut.map_err(|error| durable::at(path, &error))
 }
@@ -214,11 +219,7 @@ pub(super) fn read_frames(
 
 /// Truncates the WAL to `frames` frames. It needs no sync, as recovery repeats it after a crash.
 pub fn cut(path: &Path, header: &Header, frames: u32) -> io::Result<()> {
-    OpenOptions::new()
-        .write(true)
-        .open(path)
-        .and_then(|file| file.set_len(header.offset(frames)))
-        .map_err(|error| durable::at(path, &error))
+    set_length(path, header.offset(frames))
 }
 
 impl Header {
@@ -231,12 +232,8 @@ impl Header {
             && page_bytes.is_power_of_two()
             && (512..=65_536).contains(&page_bytes)
             && sum == [word(bytes, 24), word(bytes, 28)];
-        good.then(|| Self {
-            page_bytes,
-            salts: [word(bytes, 16), word(bytes, 20)],
-            big_endian,
-            sum,
-        })
+        let salts = [word(bytes, SALTS_AT), word(bytes, SALTS_AT + 4)];
+        good.then_some(Self { page_bytes, salts, big_endian, sum })
     }
 
     /// The salts as the file has them.
@@ -275,12 +272,7 @@ pub(super) fn checksum(big_endian: bool, bytes: &[u8], start: [u32; 2]) -> [u32;
     [first, second]
 }
 
-fn word(bytes: &[u8], at: usize) -> u32 {
-    u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
-}
-
-fn with_ending(path: &Path, ending: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(ending);
-    PathBuf::from(name)
+/// The name of a file that belongs to `path`.
+pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
+    PathBuf::from([path.as_os_str(), ending.as_ref()].join("".as_ref()))
 }

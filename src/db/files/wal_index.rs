@@ -1,7 +1,7 @@
 //! Reads SQLite's WAL index, the `-shm` file, and makes its header (SQLite: walformat.html, 2.1).
 //!
-//! Its numbers are in the machine's byte order. Only the thread that commits may read it this way,
-//! because no lock is taken.
+//! Its numbers are in the machine's byte order. No lock is taken, so nothing may commit or checkpoint
+//! meanwhile.
 
 use std::fs::File;
 use std::io;
@@ -25,6 +25,7 @@ const IS_READY_AT: usize = 12;
 const FRAMES_AT: usize = 16;
 const SALTS: Range<usize> = 32..40;
 const COPIED_AT: usize = 96;
+const ATTEMPTED_AT: u64 = 128;
 
 /// A checkpoint locks this byte (SQLite: walformat.html, 2.3.1).
 pub(in crate::db) const CHECKPOINT_LOCK_AT: u8 = 121;
@@ -48,6 +49,12 @@ impl Position {
         let salts = bytes[SALTS].try_into().expect("there are eight");
         Ok(Self { frames: word(FRAMES_AT), copied: word(COPIED_AT).min(word(FRAMES_AT)), salts })
     }
+}
+
+/// Returns how many frames the last checkpoint has set out to copy, because no reader was in the way.
+pub(in crate::db) fn attempted(index: &File) -> io::Result<u32> {
+    let mut word = [0; 4];
+    index.read_exact_at(&mut word, ATTEMPTED_AT).map(|()| u32::from_ne_bytes(word))
 }
 
 /// Returns the page of each of these frames, which count from zero.

@@ -31,7 +31,7 @@ impl StateMachine {
         for (task, place) in tasks.iter().zip(1..) {
             self.expect(task.id, place);
         }
-        let applied = self.drafting_for_replay()?.applier().apply(tasks);
+        let applied = self.drafting_for_replay()?.applier.apply(tasks);
         // Dropping the draft discards a partly executed request.
         let applied = applied.inspect_err(|_| self.drop_draft())?;
         if applied.len() < tasks.len() {
@@ -41,8 +41,7 @@ impl StateMachine {
         }
         self.write_draft()?;
         // Update the standing now, because a checkpoint or backup may come next.
-        let last = applied.len().checked_sub(1).and_then(|at| tasks.get(at));
-        if let (Some(task), Some(last)) = (last, applied.last()) {
+        if let (Some(task), Some(last)) = (tasks.last(), applied.last()) {
             self.standing.settings.foreign_keys = last.foreign_keys;
             self.standing.chain = None;
             self.readers.set_foreign_keys(last.foreign_keys);
@@ -60,7 +59,7 @@ impl StateMachine {
         let unreadable =
             |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
         let mut file = File::open(path).map_err(unreadable)?;
-        let outcome = self.drafting_for_replay()?.applier().apply_script(stamp, &mut file);
+        let outcome = self.drafting_for_replay()?.applier.apply_script(stamp, &mut file);
         let outcome = outcome.inspect_err(|_| self.drop_draft())?;
         self.write_draft()?;
         self.standing.chain = None;
@@ -114,10 +113,7 @@ impl StateMachine {
         let drafting = self.drafting.take();
         written.map_err(|unwritten| match unwritten {
             Unwritten::Fault(fault) => fault,
-            Unwritten::Differs => {
-                let message = "a page changed unexpectedly during a write".to_owned();
-                Fault::new(FaultKind::Damaged, message)
-            }
+            Unwritten::Differs => Fault::damaged("a page changed unexpectedly during a write"),
         })?;
         self.drafting = drafting.filter(|drafting| os::lock(&drafting.draft).note_applied(step));
         Ok(())

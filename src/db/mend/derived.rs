@@ -9,7 +9,7 @@ use std::io::Write;
 
 use super::later::Assumed;
 use super::script::{Script, refuse};
-use super::stage::{copy_rows, staged};
+use super::stage::{copy_rows, differ, staged};
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::{Counts, DiffError, rows};
@@ -58,15 +58,8 @@ impl<'s> Keeper<'s> {
         };
         let (mut all, condition) = (Vec::new(), &condition[..]);
         let mut add = |step: &Step<'_>, column, formula, inputs, link| {
-            all.push(Self {
-                trigger,
-                event,
-                target: step.target.clone(),
-                column,
-                formula,
-                inputs,
-                link,
-            });
+            let target = step.target.clone();
+            all.push(Self { trigger, event, target, column, formula, inputs, link });
         };
         for step in &steps {
             // The triggers of a view do the work, and no one can say for which rows.
@@ -92,20 +85,12 @@ impl<'s> Keeper<'s> {
                     let is_link = |name: &String| link.iter().any(|link| link[0] == *name);
                     let mut formula = one.formula(condition, is_own);
                     // It follows a column that another statement keeps.
-                    if formula != Formula::Clock
-                        && one
-                            .reads()
-                            .any(|it| it != one.column && !is_link(&it) && kept.contains(&it))
-                    {
+                    let is_kept = |it| it != one.column && !is_link(&it) && kept.contains(&it);
+                    if formula != Formula::Clock && one.reads().any(is_kept) {
                         formula = Formula::Own;
                     }
-                    add(
-                        own,
-                        Some(column),
-                        formula,
-                        inputs,
-                        link.map(|link| link.map(|it| quote_name(&it))),
-                    );
+                    let link = link.map(|link| link.map(|it| quote_name(&it)));
+                    add(own, Some(column), formula, inputs, link);
                 }
                 if let Some(formula) = formula_of_rows(own, others()) {
                     add(own, None, formula, inputs(&[&step.rest]), None);
@@ -200,11 +185,8 @@ impl Script<'_> {
         let mut all = &later | &kept;
         all.extend(gone.iter().map(|keeper| keeper.formula));
         if is_whole && all == [Formula::Sum].into() {
-            entry.assumed.borrow_mut().push(Assumed::Sum {
-                table: table.to_owned(),
-                column: column.to_owned(),
-                key,
-            });
+            let (table, column) = (table.to_owned(), column.to_owned());
+            entry.assumed.borrow_mut().push(Assumed::Sum { table, column, key });
             Rule::Add
         } else if let Some(keeper) = keepers.clone().find(|keeper| keeper.is_shared()) {
             Rule::Refuse(keeper.complaint())
@@ -236,15 +218,12 @@ impl Script<'_> {
             }
             let (moves, returns) =
                 (counts != Counts::default(), preview.counts(&keeper.target).added.rows > 0);
+            let then = self.seen.find("trigger", &trigger.name);
             let keys = if is_idle {
                 continue;
             } else if is_replaced(&trigger) {
                 None
-            } else if self
-                .seen
-                .find("trigger", &trigger.name)
-                .is_none_or(|it| it.sql != trigger.sql)
-            {
+            } else if then.is_none_or(|it| it.sql != trigger.sql) {
                 let only_go = keeper.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
                 if (moves || returns) && !only_go {
                     let why = format!("it is newer than the entry, and {}", keeper.complaint());
@@ -330,24 +309,16 @@ impl Script<'_> {
         let list = columns.iter().filter(is_shared).map(|it| format!("+{it} COLLATE BINARY"));
         let list: Vec<String> = list.chain(["NULL".to_owned()]).collect();
         let (names, list) = (staged("", list.len() + 1).join(","), list.join(","));
-        let rows = |filter: &str| {
-            format!(
-                "SELECT {list},count(*) FROM main.{} WHERE {filter} GROUP BY {list}",
-                quote_name(table)
-            )
-        };
+        let rows = format!("SELECT {list},count(*) FROM main.{}", quote_name(table));
+        let rows = |filter: &str| format!("{rows} WHERE {filter} GROUP BY {list}");
         writeln!(out, "CREATE TEMP TABLE {stage}({names}); CREATE TEMP TABLE {stage}_keys(c0);")?;
         let (mut then, mut now) = (rows("1"), rows("1"));
         if let Some((column, query)) = keys {
             copy_rows(self.seen, &query, &format!("{stage}_keys"), out)?;
-            (then, now) = (
-                rows(&format!("{column} IN ({query})")),
-                rows(&format!("{column} IN {stage}_keys")),
-            );
+            then = rows(&format!("{column} IN ({query})"));
+            now = rows(&format!("{column} IN {stage}_keys"));
         }
         copy_rows(self.seen, &then, stage, out)?;
-        Ok(format!(
-            "EXISTS({now} EXCEPT SELECT * FROM {stage}) OR EXISTS(SELECT * FROM {stage} EXCEPT {now})"
-        ))
+        Ok(differ(&now, &format!("SELECT * FROM {stage}")))
     }
 }

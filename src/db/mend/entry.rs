@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use super::error::{Conflict, LISTED_MAX, MendError};
 use super::later::{Entry, Later};
-use super::plan::Plan;
-use super::script::{Choices, Script};
+use super::script::{Choices, Plan, Script};
 use super::stage::Shape;
 use crate::db::check::load::immutable_uri;
 use crate::db::copies::dump::Rows;
@@ -98,10 +97,8 @@ impl Plan {
         let is_shadow = |of: &Element| {
             of.rows() == Rows::Unknown && lower.starts_with(&format!("{}_", of.owner))
         };
-        if sides
-            .iter()
-            .flatten()
-            .any(|side| matches!(side.rows(), Rows::Unreadable | Rows::Unknown))
+        let is_opaque = |side: &&Element| matches!(side.rows(), Rows::Unreadable | Rows::Unknown);
+        if sides.iter().flatten().any(is_opaque)
             || (kind == "table" && self.preview.old.elements.iter().any(is_shadow))
         {
             return Err(MendError::Opaque(name.clone()));
@@ -133,16 +130,14 @@ impl Script<'_> {
     /// Whether the entry may have renamed a table or a column.
     fn may_rename(&self) -> rusqlite::Result<bool> {
         for table in self.preview.tables() {
-            let sides = [self.wanted, self.seen].map(|side| side.find("table", &table.name));
-            if let [Some(then), Some(now)] = sides
+            if let [Some(now), Some(then)] = self.preview.sides("table", &table.name)
                 && Migration::read([(self.wanted, then), (self.seen, now)])?.may_rename()
             {
                 return Ok(true);
             }
         }
-        Ok([Change::Added, Change::Removed]
-            .iter()
-            .all(|way| self.preview.tables().any(|it| it.change() == *way)))
+        let has = |way| self.preview.tables().any(|it| it.change() == way);
+        Ok(has(Change::Added) && has(Change::Removed))
     }
 
     pub(super) fn check_schema(&self) -> Result<(), MendError> {
@@ -153,9 +148,9 @@ impl Script<'_> {
         };
         for difference in &self.preview.differences {
             let Difference { kind, name, old_sql, new_sql, .. } = difference;
-            let now = self.live.find(kind, name);
-            if let Some(now) =
-                now.filter(|_| kind == "table" && difference.change() == Change::Changed)
+            let (now, is_kept) =
+                (self.live.find(kind, name), difference.change() == Change::Changed);
+            if let Some(now) = now.filter(|_| kind == "table" && is_kept)
                 && let Some(why) = self.doubt(now, entry)?
             {
                 note(name, why);
@@ -165,9 +160,7 @@ impl Script<'_> {
             let why = match (old_sql, now) {
                 (None, None) => continue,
                 (Some(sql), Some(now)) if *sql == now.sql => continue,
-                (_, Some(now)) if difference.change() == Change::Changed && self.fits(now)? => {
-                    continue;
-                }
+                (_, Some(now)) if is_kept && self.fits(now)? => continue,
                 (_, Some(now)) if new_sql.as_ref() == Some(&now.sql) => {
                     "is defined as before again"
                 }

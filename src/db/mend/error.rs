@@ -1,6 +1,4 @@
-//! Why nothing is changed.
-
-use std::{fmt, io};
+//! Why nothing is changed, and what the user can do about it.
 
 use serde_json::Value;
 
@@ -24,19 +22,30 @@ const LACKS: [&str; 5] = [
     "no such tokenizer",
 ];
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum MendError {
     /// Later writes are in the way. `first` lists some of the `count`, and `way` is the advice.
+    #[error("later writes conflict with it:\n{}{way}", list(.first, *.count))]
     Conflicts { count: u64, first: Vec<Conflict>, way: String },
-    /// The entry changed no row and no definition.
+    #[error("it changed no row and no definition")]
     Nothing,
     /// The entry changed this table, whose rows SQL cannot compare or write.
+    #[error(
+        "it changed the table {0}, whose rows SQL cannot copy; quorlite restore --before goes back \
+         with the whole database"
+    )]
     Opaque(String),
     /// One request cannot be told from the others of its entry, for this reason.
+    #[error(
+        "the request cannot be told from the others, because {0}. --whole-entry takes back all of \
+         them, and you can then repeat those that were right"
+    )]
     Inseparable(&'static str),
     /// A statement of the script failed, or a view or trigger would, with this message.
+    #[error("{}", explain(.0))]
     Failed(String),
     /// A file cannot be read or written.
+    #[error("{0}")]
     File(DiffError),
 }
 
@@ -78,61 +87,103 @@ impl MendError {
     }
 }
 
-impl From<DiffError> for MendError {
-    fn from(error: DiffError) -> Self {
-        Self::File(error)
-    }
-}
-
-impl From<rusqlite::Error> for MendError {
-    fn from(error: rusqlite::Error) -> Self {
+impl<E: Into<DiffError>> From<E> for MendError {
+    fn from(error: E) -> Self {
         Self::File(error.into())
     }
 }
 
-impl From<io::Error> for MendError {
-    fn from(error: io::Error) -> Self {
-        Self::File(error.into())
-    }
+/// One line for each of the `first` conflicts, and one for the rest.
+fn list(first: &[Conflict], count: u64) -> String {
+    let line = |Conflict { name, row, why }: &Conflict| match row {
+        Some(row) => format!("  {name}, row {row}: {why}\n"),
+        None => format!("  {name}: {why}\n"),
+    };
+    let more = count.saturating_sub(first.len() as u64);
+    first.iter().map(line).chain((more > 0).then(|| format!("  and {more} more\n"))).collect()
 }
 
-impl fmt::Display for MendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Conflicts { count, first, way } => {
-                writeln!(f, "later writes conflict with it:")?;
-                for Conflict { name, row, why } in first {
-                    match row {
-                        Some(row) => writeln!(f, "  {name}, row {row}: {why}")?,
-                        None => writeln!(f, "  {name}: {why}")?,
-                    }
-                }
-                if *count > first.len() as u64 {
-                    writeln!(f, "  and {} more", count - first.len() as u64)?;
-                }
-                f.write_str(way)
-            }
-            Self::Nothing => f.write_str("it changed no row and no definition"),
-            Self::Opaque(table) => write!(
-                f,
-                "it changed the table {table}, whose rows SQL cannot copy; quorlite restore \
-                 --before goes back with the whole database"
-            ),
-            Self::Inseparable(why) => write!(
-                f,
-                "the request cannot be told from the others, because {why}. --whole-entry takes \
-                 back all of them, and you can then repeat those that were right"
-            ),
-            Self::Failed(why) if why == OUTDATED => f.write_str(why),
-            Self::Failed(why) if why == "constraint failed" => f.write_str(
-                "an index that a trigger fills has a row already; name it too with --table",
-            ),
-            Self::Failed(why) => write!(
-                f,
-                "the result would not be valid: {why}. Bring back what it needs, or change the \
-                 later rows, indexes, views or triggers that this names, and try again"
-            ),
-            Self::File(error) => error.fmt(f),
+fn explain(why: &str) -> String {
+    match why {
+        OUTDATED => why.to_owned(),
+        "constraint failed" => {
+            "an index that a trigger fills has a row already; name it too with --table".to_owned()
         }
+        _ => format!(
+            "the result would not be valid: {why}. Bring back what it needs, or change the later \
+             rows, indexes, views or triggers that this names, and try again"
+        ),
     }
+}
+
+/// A reason to change nothing.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    /// A row differs under a key that SQLite may have given out again.
+    #[error(
+        "row {key} of {table} differs from the file's; if it is the same row, add \
+         --same-rows; if a newer row has taken the key, first move that row and its \
+         children to a key that neither side has"
+    )]
+    KeyReused { table: String, key: String },
+    /// The name of a column may mean another column now.
+    #[error(
+        "{column} of {table} may be another column than the file's; if a column was \
+         renamed, give the newer one a free name and rename it back for the restore; if \
+         the file's values belong there as they are, add --same-columns; or else copy the \
+         rows with quorlite query --in"
+    )]
+    Moved { table: String, column: String },
+    /// The file's table may be called `heir` now.
+    #[error(
+        "{heir} has more of the file's rows than {table}; if {table} was renamed to that, \
+         give the newer table a free name and rename it back for the restore; if the rows \
+         belong into {table}, add --same-columns"
+    )]
+    Replaced { table: String, heir: String },
+    /// A table without a key has rows that may be new, or changed old ones.
+    #[error(
+        "{table} has no primary key, and rows that the file lacks stand where old rows \
+         are gone; if no old row has changed, add --same-rows; if some have, \
+         first change them back or delete them"
+    )]
+    NewOrChanged { table: String },
+    /// The two definitions of a table share no key and no row id.
+    #[error(
+        "no key tells which rows of {table} are gone; copy them with quorlite query --in, \
+         or drop the table first to get the file's"
+    )]
+    NoPairs { table: String },
+    /// The values of a column would be lost if it was renamed.
+    #[error(
+        "column {old} of {table} is gone and {new} is new; if it was renamed, rename it \
+         back for the restore; if not, add a column {old} for the restore"
+    )]
+    Renamed { table: String, old: String, new: String },
+    /// The triggers of a table cannot keep an index right.
+    #[error("the triggers of {table} cannot keep the index {index} right; {way}")]
+    Index { table: String, index: String, way: Way },
+    /// A trigger derives data from a table, and `table` must come from the file too.
+    #[error(
+        "{complaint}. Or restore all of {table} with it, or take back one statement \
+         with quorlite revert"
+    )]
+    Derived { complaint: String, table: String },
+}
+
+/// How an index can become right.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Way {
+    /// It comes from the file, with these tables.
+    #[error("add --table {}", .0.join(" --table "))]
+    Name(Vec<String>),
+    /// The same, but only whole.
+    #[error("leave out --only-missing, and restore --table {}", .0.join(" --table "))]
+    NameWhole(Vec<String>),
+    /// The file lacks it.
+    #[error("drop it and its triggers, and build it afterwards")]
+    Drop,
+    /// This table must get the file's definition and row ids.
+    #[error("drop {0} first to get the file's")]
+    Anew(String),
 }

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use super::derived::{Keeper, count_in};
+use super::error::{Obstacle, Way};
 use super::indexes::is_mirror;
-use super::obstacle::{Obstacle, Way};
 use super::tables::Restore;
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
@@ -66,7 +66,7 @@ impl Restore<'_> {
     }
 
     fn choose(&self, index: &str, sources: &BTreeSet<String>) -> Result<Choice, Obstacle> {
-        let (live, file) = (self.all.old.find("table", index), self.all.new.find("table", index));
+        let [live, file] = self.all.sides("table", index);
         let (is_named, is_whole) =
             (self.tables.contains(index), self.all.purpose != Purpose::Missing);
         let element = live.or(file.filter(|_| is_named));
@@ -133,7 +133,8 @@ impl Restore<'_> {
             if !self.merged.contains(&table) {
                 self.all.pairing.by_rowid.insert(table);
             } else if Table::read(&self.all.new, file)?.rowid.is_some() {
-                self.refuse(Obstacle::Index { table, index: index.clone(), way: Way::Anew });
+                let way = Way::Anew(table.clone());
+                self.refuse(Obstacle::Index { table, index: index.clone(), way });
             }
         }
         self.tables.insert(index.clone());
@@ -156,10 +157,8 @@ impl Restore<'_> {
             if has_source == has_target && (is_whole || !has_source) {
                 continue;
             }
-            let columns = keeper
-                .column
-                .clone()
-                .map_or_else(|| all.new.columns(target, "1"), |it| Ok(vec![it]))?;
+            let column = keeper.column.clone();
+            let columns = column.map_or_else(|| all.new.columns(target, "1"), |it| Ok(vec![it]))?;
             let (inputs, sums) =
                 (count_in(sides, source, &keeper.inputs)?, count_in(sides, target, &columns)?);
             let is_in_file = all.new.has(target, &columns);

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use super::script::{Script, refuse};
+use super::stage::differ;
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::DiffError;
@@ -80,16 +81,12 @@ impl<'p> Script<'p> {
     }
 
     pub(super) fn find_followers(&self) -> Vec<(&'p Element, String)> {
-        let is_followed = |step: &Step<'_>| {
-            self.preview.pairing.followed.contains(&step.target)
-                || self
-                    .indexes
-                    .iter()
-                    .any(|(it, choice)| *choice == Choice::Follow && it.owner == step.target)
-        };
+        let indexes = self.indexes.iter().filter(|(_, choice)| *choice == Choice::Follow);
+        let mut followed = self.preview.pairing.followed.clone();
+        followed.extend(indexes.map(|(index, _)| index.owner.clone()));
         let follower = |trigger: Trigger<'p>| {
             let (element, owner) = (trigger.element, &trigger.element.owner);
-            let runs = |step: &Step<'_>| step.target != *owner && is_followed(step);
+            let runs = |step: &Step<'_>| step.target != *owner && followed.contains(&step.target);
             let stays =
                 self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
             (stays && trigger.steps.iter().any(runs)).then(|| (element, trigger.reduced(runs)))
@@ -236,9 +233,7 @@ fn lacks_rows(schema: &Schema, index: &str, content: &str) -> bool {
 /// Tests that the words of an index are not those that were saved. FTS's own check would not do: it
 /// fails as if the database were corrupt.
 fn differs(prefix: &str) -> String {
-    let (now, then) =
-        (format!("SELECT * FROM {prefix}_now"), format!("SELECT * FROM {prefix}_then"));
-    format!("EXISTS({now} EXCEPT {then}) OR EXISTS({then} EXCEPT {now})")
+    differ(&format!("SELECT * FROM {prefix}_now"), &format!("SELECT * FROM {prefix}_then"))
 }
 
 fn rebuild(index: &Element, out: &mut dyn Write) -> io::Result<()> {

@@ -23,6 +23,7 @@ const WITNESSES_MAX: usize = 100;
 
 const CHANGED: &str = "has changed, or is a new row with a reused key";
 
+const RETURNS: &str = "comes back, and that row may belong to a newer one with its key";
 const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
 
 impl Work<'_> {
@@ -86,11 +87,8 @@ impl Script<'_> {
                 && !self.is_restored(&link.parent)
             {
                 let prefix = format!("quorlite_parents_{number}");
-                self.guard_returning(
-                    child,
-                    link,
-                    &mut Work { script: self, table: &link.parent, prefix, out },
-                )?;
+                let mut work = Work { script: self, table: &link.parent, prefix, out };
+                self.guard_returning(child, link, &mut work)?;
             }
         }
         Ok(())
@@ -101,8 +99,7 @@ impl Script<'_> {
     pub(super) fn refuse_new_children(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (child, link)) in self.links()?.iter().enumerate() {
             let counts = self.preview.counts(&link.parent);
-            let is_overwritten = self.is_restored(&link.parent)
-                && self.preview.find("table", &link.parent).is_some();
+            let is_overwritten = self.is_restored(&link.parent);
             if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
                 && !self.is_restored(child)
             {
@@ -114,13 +111,9 @@ impl Script<'_> {
 
     /// Whether all rows of a table become those of the wanted state.
     fn is_restored(&self, table: &str) -> bool {
-        let is_whole =
-            self.preview.purpose == Purpose::Restore && self.preview.find("table", table).is_some();
-        is_whole
-            || self
-                .preview
-                .find("table", table)
-                .is_some_and(|it| it.old_sql.is_none() || it.new_sql.is_none())
+        let (is_whole, table) =
+            (self.preview.purpose == Purpose::Restore, self.preview.find("table", table));
+        table.is_some_and(|it| is_whole || it.old_sql.is_none() || it.new_sql.is_none())
     }
 
     /// The foreign keys of the result for whose parents the user has not vouched, by their tables.
@@ -230,15 +223,11 @@ impl Script<'_> {
         let of = |alias: &str, columns: &[String]| {
             columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
         };
-        let mut sql = format!("SELECT {} FROM main.{} p", of("p", &compared), quote_name(parent));
+        let (mut list, mut tables) = (of("p", &compared), format!("main.{} p", quote_name(parent)));
         if wanted.has(child, from) {
-            let join = format!("LEFT JOIN main.{table} c ON ({})=({})", of("p", to), of("c", from));
-            sql = format!(
-                "SELECT {},{} FROM main.{} p {join}",
-                of("p", &compared),
-                of("c", &shared),
-                quote_name(parent)
-            );
+            list += &format!(",{}", of("c", &shared));
+            tables +=
+                &format!(" LEFT JOIN main.{table} c ON ({})=({})", of("p", to), of("c", from));
         }
         let (names, key) = (staged("", shared.len()), staged("", to.len()));
         let (all, key) = (names.join(","), key.join(","));
@@ -247,7 +236,7 @@ impl Script<'_> {
             "CREATE TEMP TABLE {name}({all}); CREATE TEMP TABLE {name}_keys({key},UNIQUE({key}));"
         )?;
         let mut batches = [Batch::new(&format!("{name}_keys")), Batch::new(name)];
-        let mut statement = wanted.connection.prepare(&sql)?;
+        let mut statement = wanted.connection.prepare(&format!("SELECT {list} FROM {tables}"))?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             let row = values(row);
@@ -261,11 +250,7 @@ impl Script<'_> {
             }
         }
         batches.into_iter().try_for_each(|batch| batch.finish(out))?;
-        let why = if is_blind {
-            UNKNOWN
-        } else {
-            "comes back, and that row may belong to a newer one with its key"
-        };
+        let why = if is_blind { UNKNOWN } else { RETURNS };
         Ok(writeln!(
             out,
             "WITH quorlite_newer({all}) AS (SELECT {} FROM main.{table} c

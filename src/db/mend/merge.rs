@@ -84,23 +84,15 @@ impl Work<'_> {
         // The entry has changed only the definition of such a row.
         let is_intact = format!("NOT {}", pairs.any(|it| it.old.is_some(), Column::was_changed));
         self.skip(&pairs, &format!("{deleted} AND {is_intact}"))?;
-        self.conflict(
-            &pairs,
-            "'it has been deleted'",
-            &format!("{deleted} AND NOT {is_intact}"),
-            true,
-        )?;
+        let lost = format!("{deleted} AND NOT {is_intact}");
+        self.conflict(&pairs, "it has been deleted", &lost, true)?;
         // A row that stays in the table must stay in the index too, which may see no conflict.
         let can_skip = indexes.is_empty() && !is_anew;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
         if !script.choices.trusts(self.table) && !is_index {
-            let doubtful = format!(
-                "{} WHERE NOT {} AND {}",
-                pairs.live,
-                is_same(made),
-                self.may_be_new(made, false)?
-            );
-            self.conflict(&pairs, &literal_of(DOUBTFUL), &doubtful, can_skip)?;
+            let may_be_new = self.may_be_new(made, false)?;
+            let doubtful = format!("{} WHERE NOT {} AND {may_be_new}", pairs.live, is_same(made));
+            self.conflict(&pairs, DOUBTFUL, &doubtful, can_skip)?;
         }
         let readers =
             script.keepers.iter().filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
@@ -108,15 +100,9 @@ impl Work<'_> {
             let reads = |column: &Column<'_>| keeper.inputs.contains(column.name);
             let both =
                 [pairs.any(reads, Column::was_changed), pairs.any(reads, |it| it.differs(&it.now))];
-            let why = literal_of(
-                format!("it has been changed again, and {}", keeper.complaint()).as_str(),
-            );
-            self.conflict(
-                &pairs,
-                &why,
-                &format!("{} WHERE {}", pairs.live, both.join(" AND ")),
-                false,
-            )?;
+            let why = format!("it has been changed again, and {}", keeper.complaint());
+            let rows = format!("{} WHERE {}", pairs.live, both.join(" AND "));
+            self.conflict(&pairs, &why, &rows, false)?;
         }
         let mut merged = staged("g.", gone.shape.columns.len());
         for column in &pairs.columns {
@@ -174,14 +160,13 @@ impl Work<'_> {
                 if keeper.is_none() && !self.script.choices.keep_columns {
                     let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
                     let rows = format!("{} WHERE {} AND {hides}", pairs.all, column.was_changed());
-                    let why = literal_of(format!("in {name}, {HIDDEN}").as_str());
-                    self.conflict(pairs, &why, &rows, false)?;
+                    self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)?;
                 }
                 let way = keeper.map(|it| format!(", and {}", it.complaint())).unwrap_or_default();
                 (format!("nothing shows what was added to the wrong value{way}"), false)
             }
         };
-        let why = literal_of(format!("it has been changed again in {name}; {advice}").as_str());
+        let why = format!("it has been changed again in {name}; {advice}");
         self.conflict(pairs, &why, &format!("{} WHERE {twice}", pairs.live), can_skip)?;
         Ok(value)
     }
@@ -194,11 +179,8 @@ impl Work<'_> {
             parts.collect::<Vec<_>>().join(",")
         };
         // A write to a newer column has set the time too, even within the second of the entry.
-        let has_stamp = self
-            .script
-            .keepers
-            .iter()
-            .any(|it| it.stamps() && it.target.eq_ignore_ascii_case(self.table));
+        let mut stamps = self.script.keepers.iter().filter(|it| it.stamps());
+        let has_stamp = stamps.any(|it| it.target.eq_ignore_ascii_case(self.table));
         let is_touched = if has_stamp { self.has_values_outside(shape)? } else { "0".to_owned() };
         let (own, its, theirs) = (key(gone, ""), key(gone, "g."), key(made, "s."));
         writeln!(
@@ -231,11 +213,8 @@ impl Work<'_> {
             };
             if pairs.columns.iter().any(is_bound) {
                 let why = literal_of(format!("; {}", keeper.complaint()).as_str());
-                pairs.bond = format!(
-                    "iif({},{why},{})",
-                    pairs.any(is_bound, Column::was_changed),
-                    pairs.bond
-                );
+                let was_changed = pairs.any(is_bound, Column::was_changed);
+                pairs.bond = format!("iif({was_changed},{why},{})", pairs.bond);
             }
         }
         Ok(pairs)
@@ -249,7 +228,7 @@ impl Work<'_> {
         rows: &str,
         can_skip: bool,
     ) -> io::Result<()> {
-        let (mut why, mut rows, bond) = (why.to_owned(), rows.to_owned(), &pairs.bond);
+        let (mut why, mut rows, bond) = (literal_of(why), rows.to_owned(), &pairs.bond);
         if can_skip {
             why += &format!("||coalesce({bond},'; --skip-rows leaves the row as it is')");
         }
@@ -257,18 +236,11 @@ impl Work<'_> {
             self.skip(pairs, &format!("{rows} AND {bond} IS NULL"))?;
             rows += &format!(" AND {bond} IS NOT NULL");
         }
-        let (table, label) = (literal_of(self.table), pairs.made.shape.label(&pairs.made.values()));
-        writeln!(
-            self.out,
-            "INSERT OR IGNORE INTO quorlite_conflicts SELECT {table},{label},{why} FROM {rows};"
-        )
+        self.record(&pairs.made.shape.label(&pairs.made.values()), &why, &rows)
     }
 
     fn skip(&mut self, pairs: &Pairs<'_>, rows: &str) -> io::Result<()> {
-        writeln!(
-            self.out,
-            "UPDATE {} SET skips=1 WHERE made IN (SELECT made FROM {rows});",
-            pairs.name
-        )
+        let name = &pairs.name;
+        writeln!(self.out, "UPDATE {name} SET skips=1 WHERE made IN (SELECT made FROM {rows});")
     }
 }

@@ -16,34 +16,29 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `plan` | the entry point, and the rehearsal |
 //! | `entry` | what an entry changed, and whether the live schema still fits |
 //! | `separate` | the states around one request of a shared entry |
 //! | `later` | what the statements since an entry may have done |
 //! | `tables`, `feeds` | which definitions, indexes and sums a restore keeps |
-//! | `script` | puts the statements in order |
+//! | `script` | puts the statements in order; the entry point, and the rehearsal |
 //! | `stage` | copies rows of a state into a temporary table |
 //! | `rows` | compares those rows with the live ones, and removes or inserts them |
 //! | `merge` | merges by column the rows that were changed again |
 //! | `derived` | the columns that triggers keep |
 //! | `indexes` | keeps full-text indexes right |
 //! | `keys` | notices a row or a parent whose key may have been reused |
-//! | `orphans` | checks foreign keys |
-//! | `compiling` | finds the views and triggers that the script breaks |
-//! | `error`, `obstacle` | why nothing is changed |
+//! | `guards` | checks foreign keys; finds the views and triggers that the script breaks |
+//! | `error` | why nothing is changed |
 
-mod compiling;
 mod derived;
 mod entry;
 mod error;
 mod feeds;
+mod guards;
 mod indexes;
 mod keys;
 mod later;
 mod merge;
-mod obstacle;
-mod orphans;
-mod plan;
 mod rows;
 mod script;
 mod separate;
@@ -53,6 +48,5 @@ mod tables;
 mod tests;
 
 pub(crate) use error::MendError;
-pub(crate) use plan::Plan;
-pub(crate) use script::Choices;
+pub(crate) use script::{Choices, Plan};
 pub(crate) use separate::Shared;

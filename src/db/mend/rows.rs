@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use rusqlite::types::ValueRef;
 
 use super::script::{Script, refuse};
-use super::stage::{Shape, Stage, Taken, copy_table, same, staged};
+use super::stage::{Shape, Stage, Taken, copy_rows, copy_table, same, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::{literal_of, quote_name};
@@ -46,15 +46,12 @@ impl Work<'_> {
             shape.key.clear();
         }
         let (made, gone) = (self.stage("made", &shape)?, self.stage("gone", &shape)?);
-        made.fill(seen, Taken::Own, self.out)?;
-        gone.fill(wanted, Taken::Own, self.out)?;
+        self.fill(&made, seen, Taken::Own)?;
+        self.fill(&gone, wanted, Taken::Own)?;
         let has_values = self.has_values_outside(&shape)?;
         if shape.key.is_empty() {
-            self.count_equal(
-                &gone,
-                "other",
-                "it is back already, or equal rows have come or gone",
-            )?;
+            let why = "it is back already, or equal rows have come or gone";
+            self.count_equal(&gone, "other", why)?;
             self.remove_by_value(&made, &has_values)?;
         } else {
             self.merge(&made, &gone)?;
@@ -86,10 +83,8 @@ impl Work<'_> {
         let (now, shared) = (shape(&old.columns), new.shared_with(&old));
         let (made, gone) = (self.stage("made", &now)?, self.stage("gone", &shape(&shared))?);
         let list = [vec![new.rowid.unwrap_or("NULL").to_owned()], shared.clone()].concat();
-        let back = self.stage(
-            "back",
-            &Shape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() },
-        )?;
+        let keyless = Shape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() };
+        let back = self.stage("back", &keyless)?;
         let mut batches = [made.batch(), gone.batch(), back.batch()];
         if is_whole {
             rows::visit(&old, Some(&new), &now.columns, |values, _| {
@@ -97,14 +92,11 @@ impl Work<'_> {
             })?;
         }
         rows::visit(&new, Some(&old), &list, |values, pair| {
-            let (id, mut own) = (values[0], usize::from(by_id.is_none()));
-            let batch = match pair {
+            let id = values[0];
+            let (batch, own) = match pair {
                 Some(_) if !is_whole => return Ok(()),
-                None if old.partners.is_some() => {
-                    own = 1;
-                    &mut batches[2]
-                }
-                _ => &mut batches[1],
+                None if old.partners.is_some() => (&mut batches[2], 1),
+                _ => (&mut batches[1], usize::from(by_id.is_none())),
             };
             let mut values: Vec<ValueRef<'_>> = values;
             if let Some(pair) = pair.filter(|_| by_id.is_some()) {
@@ -180,10 +172,10 @@ impl Work<'_> {
         match self.shape(seen)? {
             Some(after) if entry.is_some() => {
                 let made = self.stage("made", &after)?;
-                made.fill(seen, Taken::All, self.out)?;
+                self.fill(&made, seen, Taken::All)?;
                 if let Some(before) = &before {
                     let gone = self.stage("gone", before)?;
-                    gone.fill(wanted, Taken::All, self.out)?;
+                    self.fill(&gone, wanted, Taken::All)?;
                     let names =
                         |it: &Shape| Vec::from_iter(it.key.iter().map(|it| it.column.clone()));
                     if !after.key.is_empty() && names(before) == names(&after) {
@@ -226,6 +218,10 @@ impl Work<'_> {
         Stage::new(format!("{}_{purpose}", self.prefix), shape.clone(), self.out)
     }
 
+    fn fill(&mut self, stage: &Stage, schema: &Schema, taken: Taken) -> Result<(), DiffError> {
+        copy_rows(schema, &stage.shape.select(taken), &stage.name, self.out)
+    }
+
     /// Tests that `l` has more than the default in a column that `shape` lacks.
     pub(super) fn has_values_outside(&self, shape: &Shape) -> rusqlite::Result<String> {
         let sql = "SELECT name, coalesce(dflt_value, 'NULL') FROM pragma_table_xinfo(?1, 'main')
@@ -247,7 +243,12 @@ impl Work<'_> {
 
     /// Records a conflict for each row of `rows`, the rest of a query.
     fn refuse(&mut self, label: &str, why: &str, rows: &str) -> io::Result<()> {
-        let (table, why) = (literal_of(self.table), literal_of(why));
+        self.record(label, &literal_of(why), rows)
+    }
+
+    /// Like [`Self::refuse`], but `why` is an expression.
+    pub(super) fn record(&mut self, label: &str, why: &str, rows: &str) -> io::Result<()> {
+        let table = literal_of(self.table);
         writeln!(
             self.out,
             "INSERT OR IGNORE INTO quorlite_conflicts SELECT {table},{label},{why} FROM {rows};"
@@ -305,11 +306,8 @@ impl Work<'_> {
     /// Lists the live rows that equal a staged one, and refuses unless `expected` is their number.
     fn count_equal(&mut self, stage: &Stage, expected: &str, why: &str) -> Result<(), DiffError> {
         let Stage { name, shape } = stage;
-        let Some(id) = shape.rowid else {
-            return Err(DiffError::Unreadable(
-                "its columns hide every name of the row id".to_owned(),
-            ));
-        };
+        let hidden = "its columns hide every name of the row id";
+        let id = shape.rowid.ok_or_else(|| DiffError::Unreadable(hidden.to_owned()))?;
         let (columns, is_same) = (staged("", shape.columns.len()).join(","), is_same(stage));
         writeln!(
             self.out,
@@ -395,12 +393,8 @@ impl Work<'_> {
         let mut rows = format!("{name} s");
         // The statements of triggers take over this verb, and must not skip anything.
         if self.script.followers.iter().any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table)) {
-            let resolves = self
-                .script
-                .live
-                .find("table", self.table)
-                .is_some_and(|it| it.has_word("conflict"));
-            verb = if resolves { "OR ABORT" } else { "" };
+            let table = self.script.live.find("table", self.table);
+            verb = if table.is_some_and(|it| it.has_word("conflict")) { "OR ABORT" } else { "" };
             rows += &format!(" WHERE NOT {}", exists(stage, "1"));
         }
         writeln!(

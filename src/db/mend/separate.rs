@@ -136,11 +136,8 @@ impl Shared {
             let Ok((statements, _)) = parsed else { continue };
             let stamp =
                 Stamp { unix_milliseconds: time, seed: crate::os::random_u64(), ..self.stamp };
-            let task = Task {
-                id: EntryId::default(),
-                stamp,
-                batch: &Batch { statements, ..Batch::default() },
-            };
+            let batch = &Batch { statements, ..Batch::default() };
+            let task = Task { id: EntryId::default(), stamp, batch };
             let applied = applier.apply(&[task]).map_err(|it| failed(&it))?;
             for (outcome, count) in applied.iter().flat_map(|it| &it.outcomes).zip(counts) {
                 if let StatementResult::Written { rows_affected, .. } = outcome.result

@@ -105,7 +105,7 @@ impl Shape {
     }
 
     /// The query whose rows fill a stage.
-    fn select(&self, taken: Taken) -> String {
+    pub(super) fn select(&self, taken: Taken) -> String {
         let (name, id, values) = (&self.name, self.id("s"), self.values("s"));
         let is_same = same(&values, &self.values("l"));
         let in_other = |found: String| match taken {
@@ -145,15 +145,6 @@ impl Stage {
         Ok(Self { name, shape })
     }
 
-    pub(super) fn fill(
-        &self,
-        schema: &Schema,
-        taken: Taken,
-        out: &mut dyn Write,
-    ) -> Result<(), DiffError> {
-        copy_rows(schema, &self.shape.select(taken), &self.name, out)
-    }
-
     pub(super) fn batch(&self) -> Batch {
         Batch::new(&self.name)
     }
@@ -171,7 +162,7 @@ pub(super) fn copy_rows(
     table: &str,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
-    copy(schema, query, Batch::new(table), out)
+    Batch::new(table).copy(schema, query, out)
 }
 
 /// Writes the statements that put all rows of a table into the empty one of the same definition.
@@ -184,26 +175,22 @@ pub(super) fn copy_table(
     let list = columns.chain(table.rowid).collect::<Vec<_>>().join(",");
     let batch =
         Batch { head: format!("INSERT OR ABORT INTO main.{name}({list})"), text: Vec::new() };
-    copy(schema, &format!("SELECT {list} FROM main.{name} NOT INDEXED"), batch, out)
-}
-
-fn copy(
-    schema: &Schema,
-    query: &str,
-    mut batch: Batch,
-    out: &mut dyn Write,
-) -> Result<(), DiffError> {
-    let mut statement = schema.connection.prepare(query)?;
-    let mut rows = statement.query([])?;
-    while let Some(row) = rows.next()? {
-        batch.push(&values(row), out)?;
-    }
-    Ok(batch.finish(out)?)
+    batch.copy(schema, &format!("SELECT {list} FROM main.{name} NOT INDEXED"), out)
 }
 
 impl Batch {
     pub(super) fn new(table: &str) -> Self {
         Self { head: format!("INSERT OR IGNORE INTO {table}"), text: Vec::new() }
+    }
+
+    /// Writes the whole result of a query.
+    fn copy(mut self, schema: &Schema, query: &str, out: &mut dyn Write) -> Result<(), DiffError> {
+        let mut statement = schema.connection.prepare(query)?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            self.push(&values(row), out)?;
+        }
+        Ok(self.finish(out)?)
     }
 
     pub(super) fn push(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
@@ -239,6 +226,11 @@ impl Batch {
 /// Tests that values have the same types and bytes. Only an index on the left ones can serve it.
 pub(super) fn same(left: &[String], right: &[String]) -> String {
     format!("({}) IS ({})", exact(left, ""), exact(right, "+"))
+}
+
+/// Tests that one of two queries has a row that the other lacks.
+pub(super) fn differ(now: &str, then: &str) -> String {
+    format!("EXISTS({now} EXCEPT {then}) OR EXISTS({then} EXCEPT {now})")
 }
 
 /// An expression that writes values as SQL.

@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::obstacle::Obstacle;
-use super::plan::Plan;
-use super::script::Choices;
+use super::error::Obstacle;
+use super::script::{Choices, Plan};
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::schema::{Element, Migration, Partners, Table};
@@ -31,8 +30,7 @@ impl Plan {
         choices: Choices,
     ) -> Result<Self, DiffError> {
         let all = Comparison::open(files, tables, purpose)?;
-        let is_known =
-            |name: &&String| [&all.old, &all.new].iter().any(|it| it.find("table", name).is_some());
+        let is_known = |name: &&String| all.sides("table", name).iter().any(Option::is_some);
         if let Some(name) = choices.trusted.iter().find(|name| !is_known(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
@@ -66,11 +64,7 @@ impl Plan {
                 if self.preview.find("table", &child.name).is_none()
                     && !found.contains(&child.name)
                     && cascades.exists([&child.name, parent])?
-                    && adds(
-                        &self
-                            .preview
-                            .count(self.preview.old.find("table", &child.name), Some(child))?,
-                    )
+                    && adds(&self.preview.count(self.preview.sides("table", &child.name))?)
                 {
                     found.push(child.name.clone());
                     parents.push(&child.name);
@@ -88,8 +82,9 @@ impl Restore<'_> {
 
     /// Why the file's values may not belong into a table that keeps its definition.
     fn find_doubt(&self, name: &str) -> Result<Option<Obstacle>, DiffError> {
-        let sides = (self.all.new.find("table", name), self.all.old.find("table", name));
-        let ((Some(then), Some(now)), Some(_)) = (sides, self.all.find("table", name)) else {
+        let ([Some(now), Some(then)], Some(_)) =
+            (self.all.sides("table", name), self.all.find("table", name))
+        else {
             return Ok(None);
         };
         let migration = Migration::read([(&self.all.new, then), (&self.all.old, now)])?;
@@ -167,11 +162,8 @@ impl Restore<'_> {
     /// Lets a table keep its definition if only missing rows come back, or if it has only gained
     /// columns.
     fn plan_table(&mut self, name: &str) -> Result<(), DiffError> {
-        let (Some(old), Some(new)) =
-            (self.all.old.find("table", name), self.all.new.find("table", name))
-        else {
-            return Ok(());
-        };
+        let (old, new) = (self.all.old.find("table", name), self.all.new.find("table", name));
+        let (Some(old), Some(new)) = (old, new) else { return Ok(()) };
         let (table, is_whole) = (name.to_owned(), self.all.purpose != Purpose::Missing);
         if old.rows() == Rows::Own && new.rows() == Rows::Own {
             let (live, file) = (Table::read(&self.all.old, old)?, Table::read(&self.all.new, new)?);
@@ -211,10 +203,7 @@ impl Restore<'_> {
     /// the changed ones above the last unchanged row.
     fn find_reused_key(&self, name: &str) -> Result<Option<String>, DiffError> {
         let new = self.all.new.find("table", name);
-        let (Some(live), Some(file)) = self.all.read_pair(self.all.old.find("table", name), new)?
-        else {
-            return Ok(None);
-        };
+        let (Some(live), Some(file)) = self.all.pair(name)? else { return Ok(None) };
         let counts_on = new.is_some_and(|new| new.has_word("autoincrement"))
             && self.all.old.counter(name)? >= self.all.new.counter(name)?;
         if !file.is_numbered || counts_on || self.choices.trusts(name) {

@@ -26,6 +26,5 @@ pub(super) fn set(clock: Option<&Clock>) {
 
 /// The time for a query on this thread, in Unix milliseconds.
 pub(in crate::db) fn now() -> i64 {
-    let of_machine = || i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    CURRENT.with_borrow(|clock| clock.as_ref().map_or_else(of_machine, |clock| clock()))
+    CURRENT.with_borrow(|clock| clock.as_ref().map_or_else(os::unix_milliseconds, |clock| clock()))
 }

@@ -98,6 +98,7 @@ struct Shared {
     clock: OnceLock<Clock>,
 }
 
+#[derive(Default)]
 struct Pool {
     path: PathBuf,
     /// Set if the file is a node's database, which lacks the pages of its cache.
@@ -113,18 +114,8 @@ struct Pool {
 impl Readers {
     /// Creates a pool that opens up to `connections_max` connections on demand. 0 means no limit.
     pub fn new(path: &Path, connections_max: usize) -> Self {
-        let (idle, watches) = (Vec::new(), Vec::new());
-        let pool = Pool {
-            path: path.to_owned(),
-            cache: None,
-            generation: 0,
-            replaced_at: None,
-            idle,
-            lent: 0,
-            watches,
-        };
         let shared = Arc::new(Shared {
-            pool: Mutex::new(pool),
+            pool: Mutex::new(Pool { path: path.to_owned(), ..Pool::default() }),
             returned: Condvar::new(),
             connections_max,
             stopped: Arc::new(AtomicBool::new(false)),
@@ -142,7 +133,7 @@ impl Readers {
 
     /// Borrows a connection for a set of queries. `gone` is polled to detect a disconnect.
     pub fn begin(&self, gone: &Gone) -> Result<Reading, ReadError> {
-        Ok(Reading::new(self.lend(0)?, gone))
+        Ok(Reading { lent: self.lend(0)?, gone: Arc::clone(gone) })
     }
 
     /// Runs internal queries in order and returns their outcomes in memory.
@@ -152,7 +143,10 @@ impl Readers {
         options: &QueryOptions,
         gone: &Gone,
     ) -> Result<Vec<Outcome>, ReadError> {
-        Reading::new(self.lend(OWN_MAX)?, gone).collect(statements, options)
+        let lent = self.lend(OWN_MAX)?;
+        let reader = lent.reader();
+        let outcome = |statement| reader.outcome(options, |run| run.text(statement));
+        reader.set(gone, options, || statements.iter().map(outcome).collect())
     }
 
     /// Whether SQLite considers the text read-only. Returns false if it does not compile, because
@@ -160,7 +154,7 @@ impl Readers {
     pub fn is_read_only(&self, statement: &Statement) -> Result<bool, ReadError> {
         let lent = self.lend(0)?;
         let reader = lent.reader();
-        reader.guard.take_passed_over();
+        reader.guard.passed_over.take();
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
             let reads = if compile::is_kept(piece) {
                 reader.guard.take_concern();
@@ -174,7 +168,7 @@ impl Readers {
                 compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
             };
             reader.guard.take_refusal();
-            if !reads || reader.guard.take_passed_over() {
+            if !reads || reader.guard.passed_over.take() {
                 return Ok(false);
             }
         }
@@ -273,14 +267,6 @@ impl Readers {
         lock(&self.shared.pool).cache.as_ref().map(Cache::version)
     }
 
-    /// Opens a plain connection that sees what reads see.
-    #[cfg(test)]
-    pub(crate) fn connect(&self) -> rusqlite::Connection {
-        let (pool, flags) = (lock(&self.shared.pool), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY);
-        let cache = pool.cache.as_ref().expect("it is a node's database");
-        crate::db::cache::open_connection(cache, &pool.path, flags).expect("it opens")
-    }
-
     /// Returns the error of the first statement in `sql` that does not compile, if any.
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
         let lent = self.lend(0)?;
@@ -317,9 +303,7 @@ impl Readers {
             pool.watches.push(Arc::downgrade(&reader.watch));
             lent.reader = Some(reader);
         }
-        if let Some(reader) = &mut lent.reader {
-            reader.follow(&shared.foreign_keys)?;
-        }
+        lent.reader_mut().follow(shared.foreign_keys.load(Ordering::Relaxed))?;
         Ok(lent)
     }
 }
@@ -347,12 +331,7 @@ impl Shared {
         }
     }
 
-    fn open(
-        &self,
-        path: &Path,
-        cache: Option<&Cache>,
-        generation: u64,
-    ) -> Result<Reader, ReadError> {
+    fn open(&self, path: &Path, cache: Option<&Cache>, generation: u64) -> Result<Reader, Fault> {
         let opened = connection::open_reader(path, cache).and_then(|(mut connection, guard)| {
             let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
             let watched = Arc::clone(&watch);
@@ -360,30 +339,28 @@ impl Shared {
             let (counters, foreign_keys) = (Counters::install(&connection)?, false);
             Ok(Reader { connection, guard, watch, counters, generation, foreign_keys, bytes: 0 })
         });
-        let fault = |error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of);
-        opened.map_err(|error| ReadError::Fault(fault(error)))
+        opened
+            .map_err(|error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of))
     }
 
     fn take_back(&self, reader: Option<Reader>, is_counted: bool) {
-        let reader = reader.filter(Reader::tidy);
+        let mut reader = reader.filter(Reader::tidy);
         let mut pool = lock(&self.pool);
         pool.lent -= usize::from(is_counted);
-        let mut surplus = None;
-        if let Some(reader) = reader {
+        let is_kept = |reader: &mut Reader| {
             let bytes = pool.idle.iter().fold(reader.bytes, |sum, idle| sum + idle.bytes);
             let has_room = pool.idle.len() < IDLE_MAX && bytes <= memory::shares().idle_readers;
-            if reader.generation == pool.generation && has_room {
-                memory::refund(usize::try_from(reader.bytes).unwrap_or(0));
-                pool.idle.push(reader);
-            } else {
-                surplus = Some(reader);
-            }
+            reader.generation == pool.generation && has_room
+        };
+        if let Some(reader) = reader.take_if(is_kept) {
+            memory::refund(usize::try_from(reader.bytes).unwrap_or(0));
+            pool.idle.push(reader);
         }
         drop(pool);
         if self.connections_max != 0 {
             self.returned.notify_one();
         }
-        drop(surplus); // Closing takes long, so not under the lock.
+        drop(reader); // Closing takes long, so not under the lock.
     }
 }
 
@@ -448,5 +425,20 @@ impl Drop for Lent {
     fn drop(&mut self) {
         self.measure();
         self.shared.take_back(self.reader.take(), self.is_counted);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Readers {
+        /// Opens a plain connection that sees what reads see.
+        pub(crate) fn connect(&self) -> rusqlite::Connection {
+            let (pool, flags) =
+                (lock(&self.shared.pool), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY);
+            let cache = pool.cache.as_ref().expect("it is a node's database");
+            crate::db::cache::open_connection(cache, &pool.path, flags).expect("it opens")
+        }
     }
 }

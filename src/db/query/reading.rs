@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rusqlite::config::DbConfig;
@@ -47,15 +46,11 @@ pub(super) struct Reader {
 
 /// A connection borrowed for one set of queries.
 pub struct Reading {
-    lent: Lent,
-    gone: Gone,
+    pub(super) lent: Lent,
+    pub(super) gone: Gone,
 }
 
 impl Reading {
-    pub(super) fn new(lent: Lent, gone: &Gone) -> Self {
-        Self { lent, gone: Arc::clone(gone) }
-    }
-
     /// Runs queries in order and streams results to `receiver`. An error may leave partial output.
     pub fn run(
         self,
@@ -66,7 +61,6 @@ impl Reading {
         let reader = self.lent.reader();
         reader.set(&self.gone, options, || {
             for statement in statements {
-                let started = Instant::now();
                 let mut paced = Paced {
                     receiver,
                     watch: &reader.watch,
@@ -74,41 +68,20 @@ impl Reading {
                     bytes: 0,
                     bytes_max: options.result_bytes_max,
                 };
-                let result = reader.result(options, |run| run.text_into(statement, &mut paced))?;
-                let seconds = Some(started.elapsed().as_secs_f64());
-                if receiver.end(Outcome { result, seconds }) && !hand_on(receiver, &reader.watch) {
-                    return Err(reader.ended());
+                let outcome =
+                    reader.outcome(options, |run| run.text_into(statement, &mut paced))?;
+                if receiver.end(outcome) && !hand_on(receiver, &reader.watch) {
+                    return Err(reader.watch.interrupted().err().unwrap_or(ReadError::Gone));
                 }
             }
             Ok(())
         })
     }
-
-    /// Like `run`, but returns all outcomes in memory.
-    pub(super) fn collect(
-        self,
-        statements: &[Statement],
-        options: &QueryOptions,
-    ) -> Result<Vec<Outcome>, ReadError> {
-        let reader = self.lent.reader();
-        let mut outcomes = Vec::with_capacity(statements.len());
-        reader.set(&self.gone, options, || {
-            for statement in statements {
-                let started = Instant::now();
-                let result = reader.result(options, |run| run.text(statement))?;
-                let seconds = Some(started.elapsed().as_secs_f64());
-                outcomes.push(Outcome { result, seconds });
-            }
-            Ok(())
-        })?;
-        Ok(outcomes)
-    }
 }
 
 impl Reader {
     /// Applies the replicated `foreign_keys` setting to this connection.
-    pub(super) fn follow(&mut self, foreign_keys: &AtomicBool) -> Result<(), Fault> {
-        let foreign_keys = foreign_keys.load(Ordering::Relaxed);
+    pub(super) fn follow(&mut self, foreign_keys: bool) -> Result<(), Fault> {
         if self.foreign_keys != foreign_keys {
             let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
             let set = self.connection.set_db_config(config, foreign_keys);
@@ -119,12 +92,12 @@ impl Reader {
     }
 
     /// Wraps `run` in the setup and cleanup for a set of queries.
-    fn set(
+    pub(super) fn set<T>(
         &self,
         gone: &Gone,
         options: &QueryOptions,
-        run: impl FnOnce() -> Result<(), ReadError>,
-    ) -> Result<(), ReadError> {
+        run: impl FnOnce() -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
         let started = Instant::now();
         self.watch.start(gone);
         if options.transaction {
@@ -134,11 +107,10 @@ impl Reader {
         if memory::shares().is_small() && started.elapsed() > DEEP_QUERY {
             os::shed_stack();
         }
-        ran?;
-        if started.elapsed() > LONG_QUERY {
+        if ran.is_ok() && started.elapsed() > LONG_QUERY {
             self.connection.release_memory().map_err(|error| Fault::of(&error))?;
         }
-        Ok(())
+        ran
     }
 
     pub(super) fn run<'r>(&'r self, counts: &'r Cell<Counts>) -> Run<'r> {
@@ -160,29 +132,24 @@ impl Reader {
     }
 
     /// Runs one SQL text, separating statement errors from errors that abort the set.
-    fn result<R>(
+    pub(super) fn outcome<R>(
         &self,
         options: &QueryOptions,
         text: impl FnOnce(&Run<'_>) -> Result<StatementResult<R>, Stop>,
-    ) -> Result<StatementResult<R>, ReadError> {
-        let counts = Cell::default();
+    ) -> Result<Outcome<R>, ReadError> {
+        let (started, counts) = (Instant::now(), Cell::default());
         let run = Run {
             qualify_columns: options.qualify_columns,
             before_each: &|| self.watch.limit(options.timeout),
             ..self.run(&counts)
         };
-        match text(&run) {
-            Ok(result) => Ok(result),
-            Err(Stop::Failed(message)) => Ok(StatementResult::Failed(message)),
-            Err(Stop::Interrupted) => self.watch.interrupted().map(StatementResult::Failed),
-            Err(Stop::Fault(fault)) => Err(ReadError::Fault(fault)),
-            Err(Stop::Lost) => unreachable!("a read has no transaction to lose"),
-        }
-    }
-
-    /// Returns the reason why sending failed.
-    fn ended(&self) -> ReadError {
-        self.watch.interrupted().err().unwrap_or(ReadError::Gone)
+        let result = match text(&run) {
+            Ok(result) => result,
+            Err(Stop::Failed(message)) => StatementResult::Failed(message),
+            Err(Stop::Interrupted) => StatementResult::Failed(self.watch.interrupted()?),
+            Err(stop) => return Err(stop.into_fault().into()),
+        };
+        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
     }
 
     /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and
@@ -197,7 +164,7 @@ impl Reader {
         self.watch.rest();
         raw::set_last_insert_rowid(&self.connection, 0);
         // A refusal may have left the schema half read.
-        !self.guard.has_session_state()
+        !self.guard.session_state.get()
             && memory::shortage().is_none()
             && (self.connection.is_autocommit() || self.own("ROLLBACK").is_ok())
     }
@@ -236,7 +203,7 @@ impl Sink for Paced<'_> {
             }
         }
         let (receiver, watch) = (&mut *self.receiver, self.watch);
-        let is_taken = if row.payload_bytes() > ROW_BYTES_BUFFERED {
+        let is_taken = if row.payload_bytes > ROW_BYTES_BUFFERED {
             watch.while_sending(|| receiver.large_row(row, &|| watch.is_wanted()))
         } else {
             !receiver.row(row) || hand_on(receiver, watch)

@@ -2,7 +2,6 @@
 //! keeps its snapshot.
 
 use std::cell::Cell;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::readers::{Gone, Lent, ReadError, Readers};
@@ -33,12 +32,12 @@ impl Readers {
         let view = View { lent: self.lend(0)? };
         let reader = view.lent.reader();
         reader.watch.start(gone);
-        reader.guard.control(true);
+        reader.guard.controls.set(true);
         let counts = Cell::default();
         let run = Run { keep_compiled: false, ..reader.run(&counts) };
         let again = |sql: &String| run.text(&Statement::plain(sql)).map(drop);
         let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(again));
-        reader.guard.control(false);
+        reader.guard.controls.set(false);
         opened.map_err(|stop| ReadError::Fault(stop.into_fault()))?;
         Ok(view)
     }
@@ -56,7 +55,7 @@ impl View {
         let (class, is_pragma) = (step.class(), Class::of(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
-            self.lent.reader_mut().follow(&AtomicBool::new(context.foreign_keys))?;
+            self.lent.reader_mut().follow(context.foreign_keys)?;
         }
         let (reader, counts) = (self.lent.reader(), Cell::default());
         let run = Run {
@@ -66,13 +65,13 @@ impl View {
             before_each: &|| reader.watch.limit(time_max),
             ..reader.run(&counts)
         };
-        reader.guard.control(class.is_control() || step.kind == Kind::Describe);
-        reader.guard.take_ignored();
+        reader.guard.controls.set(class.is_control() || step.kind == Kind::Describe);
+        reader.guard.ignored.take();
         let done = run.perform(step, context, &reader.counters, results);
-        reader.guard.control(false);
+        reader.guard.controls.set(false);
         let is_write = match &done {
-            Ok(Done::Failed(failure)) => failure.message == Refusal::WriteInQuery.sentence(),
-            _ => reader.guard.take_ignored(),
+            Ok(Done::Failed(failure)) => failure.message == Refusal::WriteInQuery.to_string(),
+            _ => reader.guard.ignored.take(),
         };
         match done {
             Ok(_) if is_write && step.kind == Kind::Describe => {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::readers::{Gone, ReadError};
-use crate::db::run::fault::{Fault, FaultKind};
+use crate::db::run::fault::Fault;
 use crate::memory;
 use crate::os::{self, lock};
 
@@ -146,7 +146,7 @@ impl Watch {
             CLIENT_GONE => Err(ReadError::Gone),
             _ if self.expelled.load(Ordering::Relaxed) => Err(ReadError::Expelled),
             _ if self.stopped.load(Ordering::Relaxed) => Err(ReadError::Stopped),
-            _ => Err(Fault::new(FaultKind::Stopped, "interrupted".to_owned()).into()),
+            _ => Err(Fault::stopped("interrupted").into()),
         }
     }
 

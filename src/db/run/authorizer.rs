@@ -5,10 +5,11 @@
 //! module must never inspect SQL text. Parsing is left to SQLite.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
+use rusqlite::hooks::Authorization::{self, Allow, Deny, Ignore};
+use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
 use rusqlite::{Connection, Result};
 
 use super::kept::Keeping;
@@ -62,42 +63,66 @@ pub(in crate::db) enum Concern {
     Layout,
 }
 
-/// The verdict on an action that is not refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Permit {
-    Allow,
-    /// SQLite ignores the action.
-    Ignore,
+/// A switch that a connection's thread shares with its callbacks.
+#[derive(Default)]
+pub(in crate::db) struct Flag(AtomicBool);
+
+impl Flag {
+    pub(in crate::db) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::db) fn set(&self, is_on: bool) {
+        self.0.store(is_on, Ordering::Relaxed);
+    }
+
+    fn set_if(&self, is_on: bool) {
+        self.0.fetch_or(is_on, Ordering::Relaxed);
+    }
+
+    /// Whether it was on. It is off afterwards.
+    pub(in crate::db) fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
 }
 
 /// The mutable state shared with the authorizer callback.
 #[derive(Default)]
 pub(in crate::db) struct Guard {
-    trusted: AtomicBool,
+    /// Whether everything is allowed, for the server's own statements.
+    pub(in crate::db) trusted: Flag,
     dialect: Dialect,
-    grouped: AtomicBool,
-    running: AtomicBool,
-    has_run: AtomicBool,
+    /// Whether the request uses `transaction`, which only the server may end.
+    pub(in crate::db) grouped: Flag,
+    running: Flag,
+    /// Whether a statement has got past compiling and binding.
+    pub(super) has_run: Flag,
     schema: Mutex<Schema>,
     /// Whether the request may have changed the schema.
-    reshaped: AtomicBool,
-    analyzed: AtomicBool,
-    unparsed: AtomicBool,
+    /// A rollback can change it back at any time, so this holds until the request ends.
+    pub(in crate::db) reshaped: Flag,
+    /// Whether the query planner's statistics may have changed.
+    pub(in crate::db) analyzed: Flag,
+    pub(super) unparsed: Flag,
     /// Whether the names in the schema were found exact. They stay so, because SQLite writes the rest.
-    has_exact_names: AtomicBool,
+    has_exact_names: Flag,
     concern: Mutex<Option<Concern>>,
     /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
     layout: Mutex<BTreeMap<&'static str, String>>,
-    session_state: AtomicBool,
-    deferred: AtomicBool,
-    passed_over: AtomicBool,
+    /// Whether the connection has a temporary object or setting that must not outlive the request.
+    /// It is then replaced when the request ends.
+    pub(in crate::db) session_state: Flag,
+    /// Whether foreign keys may have been deferred.
+    pub(in crate::db) deferred: Flag,
+    /// Whether a query has set a pragma that can affect a write.
+    pub(in crate::db) passed_over: Flag,
     /// Whether a query has set a pragma that only a write can set.
-    ignored: AtomicBool,
+    pub(in crate::db) ignored: Flag,
     /// Whether a read connection may begin and end transactions.
-    controls: AtomicBool,
+    pub(in crate::db) controls: Flag,
     /// The pragmas that a session keeps, as they were set since the last call of `take_pragmas`.
     pragmas: Mutex<Vec<(String, String)>>,
-    refusal: AtomicU8,
+    refusal: Mutex<Option<Refusal>>,
     /// The extended result code of the last error.
     code: AtomicI32,
 }
@@ -112,14 +137,8 @@ impl Guard {
         let guard = Arc::new(Self { dialect, ..Self::default() });
         let asked = Arc::clone(&guard);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
-            match asked.judge(access, &context) {
-                Ok(Permit::Allow) => Authorization::Allow,
-                Ok(Permit::Ignore) => Authorization::Ignore,
-                Err(refusal) => {
-                    asked.refusal.store(refusal as u8, Ordering::Relaxed);
-                    Authorization::Deny
-                }
-            }
+            let judged = asked.judge(access, &context);
+            judged.inspect_err(|refusal| *lock(&asked.refusal) = Some(*refusal)).unwrap_or(Deny)
         }))?;
         Ok(guard)
     }
@@ -129,31 +148,12 @@ impl Guard {
         self.dialect == Dialect::Legacy
     }
 
-    /// Sets whether everything is allowed, for the server's own statements.
-    pub(in crate::db) fn trust(&self, trusted: bool) {
-        self.trusted.store(trusted, Ordering::Relaxed);
-    }
-
     /// Runs the server's own statements.
     pub(in crate::db) fn trusting<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.trust(true);
+        self.trusted.set(true);
         let result = work();
-        self.trust(false);
+        self.trusted.set(false);
         result
-    }
-
-    /// Sets whether the request uses `transaction`, which only the server may end.
-    pub(in crate::db) fn group(&self, grouped: bool) {
-        self.grouped.store(grouped, Ordering::Relaxed);
-    }
-
-    pub(super) fn is_grouped(&self) -> bool {
-        self.grouped.load(Ordering::Relaxed)
-    }
-
-    /// Sets whether a session's read connection may begin and end transactions.
-    pub(in crate::db) fn control(&self, controls: bool) {
-        self.controls.store(controls, Ordering::Relaxed);
     }
 
     pub(super) fn note_code(&self, code: i32) {
@@ -164,10 +164,6 @@ impl Guard {
         self.code.swap(0, Ordering::Relaxed)
     }
 
-    pub(in crate::db) fn take_ignored(&self) -> bool {
-        self.ignored.swap(false, Ordering::Relaxed)
-    }
-
     pub(in crate::db) fn take_pragmas(&self) -> Vec<(String, String)> {
         std::mem::take(&mut lock(&self.pragmas))
     }
@@ -175,19 +171,13 @@ impl Guard {
     /// Sets whether a statement is running rather than compiling. This tells VACUUM's internal
     /// ATTACH, authorized at run time, from a user's, authorized at compile time.
     pub(super) fn run(&self, running: bool) {
-        self.running.store(running, Ordering::Relaxed);
-        self.has_run.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether a statement has got past compiling and binding since the last call.
-    pub(super) fn take_has_run(&self) -> bool {
-        self.has_run.swap(false, Ordering::Relaxed)
+        self.running.set(running);
+        self.has_run.set(true);
     }
 
     /// Returns and clears the reason for the last refusal.
     pub(in crate::db) fn take_refusal(&self) -> Option<Refusal> {
-        let code = self.refusal.swap(0, Ordering::Relaxed);
-        Refusal::ALL.into_iter().find(|&refusal| refusal as u8 == code)
+        lock(&self.refusal).take()
     }
 
     /// Reads the schema if it has changed. Cached statements were judged by the old one.
@@ -210,11 +200,11 @@ impl Guard {
 
     /// Describes a row of the schema that DROP or ALTER would miss, if there is one.
     pub(super) fn inexact_name(&self, connection: &Connection) -> Option<String> {
-        if self.is_legacy() || self.has_exact_names.load(Ordering::Relaxed) {
+        if self.is_legacy() || self.has_exact_names.get() {
             return None;
         }
         let checked = self.trusting(|| check::schema::check(connection));
-        self.has_exact_names.store(matches!(checked, Ok(None)), Ordering::Relaxed);
+        self.has_exact_names.set(matches!(checked, Ok(None)));
         checked.unwrap_or_default()
     }
 
@@ -226,24 +216,9 @@ impl Guard {
         lock(&self.schema).has_deferred_keys
     }
 
-    /// Whether the schema may have changed. A rollback can change it back at any time, so this holds
-    /// until the request ends.
-    pub(in crate::db) fn is_reshaped(&self) -> bool {
-        self.reshaped.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::db) fn take_reshaped(&self) -> bool {
-        self.reshaped.swap(false, Ordering::Relaxed)
-    }
-
-    /// Whether the query planner's statistics may have changed since the last call.
-    pub(in crate::db) fn take_analyzed(&self) -> bool {
-        self.analyzed.swap(false, Ordering::Relaxed)
-    }
-
     /// Whether the request has done something that must be undone or finished when it ends.
     pub(in crate::db) fn needs_cleanup(&self) -> bool {
-        self.has_session_state() || self.is_reshaped() || self.analyzed.load(Ordering::Relaxed)
+        self.session_state.get() || self.reshaped.get() || self.analyzed.get()
     }
 
     /// Returns what was noticed since the last call.
@@ -263,32 +238,8 @@ impl Guard {
 
     /// Records that SQLite could not parse a schema element that a statement had just written.
     pub(super) fn note_unparsed(&self) {
-        self.unparsed.store(true, Ordering::Relaxed);
-        self.note_session_state();
-    }
-
-    pub(super) fn has_unparsed(&self) -> bool {
-        self.unparsed.load(Ordering::Relaxed)
-    }
-
-    /// Whether the connection has a temporary object or setting that must not outlive the request.
-    pub(in crate::db) fn has_session_state(&self) -> bool {
-        self.session_state.load(Ordering::Relaxed)
-    }
-
-    /// Records that the connection must be replaced when the request ends.
-    pub(in crate::db) fn note_session_state(&self) {
-        self.session_state.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether foreign keys may have been deferred since the last call.
-    pub(in crate::db) fn take_deferred(&self) -> bool {
-        self.deferred.swap(false, Ordering::Relaxed)
-    }
-
-    /// Whether, since the last call, a query has set a pragma that can affect a write.
-    pub(in crate::db) fn take_passed_over(&self) -> bool {
-        self.passed_over.swap(false, Ordering::Relaxed)
+        self.unparsed.set(true);
+        self.session_state.set(true);
     }
 
     fn allow_temporary(&self, access: Access) -> Result<(), Refusal> {
@@ -298,24 +249,24 @@ impl Guard {
         if self.is_legacy() {
             return Err(Refusal::NotUpgraded);
         }
-        self.note_session_state();
+        self.session_state.set(true);
         Ok(())
     }
 
-    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Permit, Refusal> {
+    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Authorization, Refusal> {
         match context.action {
-            _ if self.trusted.load(Ordering::Relaxed) => Ok(Permit::Allow),
+            _ if self.trusted.get() => Ok(Allow),
             _ if self.is_legacy() && rules::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 let permit = self.judge_pragma(access, context, pragma_name, pragma_value)?;
-                if let Some(value) = pragma_value.filter(|_| permit == Permit::Allow) {
+                if let Some(value) = pragma_value.filter(|_| permit == Allow) {
                     self.note_pragma(pragma_name, value);
                 }
                 Ok(permit)
             }
             _ => {
                 self.notice(context)?;
-                self.judge_other(access, context).map(|()| Permit::Allow)
+                self.judge_other(access, context).map(|()| Allow)
             }
         }
     }
@@ -337,7 +288,7 @@ impl Guard {
                 | A::Insert { table_name: "sqlite_master" }
                 | A::Delete { table_name: "sqlite_master" }
         );
-        self.reshaped.fetch_or(reshapes, Ordering::Relaxed);
+        self.reshaped.set_if(reshapes);
         let changed = match context.action {
             A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. }
                 if context.database_name == Some("main") =>
@@ -356,7 +307,7 @@ impl Guard {
             _ => return Ok(()),
         };
         if changed.starts_with("sqlite_stat") {
-            self.analyzed.store(true, Ordering::Relaxed);
+            self.analyzed.set(true);
         } else if lock(&self.schema).has_shadow(changed) {
             // A trigger can be compiled while a statement runs, when a concern comes too late.
             if context.accessor.is_some() && !self.is_legacy() {
@@ -376,7 +327,7 @@ impl Guard {
             return self.allow_temporary(access);
         }
         match context.action {
-            A::Attach { filename: "" } if self.running.load(Ordering::Relaxed) => Ok(()),
+            A::Attach { filename: "" } if self.running.get() => Ok(()),
             A::Attach { .. } | A::Detach { .. } => Err(Refusal::Attach),
             A::CreateTempIndex { .. }
             | A::CreateTempTable { .. }
@@ -395,13 +346,12 @@ impl Guard {
             {
                 Err(Refusal::WriteInQuery)
             }
-            A::Transaction { .. } | A::Savepoint { .. }
-                if self.controls.load(Ordering::Relaxed) =>
-            {
-                Ok(())
+            A::Transaction { .. } | A::Savepoint { .. } if self.controls.get() => Ok(()),
+            A::Transaction { .. } | A::Savepoint { .. } if access == Access::Read => {
+                Err(Refusal::WriteInQuery)
             }
-            A::Transaction { operation } => self.judge_transaction(access, operation),
-            A::Savepoint { .. } if access == Access::Read => Err(Refusal::WriteInQuery),
+            A::Transaction { operation: TransactionOperation::Begin } => Ok(()),
+            A::Transaction { .. } if self.grouped.get() => Err(Refusal::TransactionControl),
             A::Insert { table_name }
             | A::Delete { table_name }
             | A::Update { table_name, .. }
@@ -425,10 +375,10 @@ impl Guard {
         context: &AuthContext<'_>,
         name: &str,
         value: Option<&str>,
-    ) -> Result<Permit, Refusal> {
+    ) -> Result<Authorization, Refusal> {
         // SQLite ignores a pragma that it does not know.
-        let Some((name, used)) = pragmas::find(name) else { return Ok(Permit::Ignore) };
-        self.deferred.fetch_or(name == "defer_foreign_keys", Ordering::Relaxed);
+        let Some((name, used)) = pragmas::find(name) else { return Ok(Ignore) };
+        self.deferred.set_if(name == "defer_foreign_keys");
         if CHECKS.contains(&name) {
             lock(&self.concern).get_or_insert(Concern::Check);
         }
@@ -436,16 +386,16 @@ impl Guard {
             (Use::Never, ..) => Err(Refusal::Pragma),
             (Use::Act, Access::Read, _) => Err(Refusal::WriteInQuery),
             (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, Access::Write, _) => {
-                Ok(Permit::Allow)
+                Ok(Allow)
             }
-            (Use::PassOver, ..) => Ok(Permit::Ignore),
+            (Use::PassOver, ..) => Ok(Ignore),
             (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
-                Ok(Permit::Ignore)
+                Ok(Ignore)
             }
             (Use::Keep | Use::Layout, Access::Read, _) => {
-                self.passed_over.store(true, Ordering::Relaxed);
-                self.ignored.store(true, Ordering::Relaxed);
-                Ok(Permit::Ignore)
+                self.passed_over.set(true);
+                self.ignored.set(true);
+                Ok(Ignore)
             }
             (_, Access::Write, Some(value))
                 if name == "case_sensitive_like"
@@ -455,37 +405,22 @@ impl Guard {
                 Err(Refusal::LikeInIndex)
             }
             (Use::Lend | Use::Steer, ..) => {
-                self.passed_over.store(true, Ordering::Relaxed);
-                self.note_session_state();
-                Ok(Permit::Allow)
+                self.passed_over.set(true);
+                self.session_state.set(true);
+                Ok(Allow)
             }
             (Use::Layout, Access::Write, Some(value)) => {
                 if context.database_name.is_none_or(|name| name.eq_ignore_ascii_case("main")) {
                     lock(&self.layout).insert(name, value.to_owned());
                     *lock(&self.concern) = Some(Concern::Layout);
-                    self.reshaped.store(true, Ordering::Relaxed);
+                    self.reshaped.set(true);
                 }
-                self.note_session_state();
-                Ok(Permit::Allow)
+                self.session_state.set(true);
+                Ok(Allow)
             }
             (_, Access::Read, _) => Err(Refusal::WriteInQuery),
             _ if name == "writable_schema" => Err(Refusal::WritableSchema),
             (Use::Show | Use::Server | Use::Recovery, ..) => Err(Refusal::Pragma),
-        }
-    }
-
-    fn judge_transaction(
-        &self,
-        access: Access,
-        operation: TransactionOperation,
-    ) -> Result<(), Refusal> {
-        let begins = operation == TransactionOperation::Begin;
-        match access {
-            Access::Read => Err(Refusal::WriteInQuery),
-            Access::Write if !begins && self.grouped.load(Ordering::Relaxed) => {
-                Err(Refusal::TransactionControl)
-            }
-            Access::Write => Ok(()),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Binds a request's values to the parameters of its statements.
 
-use rusqlite::Error;
-use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Error, Statement};
 
 use crate::command::{Parameters, Value};
 
@@ -23,12 +23,6 @@ pub(super) enum Unbound {
     Refused(Error),
 }
 
-impl From<Error> for Unbound {
-    fn from(error: Error) -> Self {
-        Self::Refused(error)
-    }
-}
-
 impl<'a> Values<'a> {
     pub(super) fn of(parameters: &'a Parameters) -> Self {
         Self { parameters, taken: 0 }
@@ -36,10 +30,7 @@ impl<'a> Values<'a> {
 
     /// Binds as libSQL does: each parameter needs a value, and each value a parameter. A name may
     /// have its prefix.
-    pub(super) fn bind_exactly(
-        &self,
-        compiled: &mut rusqlite::Statement<'_>,
-    ) -> Result<(), Unbound> {
+    pub(super) fn bind_exactly(&self, compiled: &mut Statement<'_>) -> Result<(), Unbound> {
         let wanted = compiled.parameter_count();
         let given = match self.parameters {
             Parameters::Positional(values) => values.len(),
@@ -64,7 +55,7 @@ impl<'a> Values<'a> {
                 return Err(Unbound::Mismatch(format!("the parameter {name} has no value")));
             };
             is_used[place] = true;
-            compiled.raw_bind_parameter(position, Bound(value))?;
+            bind_one(compiled, position, value)?;
         }
         if is_used.contains(&false) {
             let message = format!("{given} values were given, and not all have a parameter");
@@ -74,7 +65,7 @@ impl<'a> Values<'a> {
     }
 
     /// Binds as rqlite does.
-    pub(super) fn bind(&mut self, compiled: &mut rusqlite::Statement<'_>) -> Result<(), Unbound> {
+    pub(super) fn bind(&mut self, compiled: &mut Statement<'_>) -> Result<(), Unbound> {
         let wanted = compiled.parameter_count();
         match self.parameters {
             Parameters::Positional(values) => {
@@ -85,7 +76,7 @@ impl<'a> Values<'a> {
                 let values = &values[self.taken..self.taken + wanted];
                 self.taken += wanted;
                 for (position, value) in values.iter().enumerate() {
-                    compiled.raw_bind_parameter(position + 1, Bound(value))?;
+                    bind_one(compiled, position + 1, value)?;
                 }
             }
             Parameters::Named(names) => self.bind_by_name(compiled, names, &[])?,
@@ -95,19 +86,10 @@ impl<'a> Values<'a> {
     }
 
     /// Frees SQLite's copies of large values in a statement that is kept.
-    pub(super) fn release(&self, compiled: &mut rusqlite::Statement<'_>) {
-        let (names, values): (&[_], &[_]) = match self.parameters {
-            Parameters::Positional(values) => (&[], values),
-            Parameters::Named(names) => (names, &[]),
-            Parameters::Mixed { names, values } => (names, values),
-        };
-        let bytes = |value: &Value| match value {
-            Value::Text(text) => text.len(),
-            Value::Blob(bytes) => bytes.len(),
-            Value::Null | Value::Integer(_) | Value::Real(_) => 0,
-        };
+    pub(super) fn release(&self, compiled: &mut Statement<'_>) {
+        let (names, values) = self.parameters.parts();
         let all = names.iter().map(|(_, value)| value).chain(values);
-        if all.map(bytes).sum::<usize>() > KEPT_BYTES_MAX {
+        if all.map(Value::payload_bytes).sum::<usize>() > KEPT_BYTES_MAX {
             compiled.clear_bindings();
         }
     }
@@ -115,7 +97,7 @@ impl<'a> Values<'a> {
     /// Binds named values, and fills the remaining parameters with positional values in order.
     fn bind_by_name(
         &mut self,
-        compiled: &mut rusqlite::Statement<'_>,
+        compiled: &mut Statement<'_>,
         names: &[(String, Value)],
         values: &[Value],
     ) -> Result<(), Unbound> {
@@ -131,12 +113,8 @@ impl<'a> Values<'a> {
                 self.taken += 1;
                 Some(next)
             });
-            if let Some(value) = value {
-                compiled.raw_bind_parameter(position, Bound(value))?;
-                found += 1;
-            } else {
-                compiled.raw_bind_parameter(position, Bound(&Value::Null))?;
-            }
+            bind_one(compiled, position, value.unwrap_or(&Value::Null))?;
+            found += usize::from(value.is_some());
         }
         // If enough values were given, unmatched parameters stay NULL.
         if found < wanted && given < wanted {
@@ -146,15 +124,34 @@ impl<'a> Values<'a> {
     }
 }
 
+impl Parameters {
+    /// The values with names, and those without.
+    pub(super) fn parts(&self) -> (&[(String, Value)], &[Value]) {
+        match self {
+            Self::Positional(values) => (&[], values),
+            Self::Named(names) => (names, &[]),
+            Self::Mixed { names, values } => (names, values),
+        }
+    }
+}
+
+impl Value {
+    /// The bytes of a text or a blob.
+    pub(super) fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Blob(bytes) => bytes.len(),
+            Self::Null | Self::Integer(_) | Self::Real(_) => 0,
+        }
+    }
+}
+
 fn too_few(wanted: usize, given: usize) -> String {
     format!("not enough args to execute query: want {wanted} got {given}")
 }
 
 pub(super) fn check_names(parameters: &Parameters) -> Result<(), Unbound> {
-    let (Parameters::Named(names) | Parameters::Mixed { names, .. }) = parameters else {
-        return Ok(());
-    };
-    for (name, _) in names {
+    for (name, _) in parameters.parts().0 {
         if name.chars().next().is_some_and(|first| !first.is_alphabetic()) {
             return Err(Unbound::Mismatch(format!("name {name:?} does not begin with a letter")));
         }
@@ -162,16 +159,13 @@ pub(super) fn check_names(parameters: &Parameters) -> Result<(), Unbound> {
     Ok(())
 }
 
-struct Bound<'a>(&'a Value);
-
-impl ToSql for Bound<'_> {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(match self.0 {
-            Value::Null => ValueRef::Null,
-            Value::Integer(integer) => ValueRef::Integer(*integer),
-            Value::Real(real) => ValueRef::Real(*real),
-            Value::Text(text) => ValueRef::Text(text.as_bytes()),
-            Value::Blob(bytes) => ValueRef::Blob(bytes),
-        }))
-    }
+fn bind_one(compiled: &mut Statement<'_>, position: usize, value: &Value) -> Result<(), Unbound> {
+    let value = match value {
+        Value::Null => ValueRef::Null,
+        Value::Integer(integer) => ValueRef::Integer(*integer),
+        Value::Real(real) => ValueRef::Real(*real),
+        Value::Text(text) => ValueRef::Text(text.as_bytes()),
+        Value::Blob(bytes) => ValueRef::Blob(bytes),
+    };
+    compiled.raw_bind_parameter(position, ToSqlOutput::Borrowed(value)).map_err(Unbound::Refused)
 }

@@ -8,7 +8,8 @@ use super::outcome::Columns;
 impl Run<'_> {
     /// Returns column names and types. Call after the first step, which detects schema changes.
     pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
-        let mut columns = Columns::default();
+        let list = || Vec::with_capacity(compiled.column_count());
+        let mut columns = Columns { names: list(), declared: list() };
         each_column(compiled, |name, declared| {
             columns.names.push(name.to_owned());
             let declared =

@@ -35,12 +35,8 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// node would then run out of memory on a statement that succeeds on a large one.
 pub(in crate::db) const VALUE_BYTES_MAX: i32 = 256 * 1024 * 1024;
 
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_possible_wrap,
-    reason = "it is below 1 GiB"
-)]
-const SQL_BYTES_MAX: i32 = DUMPED_BYTES_MAX as i32;
+#[expect(clippy::cast_possible_truncation, reason = "it is below 1 GiB")]
+const SQL_BYTES_MAX: i32 = (DUMPED_BYTES_MAX as u32).cast_signed();
 
 /// The limits that are lower than SQLite's.
 const LIMITS: &[(Limit, i32)] = &[
@@ -61,6 +57,9 @@ const WRITER_CACHE_KIB: u32 = 4_096;
 
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;
+
+/// Page cache in KiB while a dump builds an index. Less would not make the sorts shorter.
+const SORTER_CACHE_KIB: u32 = 1_000;
 
 /// The least page cache in KiB. It holds the upper levels of a few tables.
 const CACHE_KIB_MIN: u32 = 128;
@@ -134,6 +133,23 @@ pub(in crate::db) struct Writer {
     pub(in crate::db) meter: Arc<Meter>,
 }
 
+impl Writer {
+    /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and builds
+    /// an index a third faster if that fits the processor's cache.
+    pub(in crate::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
+        let set = |kib| {
+            self.meter.start(0);
+            let size = -i64::from(cache_kib(kib));
+            self.guard.trusting(|| self.connection.pragma_update(None, "cache_size", size))
+        };
+        set(SORTER_CACHE_KIB)?;
+        let result = work();
+        // If `work` has failed, this may fail too, and must not hide why.
+        set(WRITER_CACHE_KIB).ok();
+        Ok(result)
+    }
+}
+
 impl Drop for Writer {
     /// Closing rolls an open transaction back, and SQLite frees the hook's closure before that.
     fn drop(&mut self) {
@@ -204,7 +220,7 @@ pub(in crate::db) fn open_writer(
     path: &Path,
     settings: WriterSettings,
     interrupter: Interrupter,
-) -> std::result::Result<Writer, Fault> {
+) -> Result<Writer, Fault> {
     let clock = Clock::register();
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, clock.name())?;
@@ -214,7 +230,7 @@ pub(in crate::db) fn open_writer(
     };
     let connection = open().map_err(|error| Fault::of(&error))?;
     use_wal(&connection)?;
-    let writer = configure(connection, clock, settings, interrupter, Dialect::Plain);
+    let writer = configure(clock, connection, settings, interrupter, Dialect::Plain);
     writer.and_then(with_seeded_random).map_err(|error| Fault::of(&error))
 }
 
@@ -224,9 +240,9 @@ pub(in crate::db) fn open_draft(
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,
-) -> std::result::Result<Writer, Fault> {
-    let clock = Clock::of_draft(files);
-    let open = || -> Result<Connection> {
+) -> Result<Writer, Fault> {
+    let clock = Clock::register_for(Some(files));
+    let open = || {
         let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, clock.name())?;
         prepare(&connection, dialect)?;
         if dialect == Dialect::Plain {
@@ -234,22 +250,14 @@ pub(in crate::db) fn open_draft(
         }
         // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
-        Ok(connection)
+        let writer = configure(clock, connection, settings, interrupter, dialect)?;
+        if dialect == Dialect::Legacy { with_seeded_random(writer) } else { Ok(writer) }
     };
-    let connection = open().map_err(|error| Fault::of(&error))?;
-    let writer = configure(connection, clock, settings, interrupter, dialect);
-    let writer = match dialect {
-        Dialect::Plain => writer,
-        Dialect::Legacy => writer.and_then(with_seeded_random),
-    };
-    writer.map_err(|error| Fault::of(&error))
+    open().map_err(|error| Fault::of(&error))
 }
 
 /// Opens the connection that writes replicated pages, creating the file if needed.
-pub(in crate::db) fn open_base(
-    path: &Path,
-    files: &Clock,
-) -> std::result::Result<Connection, Fault> {
+pub(in crate::db) fn open_base(path: &Path, files: &Clock) -> Result<Connection, Fault> {
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, files.name())?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -269,7 +277,7 @@ pub(in crate::db) fn open_base(
     Ok(connection)
 }
 
-fn use_wal(connection: &Connection) -> std::result::Result<(), Fault> {
+fn use_wal(connection: &Connection) -> Result<(), Fault> {
     let journal = connection.query_row("PRAGMA journal_mode=WAL", [], |row| row.get(0));
     let journal: String = journal.map_err(|error| Fault::of(&error))?;
     if journal == "wal" {
@@ -279,9 +287,10 @@ fn use_wal(connection: &Connection) -> std::result::Result<(), Fault> {
     Err(Fault::new(FaultKind::Unavailable, message))
 }
 
+/// Parameters drop in reverse order, so after an error the connection closes before its VFS goes.
 fn configure(
-    mut connection: Connection,
     clock: Clock,
+    mut connection: Connection,
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,

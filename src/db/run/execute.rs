@@ -11,19 +11,19 @@ use rusqlite::{Error, StatementStatus, ffi};
 use super::authorizer::{Access, Concern, Guard};
 use super::bind::{Unbound, Values, check_names};
 use super::connection::{Writer, without_foreign_keys};
-use super::fault::{self, Fault, FaultKind, Verdict};
+use super::fault::{self, Fault, FaultKind};
 use super::kept::Keeping;
 use super::outcome::StatementResult;
 use super::refusal::Refusal;
-use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
+use super::rows::{Enough, Fetched, Held, Sink, too_large};
 use super::trail::Trail;
-use super::{compile, raw, redefine};
-use crate::command::{Parameters, Statement};
+use super::{compile, raw, redefine, schema};
+use crate::command::Statement;
 use crate::db::capture::Recorder;
 use crate::db::sql::class::Class;
 use crate::db::sql::redefinition::Redefinition;
+use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
-use crate::db::sql::{row, scan};
 
 /// Which statements return their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +48,11 @@ pub(in crate::db) enum Stop {
 }
 
 impl Stop {
+    /// Sorts an error by its result code alone.
+    pub(in crate::db) fn of(error: &Error) -> Self {
+        fault::classify(error).map_or_else(Self::Fault, Self::Failed)
+    }
+
     /// Converts the end of the server's own statement. Whatever its result code, it is a local fault.
     pub(in crate::db) fn into_fault(self) -> Fault {
         match self {
@@ -137,7 +142,7 @@ impl Run<'_> {
                     return (None, false);
                 }
                 sink.begin(true);
-                let result = self.compiled(compiled, sql, &mut values, sink);
+                let result = self.compiled(compiled, (sql, Class::of(sql)), &mut values, sink);
                 values.release(compiled);
                 (Some(result), true)
             });
@@ -152,21 +157,6 @@ impl Run<'_> {
             last = Some(self.piece(piece, &mut values, sink)?);
         }
         last.ok_or_else(|| Stop::Failed("incomplete input".to_owned()))
-    }
-
-    /// Rows that differ only in their literals are compiled once.
-    fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
-        let is_bare = matches!(parameters, Parameters::Positional(values) if values.is_empty());
-        let may_keep = self.keep_compiled || self.may_write_shadows;
-        let is_usual = self.access == Access::Write && !self.guard.is_legacy();
-        if !(is_bare && may_keep && is_usual && compile::is_short(sql)) {
-            return None;
-        }
-        row::with_parameters(sql, &|text| {
-            (self.before_each)();
-            let mut cast = self.connection.prepare_cached("SELECT CAST(?1 AS REAL)").ok()?;
-            cast.query_row([text], |row| row.get(0)).ok()
-        })
     }
 
     /// Runs one statement of a text.
@@ -188,16 +178,16 @@ impl Run<'_> {
             self.trail.inspect(|trail| trail.borrow_mut().note(sql, false, 0));
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         };
-        let result = self.compiled(&mut compiled, sql, values, sink)?;
+        let result = self.compiled(&mut compiled, (sql, Class::of(sql)), values, sink)?;
         if concern == Some(Concern::Layout) {
             self.lay_out_if_empty().map_err(|error| self.stop(&error))?;
         }
         Ok(result)
     }
 
-    fn prepare_to_compile(&self) -> Result<(), Stop> {
+    pub(super) fn prepare_to_compile(&self) -> Result<(), Stop> {
         (self.before_each)();
-        if self.guard.is_reshaped() && self.access == Access::Write && !self.may_write_shadows {
+        if self.guard.reshaped.get() && self.access == Access::Write && !self.may_write_shadows {
             self.guard.follow_schema(self.connection).map_err(|error| self.stop(&error))?;
         }
         self.guard.take_concern();
@@ -248,10 +238,7 @@ impl Run<'_> {
 
     /// SQLite needs no VACUUM to give a new database its layout. Ours has a first page already.
     fn lay_out_if_empty(&self) -> rusqlite::Result<()> {
-        let sql = "SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema)";
-        if self.connection.is_autocommit()
-            && self.connection.query_row(sql, [], |row| row.get(0))?
-        {
+        if self.connection.is_autocommit() && schema::is_empty(self.connection)? {
             self.ask_for_layout()?;
             self.guard.trusting(|| self.connection.execute_batch("VACUUM"))?;
         }
@@ -259,17 +246,16 @@ impl Run<'_> {
     }
 
     /// Binds and runs a statement.
-    fn compiled(
+    pub(super) fn compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        sql: &str,
+        (sql, class): (&str, Class),
         values: &mut Values<'_>,
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
         if self.access == Access::Read && !reads_only(compiled, sql) {
-            return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
+            return Err(Stop::Failed(Refusal::WriteInQuery.to_string()));
         }
-        let class = Class::of(sql);
         if self.access == Access::Write && matches!(class, Class::Drop | Class::Alter) {
             self.check_names()?;
         }
@@ -279,7 +265,7 @@ impl Run<'_> {
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
-        if self.guard.is_grouped()
+        if self.guard.grouped.get()
             && !self.guard.is_legacy()
             && let Class::ForeignKeys(on) = class
         {
@@ -299,7 +285,7 @@ impl Run<'_> {
 
     fn redefine(&self, sql: &str, wish: &Redefinition) -> Result<StatementResult<()>, Stop> {
         if self.access == Access::Read {
-            return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
+            return Err(Stop::Failed(Refusal::WriteInQuery.to_string()));
         }
         self.check_names()?;
         let rebuild = || redefine::run(self.connection, wish, self.before_each);
@@ -402,11 +388,11 @@ impl Run<'_> {
         match enough.map(|enough| if reads { enough } else { enough.of_write() }) {
             Some(Enough::TooLarge(bytes_max)) => {
                 let rest = match (reads, self.connection.is_autocommit()) {
-                    (true, _) => Rest::Nothing,
-                    (false, true) => Rest::Change,
+                    (true, _) => "ask for less at a time",
+                    (false, true) => "the change was made",
                     // Rerun the request alone, so the error can say if the change was made.
                     (false, false) if self.is_enclosed => return Err(Stop::Lost),
-                    (false, false) => Rest::Open,
+                    (false, false) => "return fewer columns, or change less at a time",
                 };
                 self.guard.note_code(ffi::SQLITE_TOOBIG);
                 return Err(Stop::Failed(too_large(bytes_max, rest)));
@@ -454,29 +440,23 @@ impl Run<'_> {
         self.guard.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
         let refusal = self.guard.take_refusal();
         match error.sqlite_error().map(|error| error.extended_code & 0xff) {
-            Some(code) if let Some(stop) = self.beyond_budget(code, error) => return stop,
-            Some(ffi::SQLITE_INTERRUPT) => return Stop::Interrupted,
-            Some(ffi::SQLITE_AUTH) => {
-                if let Some(refusal) = refusal {
-                    return Stop::Failed(refusal.sentence().to_owned());
-                }
+            Some(code) if let Some(stop) = self.beyond_budget(code, error) => stop,
+            Some(ffi::SQLITE_INTERRUPT) => Stop::Interrupted,
+            Some(ffi::SQLITE_AUTH) if let Some(refusal) = refusal => {
+                Stop::Failed(refusal.to_string())
             }
             // SQLite reports a refused function as a plain error.
             code if self.access == Access::Read
                 && (code == Some(ffi::SQLITE_READONLY)
                     || refusal == Some(Refusal::WriteInQuery)) =>
             {
-                return Stop::Failed(Refusal::WriteInQuery.sentence().to_owned());
+                Stop::Failed(Refusal::WriteInQuery.to_string())
             }
             // SQLite also refuses the rest of the transaction with this code.
-            Some(ffi::SQLITE_CORRUPT) if self.guard.has_unparsed() => {
-                return Stop::Failed(fault::message(error));
+            Some(ffi::SQLITE_CORRUPT) if self.guard.unparsed.get() => {
+                Stop::Failed(fault::message(error))
             }
-            _ => {}
-        }
-        match fault::classify(error) {
-            Verdict::Outcome(message) => Stop::Failed(message),
-            Verdict::Fault(fault) => Stop::Fault(fault),
+            _ => Stop::of(error),
         }
     }
 }

@@ -143,44 +143,33 @@ impl Fault {
 
     /// Converts an error from outside user SQL: opening, BEGIN, COMMIT or a setting.
     pub(in crate::db) fn of(error: &Error) -> Self {
-        match classify(error) {
-            Verdict::Fault(fault) => fault,
-            Verdict::Outcome(message) => Self::new(FaultKind::Unavailable, message),
-        }
+        classify(error).map_or_else(|fault| fault, |why| Self::new(FaultKind::Unavailable, why))
     }
 }
 
-/// The classification of an error from user SQL.
-#[derive(Debug, PartialEq, Eq)]
-pub(in crate::db) enum Verdict {
-    /// The statement itself has caused this error.
-    Outcome(String),
-    /// The error is local to this node.
-    Fault(Fault),
-}
-
-/// Classifies an error by its result code, using [`codes`].
+/// Returns the message of an error that the statement itself has caused, or else the local fault.
+/// The result code decides, by [`codes`].
 ///
 /// `SQLITE_INTERRUPT` is a fault here. A caller with its own limit checks that limit first.
-pub(in crate::db) fn classify(error: &Error) -> Verdict {
+pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
     let message = message(error);
     let Some(code) = error.sqlite_error().map(|error| error.extended_code) else {
         // Errors from rusqlite itself concern the statement, such as a bad function argument.
-        return Verdict::Outcome(message);
+        return Ok(message);
     };
     let kind = match codes::meaning(code) {
-        Meaning::Result => return Verdict::Outcome(message),
+        Meaning::Result => return Ok(message),
         // The disk is not full, so the row ids or the page limit are exhausted.
         Meaning::Own(FaultKind::DiskFull)
             if code == ffi::SQLITE_FULL && !DISK_FULL.replace(false) =>
         {
-            return Verdict::Outcome(message);
+            return Ok(message);
         }
         Meaning::Own(kind) => kind,
     };
     let message = if code == ffi::SQLITE_IOERR_SHMMAP { NO_MAP.to_owned() } else { message };
     let needs_restart = matches!(code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC);
-    Verdict::Fault(Fault { needs_restart, ..Fault::new(kind, message) })
+    Err(Fault { needs_restart, ..Fault::new(kind, message) })
 }
 
 /// Returns SQLite's error message without rusqlite's additions.
@@ -209,10 +198,7 @@ mod tests {
     use super::*;
 
     fn fault(code: i32) -> Option<Fault> {
-        match classify(&Error::SqliteFailure(ffi::Error::new(code), None)) {
-            Verdict::Fault(fault) => Some(fault),
-            Verdict::Outcome(_) => None,
-        }
+        classify(&Error::SqliteFailure(ffi::Error::new(code), None)).err()
     }
 
     fn kind(code: i32) -> Option<FaultKind> {

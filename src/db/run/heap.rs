@@ -48,6 +48,9 @@ pub(crate) fn draw_from_budget() -> Option<()> {
         ffi::sqlite3_mem_methods { xMalloc: xmalloc, xFree: xfree, xRealloc: xrealloc, ..methods };
     // SAFETY: SQLite copies the struct. Our functions only wrap those that it had.
     let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const ours) };
+    // Each temporary table of a statement would begin with memory for 20 pages.
+    // SAFETY: the option takes a buffer, which may be null, and two numbers.
+    unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PAGECACHE, null_mut::<c_void>(), 0, 0) };
     (code == ffi::SQLITE_OK).then_some(())
 }
 

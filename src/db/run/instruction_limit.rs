@@ -4,7 +4,7 @@
 //! which every node runs: such a statement must fail everywhere or nowhere.
 //! Shutdown also interrupts statements, but that is a fault and never an outcome.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rusqlite::{Connection, Result};
@@ -27,11 +27,6 @@ const PERIODS_OF_LONG: u64 = 4_096;
 /// Returns true once a statement's client has disconnected.
 pub(crate) type IsGone = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// Values of `Meter::state`.
-const RUNNING: u8 = 0;
-const EXCEEDED: u8 = 1;
-const STOPPED: u8 = 2;
-
 /// A handle that permanently interrupts the write connection at shutdown.
 #[derive(Clone, Default)]
 pub struct Interrupter(Arc<AtomicBool>);
@@ -43,21 +38,13 @@ impl Interrupter {
     }
 }
 
-/// Why a statement was ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Ended {
-    /// It exceeded its instruction limit. That is an outcome and no fault.
-    Exceeded,
-    /// Shutdown or another local cause interrupted it.
-    Stopped,
-}
-
 /// The instruction counter of one write connection.
+#[derive(Default)]
 pub(in crate::db) struct Meter {
     left: AtomicU64,
     /// Periods of all statements so far.
     passed: AtomicU64,
-    state: AtomicU8,
+    is_exceeded: AtomicBool,
     interrupter: Interrupter,
     is_gone: Mutex<Option<IsGone>>,
 }
@@ -68,9 +55,7 @@ impl Meter {
         connection: &mut Connection,
         interrupter: Interrupter,
     ) -> Result<Arc<Self>> {
-        let (left, state) = (AtomicU64::new(0), AtomicU8::new(RUNNING));
-        let (passed, is_gone) = (AtomicU64::new(0), Mutex::new(None));
-        let meter = Arc::new(Self { left, passed, state, interrupter, is_gone });
+        let meter = Arc::new(Self { interrupter, ..Self::default() });
         meter.start(0);
         let counted = Arc::clone(&meter);
         let period = i32::try_from(PERIOD).expect("a thousand fits");
@@ -102,12 +87,10 @@ impl Meter {
         *lock(&self.is_gone) = is_gone;
     }
 
-    /// Returns and clears the reason for the last `SQLITE_INTERRUPT`.
-    pub(in crate::db) fn take_ended(&self) -> Ended {
-        match self.state.swap(RUNNING, Ordering::Relaxed) {
-            EXCEEDED => Ended::Exceeded,
-            _ => Ended::Stopped,
-        }
+    /// Whether the last `SQLITE_INTERRUPT` came from the instruction limit. That is an outcome, while
+    /// shutdown and other local causes are faults.
+    pub(in crate::db) fn take_exceeded(&self) -> bool {
+        self.is_exceeded.swap(false, Ordering::Relaxed)
     }
 
     fn tick(&self) -> bool {
@@ -121,11 +104,11 @@ impl Meter {
         let is_gone = || lock(&self.is_gone).as_ref().is_some_and(|is_gone| is_gone());
         let is_due = left.is_multiple_of(PERIODS_PER_LOOK);
         if self.interrupter.0.load(Ordering::Relaxed) || (is_due && is_gone()) {
-            self.state.store(STOPPED, Ordering::Relaxed);
+            self.is_exceeded.store(false, Ordering::Relaxed);
             return true;
         }
         if left == 0 {
-            self.state.store(EXCEEDED, Ordering::Relaxed);
+            self.is_exceeded.store(true, Ordering::Relaxed);
             return true;
         }
         self.left.store(left - 1, Ordering::Relaxed);

@@ -24,11 +24,7 @@ impl Outcome {
             StatementResult::Failed(message) => message.len(),
             StatementResult::Rows(Rows { columns, declared, values }) => {
                 let name = |name: &String| 2 * size_of::<String>() + name.len();
-                let value = |value: &Value| match value {
-                    Value::Null | Value::Integer(_) | Value::Real(_) => size_of::<Value>(),
-                    Value::Text(text) => size_of::<Value>() + text.len(),
-                    Value::Blob(bytes) => size_of::<Value>() + bytes.len(),
-                };
+                let value = |value: &Value| size_of::<Value>() + value.payload_bytes();
                 columns.iter().chain(declared).map(name).chain(values.iter().map(value)).sum()
             }
         };

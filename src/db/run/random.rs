@@ -28,10 +28,7 @@ impl Generator {
 
     fn next(&self) -> u64 {
         let state = self.state.fetch_add(GOLDEN_GAMMA, Ordering::Relaxed);
-        let mut bits = state.wrapping_add(GOLDEN_GAMMA);
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
+        mix(state.wrapping_add(GOLDEN_GAMMA))
     }
 
     fn bytes(&self, count: usize) -> Vec<u8> {
@@ -42,6 +39,13 @@ impl Generator {
         bytes.truncate(count);
         bytes
     }
+}
+
+/// The SplitMix64 finalizer: every input bit affects every output bit. Stored checksums depend on it.
+pub(in crate::db) fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
 }
 
 /// Overrides the built-in functions. The overrides are marked innocuous, so defaults and triggers

@@ -3,21 +3,18 @@
 use std::sync::Arc;
 
 use regex_lite::{Regex, RegexBuilder};
-use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::functions::Context;
 use rusqlite::{Connection, Error, Result};
 
-use super::search;
+use super::search::{self, PURE};
 
 /// Maximum size of a compiled pattern. Nothing can interrupt a match, and its time is this size
 /// times the length of the text.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn install(connection: &Connection) -> Result<()> {
-    let flags = FunctionFlags::SQLITE_UTF8
-        | FunctionFlags::SQLITE_DETERMINISTIC
-        | FunctionFlags::SQLITE_INNOCUOUS;
-    connection.create_scalar_function("regexp", 2, flags, |context| is_match(context, false))?;
-    connection.create_scalar_function("regexpi", 2, flags, |context| is_match(context, true))
+    connection.create_scalar_function("regexp", 2, PURE, |context| is_match(context, false))?;
+    connection.create_scalar_function("regexpi", 2, PURE, |context| is_match(context, true))
 }
 
 fn is_match(context: &Context<'_>, ignores_case: bool) -> Result<Option<bool>> {

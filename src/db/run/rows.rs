@@ -60,7 +60,8 @@ pub(in crate::db) struct Fetched<'r, 's> {
     row: &'r rusqlite::Row<'s>,
     kept: [ValueRef<'r>; KEPT_COLUMNS],
     columns: usize,
-    payload_bytes: usize,
+    /// Bytes of its texts and blobs.
+    pub(in crate::db) payload_bytes: usize,
 }
 
 impl<'r, 's> Fetched<'r, 's> {
@@ -71,7 +72,9 @@ impl<'r, 's> Fetched<'r, 's> {
         let read = catch_unwind(AssertUnwindSafe(|| {
             for column in 0..columns {
                 let value = row.get_ref_unwrap(column);
-                fetched.payload_bytes += payload_bytes(value);
+                if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
+                    fetched.payload_bytes += bytes.len();
+                }
                 if let Some(kept) = fetched.kept.get_mut(column) {
                     *kept = value;
                 }
@@ -81,15 +84,6 @@ impl<'r, 's> Fetched<'r, 's> {
             return Err(Enough::Short(memory::shortage().unwrap_or_else(|| resume_unwind(panic))));
         }
         sink.row(&fetched)
-    }
-
-    pub(in crate::db) const fn columns(&self) -> usize {
-        self.columns
-    }
-
-    /// Bytes of its texts and blobs.
-    pub(in crate::db) fn payload_bytes(&self) -> usize {
-        self.payload_bytes
     }
 
     /// About the bytes of its JSON, with 8 for the overhead of each value.
@@ -122,19 +116,12 @@ impl Row for Fetched<'_, '_> {
     }
 }
 
-fn payload_bytes(value: ValueRef<'_>) -> usize {
-    match value {
-        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
-        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len(),
-    }
-}
-
 /// A sink that buffers rows in memory.
 #[derive(Default)]
 pub(in crate::db) struct Held {
     rows: Rows,
     /// Bytes buffered, including those of the request's earlier statements.
-    bytes: u64,
+    pub(in crate::db) bytes: u64,
     before: u64,
     /// Bytes charged to the memory budget.
     charged: usize,
@@ -144,10 +131,6 @@ impl Held {
     /// Creates a sink for a request that has already buffered `before` bytes.
     pub(in crate::db) fn after(before: u64) -> Self {
         Self { rows: Rows::default(), bytes: before, before, charged: 0 }
-    }
-
-    pub(in crate::db) fn bytes(&self) -> u64 {
-        self.bytes
     }
 
     /// The caller charges the rows anew if it keeps them.
@@ -173,16 +156,16 @@ impl Sink for Held {
     }
 
     fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
-        let bytes = VALUE_BYTES * row.columns() + row.payload_bytes();
+        let bytes = VALUE_BYTES * row.columns + row.payload_bytes;
         self.bytes += bytes as u64;
         if self.bytes > held_bytes_max() {
             *self = Self::after(self.before);
             return Err(Enough::TooLarge(held_bytes_max()));
         }
-        let charge = bytes + ALLOCATION_BYTES * row.columns();
+        let charge = bytes + ALLOCATION_BYTES * row.columns;
         memory::charge(charge).map_err(Enough::Short)?;
         self.charged += charge;
-        self.rows.values.extend((0..row.columns()).map(|column| owned(row.cell(column))));
+        self.rows.values.extend((0..row.columns).map(|column| owned(row.cell(column))));
         Ok(())
     }
 }
@@ -197,24 +180,8 @@ fn owned(cell: Cell<'_>) -> Value {
     }
 }
 
-/// The effect of a statement whose result was too large.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rest {
-    /// The statement was read-only.
-    Nothing,
-    /// The change was made.
-    Change,
-    /// The enclosing transaction may still commit or roll back.
-    Open,
-}
-
-/// Builds the error message for a result that is too large.
-pub(super) fn too_large(bytes_max: u64, rest: Rest) -> String {
-    let rest = match rest {
-        Rest::Nothing => "ask for less at a time",
-        Rest::Change => "the change was made",
-        Rest::Open => "return fewer columns, or change less at a time",
-    };
+/// Builds the error message for a result that is too large. `rest` says what follows from that.
+pub(super) fn too_large(bytes_max: u64, rest: &str) -> String {
     let limit = match bytes_max {
         bytes if bytes % (1 << 20) == 0 => format!("{} MiB", bytes >> 20),
         bytes => format!("{bytes} bytes"),

@@ -1,4 +1,4 @@
-//! What the guard must know of the schema.
+//! What the guard must know of the schema, and its size. Every read holds all of it in memory.
 //!
 //! Virtual tables keep their data in shadow tables, and a write to one corrupts them. SQLite's
 //! defensive mode would prevent that, but it goes by name alone. It also locks `docs_content`
@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, Result};
 
+use super::raw;
 use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
+use crate::memory::{self, NEVER_FITS};
 
 const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
                             WHERE type='table' AND instr(upper(sql), 'DEFERRED'))";
@@ -72,6 +74,11 @@ pub(in crate::db) fn version(connection: &Connection) -> Result<i32> {
     connection.pragma_query_value(Some("main"), "schema_version", |row| row.get(0))
 }
 
+pub(in crate::db) fn is_empty(connection: &Connection) -> Result<bool> {
+    connection
+        .query_row("SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema)", [], |row| row.get(0))
+}
+
 fn has_like_in_index(connection: &Connection) -> Result<bool> {
     let sql = "SELECT sql FROM main.sqlite_schema WHERE type='index' AND instr(upper(sql), 'LIKE')";
     let has_like = |row: &rusqlite::Row<'_>| {
@@ -89,4 +96,45 @@ fn is_named_as_shadow(connection: &Connection, table: &str) -> Result<bool> {
         Ok(())
     })?;
     Ok(is_shadow)
+}
+
+/// A schema that reads could not hold.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{NEVER_FITS}: every read holds the schema, which would take {bytes} bytes, and {bytes_max} \
+     are allowed; have fewer tables, indexes, views and triggers, or raise -memory-max"
+)]
+pub(crate) struct LargeSchema {
+    bytes: u64,
+    bytes_max: u64,
+}
+
+/// The size of a schema.
+#[derive(Clone, Copy, Default)]
+pub(in crate::db) struct SchemaSize {
+    /// Its memory. That also grows a little as statements use it.
+    bytes: u64,
+    /// The length of its SQL, without SQLite's own tables.
+    text_bytes: i64,
+}
+
+impl SchemaSize {
+    /// Loads and measures the schema. Under a large budget it does nothing.
+    pub(in crate::db) fn of(connection: &Connection) -> Result<Self> {
+        if !memory::shares().is_small() {
+            return Ok(Self::default());
+        }
+        let sql = "SELECT coalesce(sum(octet_length(sql)), 0) FROM main.sqlite_schema \
+                   WHERE lower(substr(name, 1, 7)) != 'sqlite_'";
+        let text_bytes = connection.query_row(sql, [], |row| row.get(0))?;
+        Ok(Self { bytes: raw::schema_bytes(connection), text_bytes })
+    }
+
+    /// Refuses a schema that has grown beyond the limit. One that is too large already may stay.
+    pub(in crate::db) fn admit(self, before: Self, bytes_max: u64) -> Result<(), LargeSchema> {
+        if self.bytes > bytes_max && self.text_bytes > before.text_bytes {
+            return Err(LargeSchema { bytes: self.bytes, bytes_max });
+        }
+        Ok(())
+    }
 }

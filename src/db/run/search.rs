@@ -16,6 +16,11 @@ use crate::memory;
 /// Patterns up to this length use a naive search, which is cheaper when matches are frequent.
 const SHORT_BYTES: usize = 16;
 
+/// The flags of a function whose result depends only on its arguments.
+pub(super) const PURE: FunctionFlags = FunctionFlags::SQLITE_UTF8
+    .union(FunctionFlags::SQLITE_DETERMINISTIC)
+    .union(FunctionFlags::SQLITE_INNOCUOUS);
+
 /// The result of `replace()`.
 enum Replaced {
     /// The first argument, with its original type.
@@ -44,17 +49,14 @@ impl ToSql for Replaced {
 /// Overrides the built-in functions. Results are limited to `bytes_max` bytes. With `keeps_type`,
 /// an empty pattern gives the first argument back as it is, as in entries of format 1.
 pub(super) fn install(connection: &Connection, bytes_max: usize, keeps_type: bool) -> Result<()> {
-    let flags = FunctionFlags::SQLITE_UTF8
-        | FunctionFlags::SQLITE_DETERMINISTIC
-        | FunctionFlags::SQLITE_INNOCUOUS;
-    connection.create_scalar_function("instr", 2, flags, |context| {
+    connection.create_scalar_function("instr", 2, PURE, |context| {
         let are_blobs = (0..2).all(|at| matches!(context.get_raw(at), ValueRef::Blob(_)));
         let (Some(searched), Some(pattern)) = (text(context, 0)?, text(context, 1)?) else {
             return Ok(None);
         };
         Ok(Some(position(&searched, &pattern, !are_blobs)))
     })?;
-    connection.create_scalar_function("replace", 3, flags, move |context| {
+    connection.create_scalar_function("replace", 3, PURE, move |context| {
         let (Some(searched), Some(pattern)) = (text(context, 0)?, text(context, 1)?) else {
             return Ok(None);
         };
@@ -72,8 +74,8 @@ pub(super) fn install(connection: &Connection, bytes_max: usize, keeps_type: boo
             return Err(error(ffi::SQLITE_TOOBIG));
         }
         memory::charge(bytes).map_err(|_| error(ffi::SQLITE_NOMEM))?;
-        let replaced = replace(&searched, &pattern, &replacement, bytes_max);
-        let replaced = replaced.map(|text| Some(Replaced::Text(text, bytes)));
+        let text = replace(&searched, &pattern, &replacement);
+        let replaced = (text.len() <= bytes_max).then(|| Some(Replaced::Text(text, bytes)));
         replaced.ok_or_else(|| error(ffi::SQLITE_TOOBIG))
     })
 }
@@ -108,40 +110,30 @@ fn position(searched: &[u8], pattern: &[u8], in_characters: bool) -> i64 {
     i64::try_from(skipped).unwrap_or(i64::MAX).saturating_add(1)
 }
 
-/// Replaces all matches. Returns `None` if the result exceeds `bytes_max`.
-fn replace(
-    searched: &[u8],
-    pattern: &[u8],
-    replacement: &[u8],
-    bytes_max: usize,
-) -> Option<Vec<u8>> {
+/// Replaces all matches.
+fn replace(searched: &[u8], pattern: &[u8], replacement: &[u8]) -> Vec<u8> {
     let mut replaced = Vec::with_capacity(searched.len());
     let mut copied = 0;
     let mut put = |at: usize| {
         replaced.extend_from_slice(&searched[copied..at]);
         replaced.extend_from_slice(replacement);
         copied = at + pattern.len();
-        replaced.len() <= bytes_max
     };
-    let fits = if pattern.len() <= SHORT_BYTES {
+    if pattern.len() <= SHORT_BYTES {
         let mut at = 0;
-        loop {
-            let Some(rest) = searched.get(at..).filter(|rest| rest.len() >= pattern.len()) else {
-                break true;
-            };
-            if rest[0] != pattern[0] || !rest.starts_with(pattern) {
-                at += 1;
-            } else if put(at) {
+        while let Some(part) = searched.get(at..at + pattern.len()) {
+            if part[0] == pattern[0] && part == pattern {
+                put(at);
                 at += pattern.len();
             } else {
-                break false;
+                at += 1;
             }
         }
     } else {
-        memmem::find_iter(searched, pattern).all(&mut put)
-    };
+        memmem::find_iter(searched, pattern).for_each(put);
+    }
     replaced.extend_from_slice(&searched[copied..]);
-    (fits && replaced.len() <= bytes_max).then_some(replaced)
+    replaced
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ impl Run<'_> {
     pub(super) fn after_step<T>(&self, result: Result<T, Stop>, was_open: bool) -> Result<T, Stop> {
         memory::next_statement();
         // A request with `transaction` ends at its first failure anyway.
-        let is_lost = was_open && self.connection.is_autocommit() && !self.guard.is_grouped();
+        let is_lost = was_open && self.connection.is_autocommit() && !self.guard.grouped.get();
         match &result {
             Err(Stop::Failed(why)) if is_lost && self.access == Access::Write => {
                 Short::named_in(why)

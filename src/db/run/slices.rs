@@ -47,11 +47,17 @@ impl Slices {
         (result, self.is_cut)
     }
 
-    fn read(&mut self, frame: usize) -> Reading {
-        if self.done.len() <= frame {
-            self.done.resize(frame + 1, false);
-        }
-        self.skips_write = self.done[frame];
+    pub(in crate::db) fn is_done(&self, frame: u32) -> bool {
+        self.done.get(frame as usize).is_some_and(|is_done| *is_done)
+    }
+
+    pub(in crate::db) fn note_done(&mut self, frame: u32) {
+        self.done.resize(self.done.len().max(frame as usize + 1), false);
+        self.done[frame as usize] = true;
+    }
+
+    fn read(&mut self, frame: u32) -> Reading {
+        self.skips_write = self.is_done(frame);
         if self.skips_write {
             return Reading::Skipped;
         }
@@ -59,7 +65,8 @@ impl Slices {
         if self.is_cut {
             return Reading::Refused;
         }
-        (self.left, self.done[frame]) = (self.left - 1, true);
+        self.left -= 1;
+        self.note_done(frame);
         Reading::Done
     }
 }
@@ -72,7 +79,7 @@ pub(super) fn set_copying(is_copying: bool) {
 /// Decides about a read of `length` bytes of the WAL.
 pub(super) fn before_read(offset: u64, length: usize) -> Reading {
     ACTIVE.with_borrow_mut(|active| {
-        let frame = usize::try_from(offset / (length + FRAME_HEADER_BYTES) as u64);
+        let frame = u32::try_from(offset / (length + FRAME_HEADER_BYTES) as u64);
         match (active, frame) {
             (Some(slices), Ok(frame)) if slices.is_copying => slices.read(frame),
             _ => Reading::Done,

@@ -71,7 +71,7 @@ impl Run<'_> {
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let Context { changes, total_changes, .. } = *context;
         counters.carry(Some(Carried { changes, total_changes, total_before }));
-        self.guard.take_has_run();
+        self.guard.has_run.take();
         let counts = Cell::new(Counts::NONE);
         let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
         let mut sink =
@@ -82,7 +82,7 @@ impl Run<'_> {
 
         let rows_changed = counts.get().rows_affected();
         // A statement that fails on its way sets the counts too.
-        let has_failed = result.is_err() && self.guard.take_has_run() && class.changes_rows();
+        let has_failed = result.is_err() && self.guard.has_run.take() && class.changes_rows();
         if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
             context.total_changes = total_changes.saturating_add(added);
@@ -90,7 +90,7 @@ impl Run<'_> {
             context.last_insert_id = connection.last_insert_rowid();
         }
         result?;
-        results.bytes = sink.held.bytes();
+        results.bytes = sink.held.bytes;
         if connection.is_autocommit() {
             context.follow_pragma(step);
         }

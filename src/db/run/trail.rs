@@ -3,7 +3,7 @@
 //! A text is one element of a request, and may hold several statements. Every write passes through
 //! here, so a statement that changes rows is only counted.
 
-use crate::command::{Asked, Parameters, Statement};
+use crate::command::{Asked, Statement};
 use crate::db::sql::class::{self, Class};
 
 /// What became of the texts of one request.
@@ -111,11 +111,8 @@ impl Trail {
         if self.texts.len() == Asked::OUTCOMES_MAX {
             return;
         }
-        let given = match &statement.parameters {
-            Parameters::Positional(values) => values.len(),
-            Parameters::Named(names) => names.len(),
-            Parameters::Mixed { names, values } => names.len() + values.len(),
-        };
+        let (names, values) = statement.parameters.parts();
+        let given = names.len() + values.len();
         let effects = &self.effects[self.start_of(self.texts.len())..];
         self.has_idle |= !has_succeeded || given > taken || effects.contains(&false);
         self.texts.push(Text { end: self.effects.len(), taken, has_succeeded });

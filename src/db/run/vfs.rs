@@ -8,8 +8,6 @@
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
-#[cfg(test)]
-use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -26,32 +24,6 @@ use crate::stats::{self, Stat};
 
 /// The Unix epoch in Julian-day milliseconds, the unit of SQLite's clock.
 pub(super) const JULIAN_EPOCH_MILLISECONDS: i64 = 210_866_760_000_000;
-
-const DAY_MILLISECONDS: f64 = 86_400_000.0;
-
-#[cfg(test)]
-thread_local! {
-    /// The number of writes left to succeed, and the result code for later ones.
-    static FAILURE: Cell<(u64, c_int)> = const { Cell::new((u64::MAX, ffi::SQLITE_OK)) };
-}
-
-/// Makes writes on this thread fail with `code` after `writes` successes.
-#[cfg(test)]
-pub(in crate::db) fn fail_after(writes: u64, code: c_int) {
-    FAILURE.set((writes, code));
-}
-
-/// Returns the injected error for this write, if any.
-#[cfg(test)]
-pub(in crate::db) fn failure() -> Option<c_int> {
-    match FAILURE.get() {
-        (0, code) => Some(noticed(code)),
-        (left, code) => {
-            FAILURE.set((left - 1, code));
-            None
-        }
-    }
-}
 
 /// File methods that wrap the default ones to detect a full disk. SQLite's struct comes first, so a
 /// pointer can be cast between the two types.
@@ -91,12 +63,8 @@ impl Clock {
         Self::register_for(None)
     }
 
-    /// Registers a VFS that serves a draft.
-    pub(super) fn of_draft(files: draft::Files) -> Self {
-        Self::register_for(Some(files))
-    }
-
-    fn register_for(files: Option<draft::Files>) -> Self {
+    /// Like `register`. With `files`, the VFS serves that draft.
+    pub(super) fn register_for(files: Option<draft::Files>) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("quorlite-{number}")).expect("digits hold no NUL");
@@ -106,7 +74,7 @@ impl Clock {
         base.pNext = ptr::null_mut();
         base.zName = name.as_ptr();
         base.xOpen = Some(open);
-        base.xCurrentTime = Some(current_time);
+        // With this method, SQLite never calls the older `xCurrentTime`.
         base.xCurrentTimeInt64 = Some(current_time_milliseconds);
         if files.is_some() {
             without_named_files(&mut base, draft::FILE_BYTES);
@@ -394,22 +362,37 @@ unsafe extern "C" fn current_time_milliseconds(
     ffi::SQLITE_OK
 }
 
-unsafe extern "C" fn current_time(vfs: *mut ffi::sqlite3_vfs, days: *mut f64) -> c_int {
-    // SAFETY: as above.
-    let milliseconds = unsafe { (*vfs.cast::<Vfs>()).julian_milliseconds.load(Ordering::Relaxed) };
-    #[expect(clippy::cast_precision_loss, reason = "a day number keeps 53 bits")]
-    // SAFETY: as above.
-    unsafe {
-        *days = milliseconds as f64 / DAY_MILLISECONDS;
-    }
-    ffi::SQLITE_OK
-}
+#[cfg(test)]
+pub(in crate::db) use tests::{fail_after, failure};
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use rusqlite::{Connection, OpenFlags};
 
     use super::*;
+
+    thread_local! {
+        /// The number of writes left to succeed, and the result code for later ones.
+        static FAILURE: Cell<(u64, c_int)> = const { Cell::new((u64::MAX, ffi::SQLITE_OK)) };
+    }
+
+    /// Makes writes on this thread fail with `code` after `writes` successes.
+    pub(in crate::db) fn fail_after(writes: u64, code: c_int) {
+        FAILURE.set((writes, code));
+    }
+
+    /// Returns the injected error for this write, if any.
+    pub(in crate::db) fn failure() -> Option<c_int> {
+        match FAILURE.get() {
+            (0, code) => Some(noticed(code)),
+            (left, code) => {
+                FAILURE.set((left - 1, code));
+                None
+            }
+        }
+    }
 
     #[test]
     fn two_connections_have_two_times() {

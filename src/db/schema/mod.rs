@@ -2,31 +2,26 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `table` | a table's columns and key |
-//! | `partners` | pairs rows without a key by their values and order |
+//! | `table` | a table's columns and key; pairs rows without a key by their values and order |
 //! | `migration` | whether a name still means the same column |
-//! | `trigger` | the parts of a trigger |
-//! | `step` | what a statement writes |
+//! | `step` | what a statement writes; the parts of a trigger |
 
 mod migration;
-mod partners;
 mod step;
 mod table;
-mod trigger;
 
 use std::collections::BTreeMap;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
-pub(in crate::db) use self::migration::Migration;
-pub(in crate::db) use self::partners::Partners;
-pub(in crate::db) use self::step::{Formula, Step, name_of};
-pub(in crate::db) use self::table::{KeyPart, Table};
-pub(in crate::db) use self::trigger::Trigger;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
+
+pub(in crate::db) use self::migration::Migration;
+pub(in crate::db) use self::step::{Formula, Step, Trigger, name_of};
+pub(in crate::db) use self::table::{KeyPart, Partners, Table};
 
 pub(in crate::db) struct Schema {
     pub(in crate::db) connection: Connection,
@@ -93,8 +88,7 @@ impl Schema {
     pub(in crate::db) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
         let sql =
             format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
-        let name = |row: &rusqlite::Row<'_>| Ok(quote_name(&row.get::<_, String>(0)?));
-        self.connection.prepare(&sql)?.query_map([table], name)?.collect()
+        quoted_names(&self.connection, &sql, table)
     }
 
     pub(in crate::db) fn links(&self, child: &str) -> Result<Vec<Link>> {
@@ -183,6 +177,11 @@ impl Element {
     pub(in crate::db) fn has_word(&self, word: &str) -> bool {
         Tokens::of(&self.sql).any(|token| token.is_word(word))
     }
+}
+
+/// Runs a query for names that has the name of a table as its parameter.
+pub(in crate::db) fn quoted_names(on: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
+    on.prepare(sql)?.query_map([table], |row| Ok(quote_name(&row.get::<_, String>(0)?)))?.collect()
 }
 
 /// Removes comments from the end, where they would swallow the semicolon.

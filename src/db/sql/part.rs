@@ -87,10 +87,8 @@ fn virtual_table(sql: &str) -> Option<Part> {
         {
             let (name, sql) = (text(name)?, text(sql)?);
             let words = scan::words(&sql, 3);
-            let makes_one = words.len() == 3
-                && words[0].eq_ignore_ascii_case("CREATE")
-                && words[1].eq_ignore_ascii_case("VIRTUAL")
-                && words[2].eq_ignore_ascii_case("TABLE");
+            let makes_one =
+                words.len() == 3 && words.join(" ").eq_ignore_ascii_case("CREATE VIRTUAL TABLE");
             makes_one.then_some(Part::VirtualTable { name, sql })
         }
         _ => None,

@@ -12,23 +12,41 @@ pub(in crate::db) type ReadReal<'a> = &'a dyn Fn(&str) -> Option<f64>;
 /// Returns the same statement with a parameter in place of each literal.
 pub(in crate::db) fn with_parameters(sql: &str, read_real: ReadReal<'_>) -> Option<Statement> {
     let (head, row) = split_head(sql.trim_ascii_start())?;
-    let mut rest = row.trim_ascii_start().strip_prefix('(')?;
-    let (mut shape, mut values) = (String::with_capacity(sql.len()), Vec::with_capacity(8));
-    shape.extend([head, "("]);
+    let mut values = Vec::with_capacity(8);
+    let rest = read_row(row.as_bytes(), read_real, &mut values)?;
+    let sql = [head, "(", &"?,".repeat(values.len() - 1), "?)"].concat();
+    let parameters = Parameters::Positional(values);
+    matches!(rest.trim_ascii(), b"" | b";").then_some(Statement { sql, parameters })
+}
+
+/// If `text` begins with a whole statement that differs from `row` only in its values, gives those to
+/// `row` and returns the statement's length.
+pub(in crate::db) fn read_like(
+    row: &mut Statement,
+    text: &[u8],
+    read_real: ReadReal<'_>,
+) -> Option<usize> {
+    let Parameters::Positional(values) = &mut row.parameters else { return None };
+    let count = values.len();
+    let head = row.sql.as_bytes().get(..row.sql.len().checked_sub(2 * count + 1)?)?;
+    let rest = read_row(text.trim_ascii_start().strip_prefix(head)?, read_real, values)?;
+    let rest = rest.strip_prefix(b";").filter(|_| values.len() == count)?;
+    Some(text.len() - rest.len())
+}
+
+/// Reads literals in parentheses, and returns the text behind them.
+fn read_row<'t>(text: &'t [u8], real: ReadReal<'_>, values: &mut Vec<Value>) -> Option<&'t [u8]> {
+    let mut rest = text.trim_ascii_start().strip_prefix(b"(")?;
+    values.clear();
     loop {
-        let (value, after) = literal(rest.trim_ascii_start(), read_real)?;
-        let (sign, after) = after.trim_ascii_start().split_at_checked(1)?;
+        let (value, after) = literal(rest.trim_ascii_start(), real)?;
         values.push(value);
-        shape.extend(["?", sign]);
-        rest = after;
-        match sign {
-            "," => {}
-            ")" => break,
+        rest = match after.trim_ascii_start() {
+            [b',', rest @ ..] => rest,
+            [b')', rest @ ..] => return Some(rest),
             _ => return None,
         }
     }
-    let parameters = Parameters::Positional(values);
-    matches!(rest.trim_ascii(), "" | ";").then_some(Statement { sql: shape, parameters })
 }
 
 /// Splits behind the keyword VALUES, if only a table and its columns come before it.
@@ -52,23 +70,31 @@ fn split_head(sql: &str) -> Option<(&str, &str)> {
 }
 
 /// Reads a literal, and returns it with the text behind it.
-fn literal<'s>(sql: &'s str, read_real: ReadReal<'_>) -> Option<(Value, &'s str)> {
-    match sql.as_bytes() {
-        [b'\'', ..] => {
-            // A text without its closing quote leaves nothing behind it, and so ends no row.
-            let token = Tokens::of(sql).next()?;
-            let text = token.text.get(1..token.text.len() - 1)?;
-            let text = if text.contains('\'') { text.replace("''", "'") } else { text.to_owned() };
-            Some((Value::Text(text), &sql[token.text.len()..]))
+fn literal<'t>(sql: &'t [u8], read_real: ReadReal<'_>) -> Option<(Value, &'t [u8])> {
+    let quoted = |rest: &'t [u8]| {
+        let (inside, rest) = rest.split_at(memchr::memchr2(b'\'', 0, rest)?);
+        str::from_utf8(inside).ok().zip(rest.strip_prefix(b"'"))
+    };
+    match sql {
+        [b'\'', rest @ ..] => {
+            let (mut text, mut rest) = quoted(rest).map(|(text, rest)| (text.to_owned(), rest))?;
+            while let Some(more) = rest.strip_prefix(b"'") {
+                let (part, behind) = quoted(more)?;
+                text.extend(["'", part]);
+                rest = behind;
+            }
+            Some((Value::Text(text), rest))
         }
-        [b'x' | b'X', b'\'', ..] => {
-            let (digits, rest) = sql[2..].split_once('\'')?;
+        [b'x' | b'X', b'\'', rest @ ..] => {
+            let (digits, rest) = quoted(rest)?;
             Some((Value::Blob(hex::decode(digits)?), rest))
         }
+        _ if let Some((number, rest)) = short_integer(sql) => Some((Value::Integer(number), rest)),
         [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => {
             let is_part =
-                |byte: &u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
-            let (number, rest) = sql.split_at(sql.bytes().take_while(is_part).count());
+                |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
+            let (number, rest) = sql.split_at(sql.iter().take_while(is_part).count());
+            let number = str::from_utf8(number).ok()?;
             // Of these signs, Rust accepts the same numbers as SQLite.
             let real = || number.parse::<f64>().ok().and_then(|_| read_real(number));
             let value = number.parse().map(Value::Integer).ok().or_else(|| real().map(Value::Real));
@@ -76,9 +102,22 @@ fn literal<'s>(sql: &'s str, read_real: ReadReal<'_>) -> Option<(Value, &'s str)
         }
         _ => {
             let (word, rest) = sql.split_at_checked("NULL".len())?;
-            word.eq_ignore_ascii_case("NULL").then_some((Value::Null, rest))
+            word.eq_ignore_ascii_case(b"NULL").then_some((Value::Null, rest))
         }
     }
+}
+
+/// Reads the usual value in one pass: up to 18 digits, which cannot overflow, before `,` or `)`.
+fn short_integer(sql: &[u8]) -> Option<(i64, &[u8])> {
+    let mut number = 0;
+    for (at, byte) in sql.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' if at < 18 => number = number * 10 + i64::from(byte - b'0'),
+            b',' | b')' if at > 0 => return Some((number, &sql[at..])),
+            _ => break,
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -102,6 +141,21 @@ mod tests {
         ];
         let sql = "insert into \"a;b\"(x, y) values(?,?,?,?,?)".to_owned();
         assert_eq!(found, Some(Statement { sql, parameters: Parameters::Positional(values) }));
+    }
+
+    #[test]
+    fn only_a_whole_statement_of_the_same_shape_is_read_like_a_row() {
+        let like = |text: &[u8]| {
+            let mut row = split("INSERT INTO t VALUES(1,2)").unwrap();
+            read_like(&mut row, text, &|_| None).map(|length| (length, row))
+        };
+        let next = "\r\nINSERT INTO t VALUES('a;''b', NULL);";
+        assert_eq!(like(format!("{next} more").as_bytes()), Some(next.len()).zip(split(next)));
+        assert!((0..next.len()).all(|length| like(&next.as_bytes()[..length]).is_none()));
+        for row in [&b"(1);"[..], b"(1,2,3);", b"(1,2),(3,4);", b"(1,'\0');", b"(1,'\xff');"] {
+            assert_eq!(like(&[b"INSERT INTO t VALUES", row].concat()), None, "{row:?}");
+        }
+        assert_eq!(like(b"INSERT INTO u VALUES(1,2);"), None);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! are enforced by the authorizer. Misjudged SQL merely runs slower or is rejected later.
 
 use super::class::Class;
-use super::lexer::{Kind, Token, Tokens, head, solid};
+use super::lexer::{head, solid};
 use super::pragmas::Pragma;
 
 /// Whether `sql` holds only whitespace, comments and semicolons.
@@ -25,7 +25,7 @@ pub fn must_run_alone(sql: &str) -> bool {
     }
     let mut at_start = true;
     solid(sql).any(|token| {
-        let starts = std::mem::replace(&mut at_start, is_end(&token));
+        let starts = std::mem::replace(&mut at_start, token.is_sign(";"));
         token.is_word("ROLLBACK") || (starts && Class::of_keyword(token).runs_alone())
     })
 }
@@ -43,7 +43,7 @@ pub fn disallowed_pragma(sql: &str) -> bool {
         }
         // EXPLAIN does not stop a pragma that acts while it is compiled.
         let explains = || ["EXPLAIN", "QUERY", "PLAN"].iter().any(|word| token.is_word(word));
-        at_start = is_end(&token) || (at_start && explains());
+        at_start = token.is_sign(";") || (at_start && explains());
         if !at_start && !may_be_several {
             break;
         }
@@ -91,22 +91,7 @@ pub fn words(sql: &str, count: usize) -> Vec<&str> {
 
 /// Where the first statement begins, in bytes; `None` when there is nothing to run.
 pub(in crate::db) fn first_word(sql: &str) -> Option<usize> {
-    let mut at = 0;
-    for token in Tokens::of(sql) {
-        if token.is_sign("\0") {
-            return None;
-        }
-        if token.kind != Kind::Blank && !is_end(&token) {
-            return Some(at);
-        }
-        at += token.text.len();
-    }
-    None
-}
-
-/// Whether a statement may end here.
-fn is_end(token: &Token<'_>) -> bool {
-    token.is_sign(";")
+    head(sql).map(|token| token.text.as_ptr().addr() - sql.as_ptr().addr())
 }
 
 #[cfg(test)]

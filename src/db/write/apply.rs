@@ -16,13 +16,13 @@ use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::Access;
 use crate::db::run::connection::{Writer, WriterSettings};
 use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
-use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
-use crate::db::run::instruction_limit::{Ended, Interrupter};
+use crate::db::run::fault::{self, Fault, FaultKind};
+use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
+use crate::db::run::raw;
 use crate::db::run::rows::Held;
-use crate::db::run::schema_size::SchemaSize;
+use crate::db::run::schema::{self, SchemaSize};
 use crate::db::run::trail::Trail;
-use crate::db::run::{raw, schema};
 use crate::db::sql::class::Class;
 use crate::db::sql::scan;
 use crate::raft::EntryId;
@@ -93,7 +93,7 @@ pub(super) struct Committed {
 
 /// The write connection that runs user SQL.
 pub struct Applier {
-    pub(super) writer: Writer,
+    pub(in crate::db) writer: Writer,
     pub(super) place: Place,
     interrupter: Interrupter,
     /// The cluster's setting.
@@ -130,13 +130,12 @@ impl Applier {
         interrupter: Interrupter,
     ) -> Result<Self, Fault> {
         let writer = place.open(settings, interrupter.clone())?;
-        let foreign_keys = settings.foreign_keys;
         let growth = Growth::of(&writer)?;
         let mut applier = Self {
             writer,
             place,
             interrupter,
-            foreign_keys,
+            foreign_keys: settings.foreign_keys,
             lent_foreign_keys: None,
             served: Served::default(),
             trail: RefCell::default(),
@@ -177,10 +176,7 @@ impl Applier {
     /// connection in autocommit mode.
     pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
         self.writer.meter.start(0);
-        self.writer.guard.trust(true);
-        let result = work(&self.writer.connection);
-        self.writer.guard.trust(false);
-        result
+        self.writer.guard.trusting(|| work(&self.writer.connection))
     }
 
     pub(super) fn alone(&mut self, task: &Task<'_>) -> Result<Committed, Fault> {
@@ -212,15 +208,14 @@ impl Applier {
     /// Whether the request has changed the schema or many rows so far.
     pub(super) fn is_sweeping(&self) -> bool {
         self.has_swept.get()
-            || self.writer.guard.is_reshaped()
+            || self.writer.guard.reshaped.get()
             || self.writer.counters.total(&self.writer.connection) >= SWEEPING_ROWS
     }
 
     /// Runs all statements of a request in one transaction.
     fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
-        self.control("BEGIN IMMEDIATE").map_err(|error| Fault::of(&error))?;
-        self.writer.guard.group(true);
-        let foreign_keys = self.foreign_keys;
+        self.begin()?;
+        self.writer.guard.grouped.set(true);
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for statement in &batch.statements {
             outcomes.push(self.outcome(batch, statement, None));
@@ -228,8 +223,8 @@ impl Applier {
                 break;
             }
         }
-        self.writer.guard.group(false);
-        self.enforce_foreign_keys(foreign_keys)?;
+        self.writer.guard.grouped.set(false);
+        self.enforce_foreign_keys(self.foreign_keys)?;
         let outcomes: Result<Vec<Outcome>, Stop> = outcomes.into_iter().collect();
         let mut outcomes = outcomes.map_err(Stop::into_fault)?;
         if outcomes.last().is_some_and(has_failed) {
@@ -239,10 +234,7 @@ impl Applier {
             self.rollback()?;
             self.trail.get_mut().roll_back();
             self.forget_written();
-            match fault::classify(&error) {
-                Verdict::Outcome(message) => fail_last(&mut outcomes, &message),
-                Verdict::Fault(fault) => return Err(fault),
-            }
+            fail_last(&mut outcomes, &fault::classify(&error)?);
         }
         Ok(outcomes)
     }
@@ -275,11 +267,16 @@ impl Applier {
         let mut held = Held::after(self.held_bytes.get());
         let result = match run.text_into(statement, &mut held) {
             Ok(result) => {
-                self.held_bytes.set(held.bytes());
+                self.held_bytes.set(held.bytes);
                 result.map_rows(|()| held.into_rows())
             }
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Interrupted) => self.interrupted(batch, statement)?,
+            Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
+                let reads = batch.returns_rows && Class::of(&statement.sql) == Class::Query;
+                let message = if reads { "query timeout" } else { "execute timeout" };
+                StatementResult::Failed(message.to_owned())
+            }
+            Err(stop @ Stop::Interrupted) => return Err(Stop::Fault(stop.into_fault())),
             Err(stop @ (Stop::Lost | Stop::Fault(_))) => return Err(stop),
         };
         self.note_rows(&statement.sql, total);
@@ -304,17 +301,6 @@ impl Applier {
         let rows = connection.changes().min(connection.total_changes() - total);
         if rows >= SWEEPING_ROWS_AT_ONCE && Class::of(sql) != Class::Insert {
             self.has_swept.set(true);
-        }
-    }
-
-    fn interrupted(&self, batch: &Batch, statement: &Statement) -> Result<StatementResult, Stop> {
-        match self.writer.meter.take_ended() {
-            Ended::Stopped => Err(Stop::Fault(Stop::Interrupted.into_fault())),
-            Ended::Exceeded => {
-                let reads = batch.returns_rows && Class::of(&statement.sql) == Class::Query;
-                let message = if reads { "query timeout" } else { "execute timeout" };
-                Ok(StatementResult::Failed(message.to_owned()))
-            }
         }
     }
 
@@ -369,7 +355,7 @@ impl Applier {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);
-        if self.writer.guard.take_deferred() {
+        if self.writer.guard.deferred.take() {
             // Run this only when needed, because it makes SQLite recompile all statements.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
         }
@@ -378,17 +364,17 @@ impl Applier {
             self.foreign_keys =
                 connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
         }
-        if self.writer.guard.take_analyzed() && !self.writer.guard.is_legacy() {
+        if self.writer.guard.analyzed.take() && !self.writer.guard.is_legacy() {
             self.raise_schema_version().map_err(error)?;
         }
-        let is_reshaped = self.writer.guard.is_reshaped();
-        if self.writer.guard.has_session_state() {
+        let is_reshaped = self.writer.guard.reshaped.get();
+        if self.writer.guard.session_state.get() {
             let settings = WriterSettings { foreign_keys: self.foreign_keys };
             let writer = self.place.open(settings, self.interrupter.clone())?;
             writer.guard.inherit(&self.writer.guard);
             (self.writer, self.lent_foreign_keys) = (writer, None);
             self.learn_page_size()?;
-        } else if self.writer.guard.take_reshaped() {
+        } else if self.writer.guard.reshaped.take() {
             self.load_new_schema().map_err(error)?;
         }
         if is_reshaped && let Some(before) = self.schema_size {
@@ -433,10 +419,6 @@ impl Applier {
         self.growth.limit(&self.writer, stamp.database_blocks_max).map(drop)
     }
 
-    pub(super) fn foreign_keys(&self) -> bool {
-        self.foreign_keys
-    }
-
     /// Gives the connection a session's setting, or with `None` the cluster's. It stays until another
     /// is needed, because each change makes SQLite compile all statements again.
     pub(super) fn lend_foreign_keys(&mut self, lent: Option<bool>) -> Result<(), Fault> {
@@ -457,10 +439,6 @@ impl Applier {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         let set = self.writer.connection.set_db_config(config, on);
         set.map(drop).map_err(|error| Fault::of(&error))
-    }
-
-    pub(in crate::db) fn writer(&self) -> &Writer {
-        &self.writer
     }
 
     pub(super) fn begin(&self) -> Result<(), Fault> {

@@ -46,7 +46,7 @@ pub(in crate::db) struct Base {
     /// Pages in the files. No other connection changes them.
     pages: u32,
     /// Whether the header's page count is still wrong. SQLite corrects it in the first transaction.
-    has_stale_count: bool,
+    pub(super) has_stale_count: bool,
     /// Whether SQLite's cache may hold parsed b-tree pages.
     has_read_tables: bool,
     /// Page counts that the header may have had before SQLite corrected it.
@@ -135,10 +135,6 @@ impl Base {
         Ok(([a, b, c, d] != self.pages.to_be_bytes()).then_some([a, b, c, d]))
     }
 
-    pub(super) fn has_stale_count(&self) -> bool {
-        self.has_stale_count
-    }
-
     /// Lends the connection between transactions. It sees the files, and not the cache.
     pub(in crate::db) fn lend<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
         self.has_read_tables = true;
@@ -183,11 +179,10 @@ impl Base {
     ) -> Result<Written, Unwritten> {
         self.begin()?;
         let written = self.write_steps(steps);
-        let ending = match &written {
-            Ok(written) => Ok(written.ending),
-            Err(_) => return self.rollback().map_err(Unwritten::from).and(written),
-        };
-        self.end(ending, check_size).map_err(Unwritten::Fault)?;
+        match &written {
+            Ok(written) => self.end(Ok(written.ending), check_size).map_err(Unwritten::Fault)?,
+            Err(_) => self.rollback()?,
+        }
         written
     }
 
@@ -249,7 +244,7 @@ impl Base {
         })?;
         (self.pages, self.has_stale_count) = (pages, false);
         let (old, _flushed) = self.cache.publish(|version| {
-            if version.newer.is_empty() {
+            if version.newer.size() == 0 {
                 version.pages = pages;
             }
             let older = std::mem::take(&mut version.older);

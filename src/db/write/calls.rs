@@ -16,7 +16,7 @@ use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::connection::{Writer, without_foreign_keys};
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
-use crate::db::run::instruction_limit::{Ended, IsGone};
+use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::stepping::Results;
 use crate::db::session::{Context, Done, Failure, Step, Temporary};
 use crate::db::sql::class::Class;
@@ -177,7 +177,7 @@ impl Applier {
         self.start(stamp);
         self.served = Served::default();
         if let Some(temporary) = &call.context.temporary {
-            self.writer.guard.note_session_state();
+            self.writer.guard.session_state.set(true);
             self.writer.meter.start(0);
             let Writer { connection, guard, .. } = &mut self.writer;
             let put = guard.trusting(|| temporary.put_on(connection.exclusively()));
@@ -257,7 +257,7 @@ impl Applier {
         };
         let done = match done {
             Ok(done) => done,
-            Err(Stop::Interrupted) if self.writer.meter.take_ended() == Ended::Exceeded => {
+            Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
                 Done::Failed(Failure::new("SQLITE_INTERRUPT", "execute timeout"))
             }
             Err(stop) => return Err(stop.into_fault()),
@@ -280,10 +280,7 @@ impl Applier {
     }
 
     fn has_written(&self) -> bool {
-        matches!(
-            self.writer.connection.transaction_state(None::<&str>),
-            Ok(TransactionState::Write)
-        )
+        self.writer.connection.transaction_state(None::<&str>) == Ok(TransactionState::Write)
     }
 
     /// Takes the session's state off the connection.
@@ -300,7 +297,7 @@ impl Applier {
             let is_deferred = self.unguarded(ask).map_err(fault)?;
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
-        if self.writer.guard.has_session_state() {
+        if self.writer.guard.session_state.get() {
             context.temporary = self.unguarded(Temporary::of).map_err(fault)?;
         }
         let served = std::mem::take(&mut self.served);

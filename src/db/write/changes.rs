@@ -21,6 +21,7 @@
 
 use std::io::{self, BufRead, Write};
 
+use crate::db::run::random;
 use crate::raft::EntryId;
 
 /// Runs at most this many bytes apart are merged, because a run costs two or three extra bytes.
@@ -55,12 +56,8 @@ impl Chain {
     }
 
     fn add_sums(&mut self, page: u32, sums: u64) {
-        // The SplitMix64 finalizer: every input bit affects every output bit.
-        let mut bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
-        bits = bits.wrapping_add(u64::from(page));
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        self.0 = bits ^ (bits >> 31);
+        let bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
+        self.0 = random::mix(bits.wrapping_add(u64::from(page)));
     }
 }
 
@@ -83,6 +80,8 @@ pub(super) struct Encoder<W> {
     chain: Chain,
     last: u32,
     has_changes: bool,
+    /// Those of the last page. It is kept for its memory.
+    runs: Vec<(usize, usize)>,
 }
 
 impl<W: Write> Encoder<W> {
@@ -97,12 +96,13 @@ impl<W: Write> Encoder<W> {
         write_number(&mut into, u64::from(pages))?;
         into.write_all(&mark.to_le_bytes())?;
         chain.add(0, &mark.to_le_bytes(), &[]);
-        Ok(Self { into, chain, last: 0, has_changes: false })
+        Ok(Self { into, chain, last: 0, has_changes: false, runs: Vec::new() })
     }
 
     /// Adds a page if it has changed. Page numbers must ascend.
     pub(super) fn page(&mut self, number: u32, before: &[u8], after: &[u8]) -> io::Result<bool> {
-        let runs = runs(before, after);
+        let runs = &mut self.runs;
+        find_runs(before, after, runs);
         if runs.is_empty() {
             return Ok(false);
         }
@@ -112,7 +112,7 @@ impl<W: Write> Encoder<W> {
         self.last = number;
         write_number(&mut self.into, runs.len() as u64)?;
         let mut end = 0;
-        for (from, to) in runs {
+        for &(from, to) in &*runs {
             write_number(&mut self.into, (from - end) as u64)?;
             write_number(&mut self.into, (to - from) as u64)?;
             self.into.write_all(&after[from..to])?;
@@ -128,24 +128,30 @@ impl<W: Write> Encoder<W> {
     }
 }
 
-/// Returns the byte ranges in which two pages differ.
-fn runs(before: &[u8], after: &[u8]) -> Vec<(usize, usize)> {
-    let mut runs: Vec<(usize, usize)> = Vec::new();
-    let (old, _) = before.as_chunks::<8>();
-    let (new, _) = after.as_chunks::<8>();
-    for (place, (old, new)) in old.iter().zip(new).enumerate() {
-        if old == new {
+/// Finds the byte ranges in which two pages differ.
+fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
+    runs.clear();
+    let (old, new) = (before.as_chunks::<64>().0, after.as_chunks::<64>().0);
+    // Most of a page is unchanged, and the processor compares a whole line at once.
+    let differs =
+        |old: &[u8; 64], new: &[u8; 64]| old.iter().zip(new).fold(0, |all, (a, b)| all | (a ^ b));
+    for (line, (old, new)) in old.iter().zip(new).enumerate() {
+        if differs(old, new) == 0 {
             continue;
         }
-        let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
-        let from = place * 8 + changed.trailing_zeros() as usize / 8;
-        let to = place * 8 + 8 - changed.leading_zeros() as usize / 8;
-        match runs.last_mut() {
-            Some((_, end)) if from - *end <= GAP_MAX => *end = to,
-            _ => runs.push((from, to)),
+        for (word, (old, new)) in old.as_chunks().0.iter().zip(new.as_chunks().0).enumerate() {
+            let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
+            if changed == 0 {
+                continue;
+            }
+            let from = line * 64 + word * 8 + changed.trailing_zeros() as usize / 8;
+            let to = line * 64 + word * 8 + 8 - changed.leading_zeros() as usize / 8;
+            match runs.last_mut() {
+                Some((_, end)) if from - *end <= GAP_MAX => *end = to,
+                _ => runs.push((from, to)),
+            }
         }
     }
-    runs
 }
 
 /// Decodes the page changes of one step. Malformed input fails with `InvalidData`.
@@ -160,11 +166,9 @@ pub(super) struct Decoder<R> {
     others: Vec<(Chain, Vec<u8>)>,
 }
 
-impl Decoder<()> {
-    /// Returns the page size of a step and consumes nothing.
-    pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
-        usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
-    }
+/// Returns the page size of a step and consumes nothing.
+pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
+    usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
 }
 
 impl<R: BufRead> Decoder<R> {

@@ -9,17 +9,17 @@ use std::io::BufRead;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::apply::{Applied, Applier, Request, Task};
+use super::apply::{Applied, Applier, Committed, Request, Task};
 use super::base::{Changed, Unwritten};
 use super::calls::Called;
 use super::changes::Chain;
 use super::draft::{self, Draft, Scratch, Step};
-use super::pausing::Pause;
 use super::place::Place;
 use crate::command::{Pages, Stamp};
 use crate::db::capture::{Recorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
 use crate::db::run::fault::Fault;
+use crate::db::run::meanwhile;
 use crate::db::run::trail::Trail;
 use crate::db::state_machine::StateMachine;
 use crate::memory::{self, Job, Short};
@@ -32,9 +32,16 @@ const TASKS_AT_ONCE: usize = 16;
 /// An entry takes no more requests once its changed pages exceed this size.
 const BYTES_AT_ONCE: usize = 1 << 20;
 
+/// Work between the instructions of a statement. It runs thousands of times a second. It may pin
+/// snapshots, but must not apply entries or run SQL.
+///
+/// A flush moves pages from the cache into the files, and changes none of them. The draft looks for
+/// each page anew. So a snapshot can be pinned in the middle of a statement.
+pub(crate) type Pause<'p> = &'p mut dyn FnMut(&mut StateMachine);
+
 /// A draft and its connection. The connection is dropped first.
 pub(in crate::db) struct Drafting {
-    applier: Applier,
+    pub(in crate::db) applier: Applier,
     pub(in crate::db) draft: Arc<Mutex<Draft>>,
 }
 
@@ -180,34 +187,45 @@ impl StateMachine {
         // The earlier calls of an open transaction had jobs of their own.
         let owed = os::lock(&self.drafting()?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
-        let (mut applied, mut trails, mut called) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut kept, mut called) = (Committed::default(), Vec::new());
         let began = self.drafting()?.applier.writer.meter.periods();
         let mut runs_alone = vec![false; requests.len()];
-        while applied.len() < requests.len() {
-            let next = applied.len()..requests.len().min(applied.len() + TASKS_AT_ONCE);
-            let committed = self.in_draft(pause, |applier| {
+        while kept.applied.len() < requests.len() {
+            let next = kept.applied.len()..requests.len().min(kept.applied.len() + TASKS_AT_ONCE);
+            let mut committed = self.in_draft(pause, |applier| {
                 applier.apply_next(&requests[next.clone()], &mut runs_alone[next])
             })?;
-            called.extend(committed.called);
+            called.append(&mut committed.called);
             if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
-                let parts = [
-                    (applied, trails, Part::Kept),
-                    (committed.applied, committed.trails, Part::All),
-                ];
-                let parts = parts.into_iter().filter(|(applied, ..)| !applied.is_empty());
-                let parts =
-                    parts.map(|(applied, trails, part)| self.drafted(applied, trails, part));
+                let parts = [(kept, Part::Kept), (committed, Part::All)];
+                let parts = parts.into_iter().filter(|(run, _)| !run.applied.is_empty());
+                let parts = parts.map(|(run, part)| self.drafted(run, part));
                 return Ok((parts.collect::<Result<_, _>>()?, called));
             }
-            applied.extend(committed.applied);
-            trails.extend(committed.trails);
+            kept.applied.extend(committed.applied);
+            kept.trails.extend(committed.trails);
             let is_full = self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64;
             // The requests behind a long one may have timed out meanwhile.
             if is_full || self.drafting()?.applier.writer.meter.is_long_since(began) {
                 break;
             }
         }
-        Ok((vec![self.drafted(applied, trails, Part::All)?], called))
+        Ok((vec![self.drafted(kept, Part::All)?], called))
+    }
+
+    /// Runs `work` in the draft. A fault discards the draft, because the partial changes of the
+    /// failed request cannot be separated from the rest.
+    fn in_draft<T>(
+        &mut self,
+        pause: Pause<'_>,
+        work: impl FnOnce(&mut Applier) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        self.drafting()?;
+        let mut drafting = self.drafting.take().expect("it was just made");
+        let mut pause = || memory::uncharged(|| pause(self));
+        let done = meanwhile::with_pauses(&mut pause, || work(&mut drafting.applier))?;
+        self.drafting = Some(drafting);
+        Ok(done)
     }
 
     /// Runs a SQL script of any size atomically in the draft.
@@ -222,28 +240,18 @@ impl StateMachine {
         pause: Pause<'_>,
     ) -> Result<Drafted, Fault> {
         let job = Job::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
-        self.within_budget(job, |machine| machine.draft_file(stamp, path, pause))
+        self.within_budget(job, |machine| {
+            machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
+            let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
+            let outcome = machine.in_draft(pause, |it| it.apply_script(stamp, &mut file))?;
+            let foreign_keys = machine.drafting()?.applier.foreign_keys;
+            let applied = vec![Applied { outcomes: vec![outcome], foreign_keys }];
+            let committed = Committed { applied, trails: vec![None], ..Committed::default() };
+            machine.drafted(committed, Part::All)
+        })
     }
 
-    fn draft_file(
-        &mut self,
-        stamp: Stamp,
-        path: &Path,
-        pause: Pause<'_>,
-    ) -> Result<Drafted, Fault> {
-        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
-        let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
-        let outcome = self.in_draft(pause, |applier| applier.apply_script(stamp, &mut file))?;
-        let foreign_keys = self.drafting()?.applier.foreign_keys();
-        self.drafted(vec![Applied { outcomes: vec![outcome], foreign_keys }], vec![None], Part::All)
-    }
-
-    fn drafted(
-        &mut self,
-        applied: Vec<Applied>,
-        trails: Vec<Option<Box<Trail>>>,
-        part: Part,
-    ) -> Result<Drafted, Fault> {
+    fn drafted(&mut self, committed: Committed, part: Part) -> Result<Drafted, Fault> {
         let (mut changes, step, has_changes) = self.take_changes(part)?;
         let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).room_needed();
         let recorder = self.drafting()?.applier.place.recorder();
@@ -251,19 +259,15 @@ impl StateMachine {
             Part::Kept => recorder.take_kept(&mut changes),
             Part::All => recorder.take(&mut changes),
         };
-        let event_bytes = recorder.map(take).transpose().map_err(|error| {
-            self.drafting = None;
-            Fault::unwritable(&error)
-        })?;
+        let taken = recorder.map(take).transpose().inspect_err(|_| self.drop_draft());
+        let event_bytes = taken.map_err(|error| Fault::unwritable(&error))?;
         self.drafting.take_if(|drafting| os::lock(&drafting.draft).is_resized());
-        let checksums = (step.from.0, step.to.0);
-        let room_needed = applied_bytes + grown_bytes;
         Ok(Drafted {
-            applied,
-            trails,
-            checksums,
+            applied: committed.applied,
+            trails: committed.trails,
+            checksums: (step.from.0, step.to.0),
             has_changes,
-            room_needed,
+            room_needed: applied_bytes + grown_bytes,
             grown_bytes,
             event_bytes,
             changes,
@@ -421,13 +425,9 @@ impl StateMachine {
             Part::Kept => os::lock(&self.drafting()?.draft).take_kept(&mut changes),
             Part::All => os::lock(&self.drafting()?.draft).take(&mut changes),
         };
-        match taken {
-            Ok((step, has_changes)) => Ok((changes, step, has_changes)),
-            Err(error) => {
-                self.drafting = None;
-                Err(Fault::unwritable(&error))
-            }
-        }
+        let taken = taken.inspect_err(|_| self.drop_draft());
+        let (step, has_changes) = taken.map_err(|error| Fault::unwritable(&error))?;
+        Ok((changes, step, has_changes))
     }
 }
 
@@ -445,11 +445,7 @@ impl Drafting {
     }
 
     pub(in crate::db) fn is_legacy(&self) -> bool {
-        self.applier.writer().guard.is_legacy()
-    }
-
-    pub(in crate::db) fn applier(&mut self) -> &mut Applier {
-        &mut self.applier
+        self.applier.writer.guard.is_legacy()
     }
 }
 

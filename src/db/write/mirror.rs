@@ -19,13 +19,15 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rusqlite::TransactionBehavior::Immediate;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, ErrorCode, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction};
 
 use super::base::{self, Files, SCHEMA_COOKIE, Unwritten, Writing};
 use super::changes::{Chain, without_counters};
 use super::draft::Step;
 use crate::db::copies::delta::{self, Patched};
+pub(crate) use crate::db::files::wal::beside;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::raw;
 
@@ -134,11 +136,6 @@ fn has_other_layout(first: &[u8], other: &[u8]) -> bool {
     let layout =
         |page: &[u8]| [page[PAGE_SIZE_AT], page[PAGE_SIZE_AT + 1], page[ENCODING_AT].max(1)];
     layout(first) != layout(other)
-}
-
-/// The name of a file that belongs to `path`.
-pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
-    PathBuf::from([path.as_os_str(), ending.as_ref()].join("".as_ref()))
 }
 
 impl Mirror {
@@ -312,22 +309,16 @@ impl Mirror {
         // Loading the schema parses pages, which must not be in the cache when they are written.
         base::read_page(&self.connection, 1, &mut [])?;
         raw::forget_pages(&self.connection);
-        let write = || {
-            let transaction = rusqlite::Transaction::new_unchecked(
-                &self.connection,
-                rusqlite::TransactionBehavior::Immediate,
-            )?;
-            self.check_untouched()?;
-            let mut writing = Writing::new(self, self.page_bytes, self.pages, &[]);
-            let done = work(self, &mut writing).and_then(|()| {
-                let pages = writing.pages;
-                writing.finish()?;
-                transaction.commit()?;
-                Ok(pages)
-            });
-            Ok::<_, MirrorError>(done)
-        };
-        let done = write()?;
+        let transaction = Transaction::new_unchecked(&self.connection, Immediate)?;
+        self.check_untouched()?;
+        let mut writing = Writing::new(self, self.page_bytes, self.pages, &[]);
+        // After a failure, dropping the closure rolls the transaction back.
+        let done = work(self, &mut writing).and_then(move |()| {
+            let pages = writing.pages;
+            writing.finish()?;
+            transaction.commit()?;
+            Ok(pages)
+        });
         self.traces.1[1] = self.find_traces()?.1[1];
         self.pages = done.inspect_err(|_| *self.first.borrow_mut() = before)?;
         Ok(())

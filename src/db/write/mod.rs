@@ -2,14 +2,13 @@
 
 pub mod apply;
 pub(super) mod base;
+pub(super) mod caching;
 pub(crate) mod calls;
 pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
-pub(super) mod holding;
 pub(crate) mod mirror;
 pub(crate) mod once;
-mod pausing;
 pub(super) mod place;
 pub(crate) mod redact;
 mod resize;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{Applied, Applier, Committed, Task};
 use crate::command::Value;
-use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
+use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, Rows, StatementResult};
 use crate::os;
 
@@ -179,10 +179,7 @@ fn find(connection: &Connection, key: &Key, now: i64) -> rusqlite::Result<Option
 
 #[expect(clippy::needless_pass_by_value, reason = "it is given to `or_else`")]
 fn bad_table(error: rusqlite::Error) -> Result<Option<Unrun>, Fault> {
-    match fault::classify(&error) {
-        Verdict::Outcome(message) => Ok(Some(Unrun::BadTable(message))),
-        Verdict::Fault(fault) => Err(fault),
-    }
+    fault::classify(&error).map(|message| Some(Unrun::BadTable(message)))
 }
 
 /// Returns `None` if the answer is too large to keep.

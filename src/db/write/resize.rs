@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::base::Unwritten;
-use super::changes::{Chain, Decoder};
+use super::changes::{Chain, Decoder, peek_page_bytes};
 use super::drafting::{PagesTask, Written};
 use crate::db::files::replace;
 use crate::db::run::fault::Fault;
@@ -22,7 +22,7 @@ impl StateMachine {
     /// Whether these changes have pages of another size. Applying them advances the mark.
     pub(crate) fn is_resized_by(&self, changes: &mut dyn BufRead) -> bool {
         let page_bytes = self.base.page_bytes();
-        Decoder::peek_page_bytes(changes).is_some_and(|bytes| bytes != page_bytes)
+        peek_page_bytes(changes).is_some_and(|bytes| bytes != page_bytes)
     }
 
     /// Applies the next entry, which must continue the chain. An error changes nothing, unless the

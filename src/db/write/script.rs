@@ -14,13 +14,12 @@ use super::apply::Applier;
 use crate::command::{Stamp, Statement};
 use crate::db::copies::dump::{Loosened, Module};
 use crate::db::legacy::rules;
-use crate::db::run::authorizer;
 use crate::db::run::connection::without_foreign_keys;
 use crate::db::run::execute::{RowsOf, Run, Stop};
-use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
-use crate::db::run::instruction_limit::Ended;
+use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::refusal::Refusal;
+use crate::db::run::{authorizer, schema};
 use crate::db::sql::class::Class;
 use crate::db::sql::part::Part;
 use crate::db::sql::pragmas::{Pragma, Use};
@@ -52,28 +51,23 @@ impl Applier {
         sql: &mut dyn Read,
     ) -> Result<Outcome, Fault> {
         let started = Instant::now();
-        let foreign_keys = self.foreign_keys();
+        let foreign_keys = self.foreign_keys;
         self.lend_foreign_keys(None)?;
         self.defend(false)?;
         let result = self.script(stamp, sql);
         // The guard would refuse some of a script's statements in a request.
-        self.writer().connection.forget_compiled();
-        let restored = self.rollback().and_then(|()| {
-            self.defend(self.writer().guard.is_legacy())?;
-            self.enforce_foreign_keys(foreign_keys)
-        });
-        restored?;
+        self.writer.connection.forget_compiled();
+        self.rollback()?;
+        self.defend(self.writer.guard.is_legacy())?;
+        self.enforce_foreign_keys(foreign_keys)?;
         let result = match result {
             Ok(result) => result,
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
             Err(Stop::Lost) => StatementResult::Failed("the script was rolled back".to_owned()),
-            Err(Stop::Interrupted) => match self.writer().meter.take_ended() {
-                Ended::Exceeded => StatementResult::Failed("execute timeout".to_owned()),
-                Ended::Stopped => {
-                    return Err(Fault::new(FaultKind::Stopped, "interrupted".to_owned()));
-                }
-            },
-            Err(Stop::Fault(fault)) => return Err(fault),
+            Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
+                StatementResult::Failed("execute timeout".to_owned())
+            }
+            Err(stop) => return Err(stop.into_fault()),
         };
         Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
     }
@@ -81,7 +75,7 @@ impl Applier {
     fn script(&mut self, stamp: Stamp, source: &mut dyn Read) -> Result<StatementResult, Stop> {
         self.start(stamp);
         self.limit_growth(stamp).map_err(Stop::Fault)?;
-        let is_legacy = self.writer().guard.is_legacy();
+        let is_legacy = self.writer.guard.is_legacy();
         let mut statements = Statements::new(source);
         statements.is_legacy = is_legacy;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
@@ -111,9 +105,9 @@ impl Applier {
                         self.define(&mut loosened, name, sql, number)?;
                         has_added = true;
                     } else if part == Part::Counters {
-                        self.unguarded(add_counters).map_err(|error| stop(&error))?;
+                        self.unguarded(add_counters).map_err(|error| Stop::of(&error))?;
                     } else if let Some(written) =
-                        self.script_work(sql, number, &mut checks_keys_last)?
+                        self.script_work(sql, &mut statements, &mut number, &mut checks_keys_last)?
                     {
                         last = written;
                     }
@@ -127,37 +121,49 @@ impl Applier {
             self.check_keys()?;
         }
         if has_added {
-            self.raise_schema_version().map_err(|error| stop(&error))?;
+            self.raise_schema_version().map_err(|error| Stop::of(&error))?;
         }
         if begun {
-            self.commit().map_err(|error| stop(&error))?;
+            self.commit().map_err(|error| Stop::of(&error))?;
         }
         Ok(last)
     }
 
-    /// Runs one statement. Returns its result if it changed rows.
+    /// Runs one statement, and the rows like it that follow. Returns the last result that changed rows.
     ///
     /// An export of Cloudflare D1 inserts rows before it creates the table of their parents. With
     /// foreign keys, SQLite cannot compile that. From there on, the keys of new rows are checked last.
     fn script_work(
         &self,
         sql: String,
-        number: u64,
+        statements: &mut Statements<'_>,
+        number: &mut u64,
         checks_keys_last: &mut bool,
     ) -> Result<Option<StatementResult>, Stop> {
         let statement = Statement::plain(sql);
-        let run = || self.script_statement(&statement, number);
-        if Class::of(&statement.sql) != Class::Insert || self.writer().guard.is_legacy() {
-            return run();
+        let first = *number;
+        let mut run = |number: &mut u64| self.script_statement(&statement, statements, number);
+        match Class::of(&statement.sql) {
+            _ if self.writer.guard.is_legacy() => return run(number),
+            Class::Create => {
+                return self
+                    .writer
+                    .with_short_sorts(|| run(number))
+                    .map_err(|error| Stop::of(&error))?;
+            }
+            Class::Insert => {}
+            _ => return run(number),
         }
         if !*checks_keys_last {
-            match run() {
-                Err(Stop::Failed(why)) if LACKS_PARENT.iter().any(|it| why.starts_with(it)) => {}
+            let lacks_parent = |why: &str| LACKS_PARENT.iter().any(|it| why.starts_with(it));
+            match run(number) {
+                Err(Stop::Failed(why)) if *number == first && lacks_parent(&why) => {}
                 other => return other,
             }
             *checks_keys_last = true;
         }
-        without_foreign_keys(&self.writer().connection, run).map_err(|error| stop(&error))?
+        without_foreign_keys(&self.writer.connection, || run(number))
+            .map_err(|error| Stop::of(&error))?
     }
 
     /// Fails if any row lacks its parent.
@@ -169,7 +175,7 @@ impl Applier {
                        FROM pragma_foreign_key_check";
             connection.query_row(sql, [], |row| row.get::<_, String>(0)).optional()
         });
-        let Some(orphan) = orphan.map_err(|error| stop(&error))? else { return Ok(()) };
+        let Some(orphan) = orphan.map_err(|error| Stop::of(&error))? else { return Ok(()) };
         Err(Stop::Failed(format!(
             "FOREIGN KEY constraint failed: {orphan}; to allow that, begin the text with PRAGMA \
              foreign_keys=OFF"
@@ -179,19 +185,21 @@ impl Applier {
     fn script_statement(
         &self,
         statement: &Statement,
-        number: u64,
+        statements: &mut Statements<'_>,
+        number: &mut u64,
     ) -> Result<Option<StatementResult>, Stop> {
         let run = Run {
-            before_each: &|| self.writer().meter.start(0),
+            before_each: &|| self.writer.meter.start(0),
             may_write_shadows: true,
             ..self.run(RowsOf::Returning, true)
         };
-        match run.text(statement) {
+        let ran = run
+            .text(statement)
+            .and_then(|first| Ok(run.rows_like(statement, statements, number)?.unwrap_or(first)));
+        match ran {
             Ok(written @ StatementResult::Written { rows_affected: 1.., .. }) => Ok(Some(written)),
             Ok(_) => Ok(None),
-            Err(Stop::Failed(message)) => {
-                Err(Stop::Failed(format!("{message} (statement {number})")))
-            }
+            Err(Stop::Failed(message)) => Err(failed_at(*number, &message)),
             Err(stop) => Err(stop),
         }
     }
@@ -199,9 +207,9 @@ impl Applier {
     /// Inserts a virtual table directly into the schema, as sqlite3 dumps do. CREATE would also
     /// create the shadow tables, which the script is about to create itself.
     fn add_virtual_table(&mut self, name: &str, sql: &str, number: u64) -> Result<(), Stop> {
-        let failed = |why: String| Err(Stop::Failed(format!("{why} (statement {number})")));
+        let failed = |why: String| Err(failed_at(number, &why));
         if Module::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
-            return failed(Refusal::Internal.sentence().to_owned());
+            return failed(Refusal::Internal.to_string());
         }
         if name.to_ascii_lowercase().starts_with("sqlite_") {
             return failed(format!("object name reserved for internal use: {name}"));
@@ -210,7 +218,7 @@ impl Applier {
             return failed(format!("the SQL given for virtual table {name} does not create it"));
         }
         // A rollback would not remove the table from this connection's cached schema.
-        self.writer().guard.note_session_state();
+        self.writer.guard.session_state.set(true);
         let added = self.unguarded(|connection| {
             let known = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE name=?1 COLLATE NOCASE)";
             if connection.query_row(known, [name], |row| row.get(0))? {
@@ -221,18 +229,13 @@ impl Applier {
         match added {
             Ok(true) => Ok(()),
             Ok(false) => failed(format!("table {name} already exists")),
-            Err(error) => match fault::classify(&error) {
-                Verdict::Outcome(message) => failed(message),
-                Verdict::Fault(fault) => Err(Stop::Fault(fault)),
-            },
+            Err(error) => failed(fault::classify(&error).map_err(Stop::Fault)?),
         }
     }
 
     /// Lets a pragma choose the layout of a database that is still empty.
     fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), Stop> {
-        let is_empty = "SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema)";
-        let is_empty = self.writer().connection.query_row(is_empty, [], |row| row.get(0));
-        if is_empty.map_err(|error| stop(&error))? {
+        if schema::is_empty(&self.writer.connection).map_err(|error| Stop::of(&error))? {
             self.run(RowsOf::Returning, false).text(&Statement::plain(sql))?;
             self.learn_page_size().and_then(|()| self.limit_growth(stamp)).map_err(Stop::Fault)?;
         }
@@ -248,16 +251,16 @@ impl Applier {
         number: u64,
     ) -> Result<(), Stop> {
         // A rollback would not undo the change in this connection's cached schema.
-        self.writer().guard.note_session_state();
+        self.writer.guard.session_state.set(true);
         let is_done = self.unguarded(|connection| loosened.define(connection, name, sql));
-        if is_done.map_err(|error| stop(&error))? {
+        if is_done.map_err(|error| Stop::of(&error))? {
             return Ok(());
         }
-        Err(Stop::Failed(format!("table sqlite_master may not be modified (statement {number})")))
+        Err(failed_at(number, "table sqlite_master may not be modified"))
     }
 
     fn defend(&self, on: bool) -> Result<(), Fault> {
-        let set = self.writer().connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on);
+        let set = self.writer.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on);
         set.map(drop).map_err(|error| Fault::of(&error))
     }
 }
@@ -267,6 +270,10 @@ fn add_counters(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA writable_schema=ON")?;
     let added = connection.execute_batch("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)");
     connection.execute_batch("PRAGMA writable_schema=OFF").and(added)
+}
+
+fn failed_at(number: u64, why: &str) -> Stop {
+    Stop::Failed(format!("{why} (statement {number})"))
 }
 
 fn sets_layout(pragma: &str) -> bool {
@@ -296,13 +303,6 @@ fn defines(name: &str, sql: &str) -> Result<bool, Fault> {
     match tried.map_err(|error| Fault::of(&error)) {
         Err(fault) if fault.kind == FaultKind::OutOfMemory => Err(fault),
         tried => Ok(tried.is_ok() && is_listed),
-    }
-}
-
-fn stop(error: &rusqlite::Error) -> Stop {
-    match fault::classify(error) {
-        Verdict::Outcome(message) => Stop::Failed(message),
-        Verdict::Fault(fault) => Stop::Fault(fault),
     }
 }
 

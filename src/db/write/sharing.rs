@@ -92,7 +92,7 @@ impl Applier {
         self.rollback()?;
         self.counts.set(counts);
         // The attempt has changed nothing, so other connections have nothing to learn.
-        self.writer.guard.take_analyzed();
+        self.writer.guard.analyzed.take();
         self.clean_up()?;
         ended
     }

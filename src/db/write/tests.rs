@@ -44,7 +44,7 @@ impl Database {
 
     /// Runs a script as a leader does that replicates pages.
     fn load(&mut self, script: &str) -> Result<(), String> {
-        let applier = self.machine.drafting().unwrap().applier();
+        let applier = &mut self.machine.drafting().unwrap().applier;
         let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
         self.machine.write_draft().unwrap();
         match outcome.result {

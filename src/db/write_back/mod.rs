@@ -2,7 +2,8 @@
 //!
 //! A flush writes them to the WAL. A checkpoint goes on from there, with the steps that `checkpoint`
 //! lists. Meanwhile entries go to the cache alone, so nothing here holds up a write for long. The
-//! writer makes every call to SQLite, and a thread beside it waits for the syncs.
+//! writer makes every call to SQLite. A thread beside it waits for the syncs, and copies the frames
+//! that SQLite has found free of readers.
 //!
 //! Whatever else needs the files or the mark first calls `settle`, which finishes this work.
 
@@ -14,7 +15,7 @@ use super::run::fault::Fault;
 use super::run::slices::Slices;
 use super::state_machine::StateMachine;
 use super::write::base::Changed;
-use super::write::holding::Flush;
+use super::write::caching::Flush;
 use crate::os::{self, Aside, Assistant};
 use crate::storage::durable;
 
@@ -67,8 +68,17 @@ pub(super) struct WriteBack {
 enum Stage {
     Flushing(Option<Flush>, Goal),
     Marking(Aside<(Marked, Result<Draining, CheckpointError>)>),
-    Copying { draining: Draining, slices: Slices, since: Instant },
+    Copying(Copying),
+    CopyingAside(Aside<Copying>),
     Syncing(Aside<(Marked, Result<Checkpoint, CheckpointError>)>),
+}
+
+struct Copying {
+    draining: Draining,
+    slices: Slices,
+    since: Instant,
+    /// Whether the thread beside the writer has had its turn.
+    was_aside: bool,
 }
 
 /// How much one slice does.
@@ -219,7 +229,8 @@ impl StateMachine {
             Some((Stage::Flushing(..), _)) => false,
             Some((Stage::Marking(aside), _)) => !aside.ends_within(brake),
             Some((Stage::Syncing(aside), _)) => !aside.ends_within(brake),
-            Some((Stage::Copying { since, .. }, _)) => {
+            Some((Stage::CopyingAside(aside), _)) => !aside.ends_within(brake),
+            Some((Stage::Copying(Copying { since, .. }), _)) => {
                 self.has_old_readers()
                     && os::since(*since) < READS_WAIT_MAX
                     && !self.is_cache_full()
@@ -254,22 +265,11 @@ impl StateMachine {
                 let draining;
                 (self.marked, draining) = aside.wait();
                 let draining = draining.map_err(|error| error.fault())?;
-                Some(Stage::Copying { draining, slices: Slices::default(), since: os::now() })
+                let (slices, since) = (Slices::default(), os::now());
+                Some(Stage::Copying(Copying { draining, slices, since, was_aside: false }))
             }
-            Stage::Copying { draining, mut slices, since } => {
-                let least = COPIED_PAGES_MIN.max(draining.frames as usize / COPY_SLICES_MAX);
-                let (copied, is_cut) = if self.base.old_reads.exist() {
-                    (Ok(self.position()?.copied), false)
-                } else {
-                    let copy = || self.base.lend(|base| checkpoint::copy_unsynced(base));
-                    slices.attempt(pages.max(least), copy)
-                };
-                Some(if is_cut && copied.is_ok() {
-                    Stage::Copying { draining, slices, since }
-                } else {
-                    self.sync_aside(standing, draining, copied)
-                })
-            }
+            Stage::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),
+            Stage::CopyingAside(aside) => Some(Stage::Copying(aside.wait())),
             Stage::Syncing(aside) => {
                 let done;
                 (self.marked, done) = aside.wait();
@@ -278,6 +278,34 @@ impl StateMachine {
                 None
             }
         })
+    }
+
+    /// Lets SQLite copy a slice. It sorts all frames for each, so the other thread does what it may.
+    fn copy_some(
+        &mut self,
+        mut copying: Copying,
+        standing: &Standing,
+        pages: usize,
+    ) -> Result<Stage, Fault> {
+        let least = COPIED_PAGES_MIN.max(copying.draining.frames as usize / COPY_SLICES_MAX);
+        let (copied, is_cut) = if self.base.old_reads.exist() {
+            (Ok(self.position()?.copied), false)
+        } else {
+            copying.slices.attempt(pages.max(least), || {
+                self.base.lend(|base| checkpoint::copy_unsynced(base))
+            })
+        };
+        if !is_cut || copied.is_err() {
+            return Ok(self.sync_aside(standing, copying.draining, copied));
+        }
+        let stored = self.base.cache.version().stored;
+        if copying.was_aside || !stored.may_copy_all() {
+            return Ok(Stage::Copying(copying));
+        }
+        Ok(Stage::CopyingAside(self.write_back.assistant.start("checkpoint", move || {
+            stored.copy_rest(&mut copying.slices);
+            Copying { was_aside: true, ..copying }
+        })))
     }
 
     /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.

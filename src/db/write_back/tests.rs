@@ -205,13 +205,36 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
     world.machine.begin_write_back(Goal::Checkpoint).unwrap();
     let mut slices = 0;
     while let Some((stage, _)) = &world.machine.write_back.run {
-        slices += u32::from(matches!(stage, Stage::Copying { .. }));
+        slices += u32::from(matches!(stage, Stage::Copying(_) | Stage::CopyingAside(_)));
         world.slice();
         world.run("UPDATE t SET a = a + 1 WHERE id = 7");
     }
     assert!(slices > 2 && world.machine.is_whole(), "{slices} slices");
     let main = format!("file:{}?immutable=1", world.machine.marked.database().display());
     assert_eq!(content(&Connection::open(main).unwrap()), expected);
+}
+
+#[test]
+fn frames_are_copied_aside_only_if_no_reader_of_the_files_is_behind() {
+    for has_reader in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut world = World::new(folder.path(), 64 << 20);
+        world.run("UPDATE t SET b = replace(b, 'x', 'y')");
+        world.machine.flush().unwrap();
+        let (before, reader) = (world.expected(), of_files(&world.machine));
+        if has_reader {
+            reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").unwrap();
+        }
+        world.run("UPDATE t SET b = replace(b, 'y', 'z') WHERE id > 1000");
+        world.machine.begin_write_back(Goal::Checkpoint).unwrap();
+        let mut was_aside = false;
+        while let Some((stage, _)) = &world.machine.write_back.run {
+            was_aside |= matches!(stage, Stage::CopyingAside(_));
+            world.slice();
+        }
+        assert_eq!([was_aside, world.machine.is_whole()], [!has_reader; 2]);
+        assert_eq!(content(&reader), if has_reader { before } else { world.expected() });
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::desk::{Desk, Process};
 use super::files::{self, Order};
 use super::rules::{self, Refusal};
+use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
@@ -41,34 +42,33 @@ pub(crate) enum Progress {
     Failed(String),
 }
 
-impl Handle {
+impl Desk {
     /// Allows orders, and other restarts.
     pub(crate) fn take_orders(&self, process: Process) {
-        self.inner.desk.process.get_or_init(|| process);
+        self.process.get_or_init(|| process);
     }
 
     /// Asks the other nodes, and returns what `step` would do. Changes nothing.
-    pub(crate) fn plan(&self, step: Step) -> Result<Plan, Refusal> {
-        let desk = &self.inner.desk;
-        if *lock(&desk.is_ordered) {
+    pub(crate) fn plan(&self, node: &Handle, step: Step) -> Result<Plan, Refusal> {
+        if *lock(&self.is_ordered) {
             return Err(Refusal::UnderWay);
         }
-        let process = desk.process.get().ok_or(Refusal::Embedded)?;
+        let process = self.process.get().ok_or(Refusal::Embedded)?;
         let plan = match step {
-            Step::Takeover => self.plan_takeover(&process.lacking_flags)?,
+            Step::Takeover => self.plan_takeover(node, &process.lacking_flags)?,
             Step::Rejoin => self.plan_rejoin()?,
         };
         (process.obstacle)().map_or(Ok(plan), |why| Err(Refusal::NoRestart(why)))
     }
 
-    fn plan_takeover(&self, lacking_flags: &[&str]) -> Result<Plan, Refusal> {
-        if let Some(why) = self.fault().or_else(|| self.damage()) {
+    fn plan_takeover(&self, node: &Handle, lacking_flags: &[&str]) -> Result<Plan, Refusal> {
+        if let Some(why) = node.fault().or_else(|| node.damage()) {
             return Err(Refusal::Unsound(why));
         }
-        let is_led = self.is_led();
-        let consensus = &self.inner.board.consensus;
-        let (record, desk) = (self.record(), &self.inner.desk);
-        let answers = record.ask(&desk.settings.cluster.join, &*desk.caller);
+        let is_led = self.is_led(node);
+        let consensus = &self.board.consensus;
+        let record = self.record();
+        let answers = record.ask(&self.settings.cluster.join, &*self.caller);
         rules::check_takeover(&record, &answers)?;
         // A busy leader may miss a question, and still send its heartbeats.
         if is_led {
@@ -84,18 +84,18 @@ impl Handle {
     }
 
     /// Whether a leader with a majority is at work. Waits up to an election timeout to be sure.
-    fn is_led(&self) -> bool {
-        let timeout = self.inner.tick * TICKS_PER_ELECTION;
-        let silence = || self.inner.board.consensus.leader_silent_for().unwrap_or(timeout);
-        if self.is_leader() {
-            return self.confirm_lead(timeout).is_ok();
+    fn is_led(&self, node: &Handle) -> bool {
+        let timeout = self.settings.tick() * TICKS_PER_ELECTION;
+        let silence = || self.board.consensus.leader_silent_for().unwrap_or(timeout);
+        if node.is_leader() {
+            return node.confirm_lead(timeout).is_ok();
         }
-        std::thread::sleep(timeout.saturating_sub(silence()) + self.inner.tick);
+        std::thread::sleep(timeout.saturating_sub(silence()) + self.settings.tick());
         silence() < timeout
     }
 
     fn plan_rejoin(&self) -> Result<Plan, Refusal> {
-        let Desk { settings, caller, .. } = &self.inner.desk;
+        let Self { settings, caller, .. } = self;
         let record = self.record();
         let answers = record.ask(&settings.cluster.join, &**caller);
         let (own, (node, address)) = (&record.own, rules::check_rejoin(&record, &answers)?);
@@ -121,13 +121,12 @@ impl Handle {
 
     /// Durably records the plan, and makes the process start again.
     pub(crate) fn order(&self, plan: &Plan) -> Result<(), Refusal> {
-        let desk = &self.inner.desk;
-        let process = desk.process.get().ok_or(Refusal::Embedded)?;
-        let mut is_ordered = lock(&desk.is_ordered);
+        let process = self.process.get().ok_or(Refusal::Embedded)?;
+        let mut is_ordered = lock(&self.is_ordered);
         if *is_ordered {
             return Err(Refusal::UnderWay);
         }
-        plan.order.write(&desk.settings.directory)?;
+        plan.order.write(&self.settings.directory)?;
         *is_ordered = true;
         log::warn!("by order: {} The node starts again for that", plan.warning);
         (process.restart)();
@@ -136,21 +135,32 @@ impl Handle {
 
     /// Returns the progress of the order that this process has taken or carried out.
     pub(crate) fn order_progress(&self) -> Option<Progress> {
-        let desk = &self.inner.desk;
-        if *lock(&desk.is_ordered) {
+        if *lock(&self.is_ordered) {
             return Some(Progress::Running);
         }
-        if let Err(why) = desk.process.get()?.outcome.as_ref()? {
+        if let Err(why) = self.process.get()?.outcome.as_ref()? {
             return Some(Progress::Failed(why.to_string()));
         }
         let is_member = self.record().listed().is_some_and(|own| !own.is_joining);
-        let is_done = is_member && self.has_leader() && self.is_caught_up();
+        let is_done =
+            is_member && self.board.consensus.has_leader() && self.board.has_applied_all();
         Some(if is_done { Progress::Done } else { Progress::Running })
     }
 
     /// The name of the history that the last takeover began, if there was one.
     pub(crate) fn history_since_takeover(&self) -> Option<String> {
-        let consensus = &self.inner.board.consensus;
+        let consensus = &self.board.consensus;
         consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.history.clone()))
+    }
+
+    /// The histories that takeovers have replaced by that of [`Handle::cluster_name`].
+    pub(crate) fn replaced_histories(&self) -> Vec<String> {
+        self.board.consensus.with_raft(|view| view.membership.replaced().to_vec())
+    }
+
+    /// Where the last takeover began this history, if there was one.
+    pub(crate) fn fork(&self) -> Option<Fork> {
+        let consensus = &self.board.consensus;
+        consensus.with_raft(|view| Some(Fork::clone(&view.membership.takeover.as_ref()?.fork)))
     }
 }

@@ -1,14 +1,42 @@
-//! What a running node keeps in memory about where it belongs.
+//! Acts on the decision while the node runs, and answers the calls that this makes.
+//!
+//! * `info` tells the called node what the caller takes it for. A node of another cluster that is
+//!   called by its own id has lost its disk. Without data it serves nobody from then on.
+//! * `info` also tells of a takeover. The survivor may have moved, or the old members may have
+//!   removed it. That only makes them ask at its address.
+//! * `recall` needs the permission of a voter's `join`. Whoever has that could also join this node
+//!   and lead it, so the call gives a stranger nothing new.
 
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use serde_json::{Value, json};
+
+use super::decide::{Action, decide};
 use super::files;
+use super::record::{Answers, Phase, Record, Stake};
+use crate::db::readers::Readers;
+use crate::node::board::Board;
+use crate::node::clocks::is_due;
 use crate::node::cluster::identity::IdentityFile;
+use crate::node::cluster::membership::is_address;
 use crate::node::directory::StartError;
-use crate::node::joining::calls::{Caller, Doorstep};
-use crate::node::settings::Settings;
-use crate::os;
+use crate::node::directory::forget::EMPTY_BYTES_MAX;
+use crate::node::joining::Complaints;
+use crate::node::joining::calls::{Caller, Doorstep, Request};
+use crate::node::joining::error::Refusal;
+use crate::node::settings::{Settings, TICKS_PER_ELECTION};
+use crate::os::{self, lock};
+use crate::transport::Own;
+
+/// Interval between questions to nodes that are no members. They may be gone for good.
+const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a claim from before the start counts. A claimant that still runs repeats it meanwhile.
+const CLAIM_KEPT: Duration = Duration::from_secs(6);
+
+/// Interval between two errors about a second cluster, so that they cannot fill the disk.
+const REPORT_EVERY: Duration = Duration::from_mins(1);
 
 /// An error says why an order was dropped. The node then starts as it was.
 pub(crate) type Outcome = Result<(), StartError>;
@@ -27,8 +55,11 @@ pub(crate) struct Process {
     pub(crate) outcome: Option<Outcome>,
 }
 
-/// What a running node keeps for this module.
-pub(in crate::node) struct Desk {
+/// What a running node knows of where it belongs.
+pub(crate) struct Desk {
+    pub(super) board: Arc<Board>,
+    readers: Arc<Readers>,
+    own: Arc<Own>,
     pub(in crate::node) settings: Settings,
     pub(in crate::node) doorstep: Doorstep,
     pub(in crate::node) caller: Arc<dyn Caller + Send>,
@@ -36,9 +67,9 @@ pub(in crate::node) struct Desk {
     pub(super) process: OnceLock<Process>,
     pub(super) is_ordered: Mutex<bool>,
     /// The Raft address of a node that has said that it has taken over.
-    pub(super) told: Mutex<Option<String>>,
+    told: Mutex<Option<String>>,
     /// The node that had called this one as its member before the start, and the time of the start.
-    pub(super) claimed_before: Option<(String, Instant)>,
+    claimed_before: Option<(String, Instant)>,
 }
 
 impl Desk {
@@ -46,10 +77,226 @@ impl Desk {
         settings: Settings,
         identity: IdentityFile,
         caller: Arc<dyn Caller + Send>,
+        (board, readers, own): (Arc<Board>, Arc<Readers>, Arc<Own>),
     ) -> Self {
         let doorstep = Doorstep::new(settings.own_member(&identity), identity);
         let (process, is_ordered, told) = Default::default();
         let claimed_before = files::take_claim(&settings.directory).map(|id| (id, os::now()));
-        Self { settings, doorstep, caller, process, is_ordered, told, claimed_before }
+        Self {
+            board,
+            readers,
+            own,
+            settings,
+            doorstep,
+            caller,
+            process,
+            is_ordered,
+            told,
+            claimed_before,
+        }
     }
+
+    /// Asks the other nodes if there is a reason to, and acts. A sound cluster makes no call.
+    pub(in crate::node) fn look(&self, lookout: &mut Lookout) {
+        let record = self.record();
+        let flags = &self.settings.cluster;
+        if !lookout.has_noted_claim
+            && let Some(caller) = self.own.missed_by().filter(|_| record.stake != Stake::Data)
+        {
+            files::note_claim(&self.settings.directory, caller);
+            lookout.has_noted_claim = true;
+        }
+        let is_out = record.successor.is_some();
+        let is_urgent = !is_out && (record.told.is_some() || self.misses_member());
+        let knows_others = is_out || record.is_alone() || record.membership.left_out().count() > 0;
+        let asks = is_urgent || (knows_others && is_due(&mut lookout.asked_at, ASK_OTHERS_EVERY));
+        if !asks || record.membership.members.is_empty() {
+            return;
+        }
+        // A survivor says it again.
+        *lock(&self.told) = None;
+        let has_yielded = std::mem::take(&mut lookout.has_yielded);
+        match decide(&record, flags, &record.ask(&flags.join, &*self.caller)) {
+            Action::StepAside(successor) if !is_out => {
+                successor.write(&self.settings.directory);
+                let why = successor.to_string();
+                self.board.supersede(successor);
+                self.process.get().inspect(|process| (process.report)(&why));
+            }
+            Action::BeginAnew { yields: true, .. } if !has_yielded => lookout.has_yielded = true,
+            Action::BeginAnew { why, .. } => self.restart_to_join(&why),
+            Action::Recall(nodes) => self.recall(&record, nodes, &mut lookout.complaints),
+            Action::Warn(id) if is_due(&mut lookout.reported_at, REPORT_EVERY) => log::warn!(
+                "node {id} has lost its data. If no leader is elected, this node may hold the last \
+                 copy: `quorlite takeover` goes on with it"
+            ),
+            Action::Refuse(why) if is_due(&mut lookout.reported_at, REPORT_EVERY) => {
+                log::error!("there are two clusters: {why}");
+            }
+            _ => {}
+        }
+    }
+
+    fn misses_member(&self) -> bool {
+        let consensus = &self.board.consensus;
+        if consensus.is_leading() {
+            return consensus.needs.get().has_silent;
+        }
+        let timeout = self.settings.tick() * TICKS_PER_ELECTION;
+        consensus.leader_silent_for().is_none_or(|silence| silence > timeout)
+    }
+
+    fn recall(&self, record: &Record, nodes: Answers, complaints: &mut Complaints) {
+        for (address, info) in nodes {
+            let (id, mut question) = (&info.member.id, self.doorstep.introduction());
+            question["to"] = json!(info.member.incarnation);
+            if !record.membership.members.contains_key(id) {
+                question["former"] = json!(id);
+            }
+            match self.caller.call(&address, "recall", &question) {
+                Ok(_) => log::info!("node {id} at {address} has lost its data, and is to rejoin"),
+                Err(why) => complaints.log(format!(
+                    "node {id} at {address} has lost its data, and cannot be recalled: {why}; \
+                     restart it with -join"
+                )),
+            }
+        }
+    }
+
+    fn restart_to_join(&self, why: &str) {
+        let Some(process) = self.process.get() else {
+            return log::error!(
+                "no client has written to this node, and {why}: restart it to join"
+            );
+        };
+        log::warn!("no client has written to this node, and {why}: it restarts to join");
+        (process.restart)();
+    }
+
+    /// Answers a leader that calls this node back.
+    pub(in crate::node) fn answer_recall(&self, question: &Value) -> Result<Value, Refusal> {
+        let Request { member: leader, to, former, .. } = Request::from_json(question)?;
+        let own = self.doorstep.own();
+        let is_former = former.as_ref() == Some(&own.id) && self.stake() != Stake::Data;
+        let is_missed = is_former || self.astray().is_some();
+        // With discovery, the service decides which cluster a new node joins.
+        let is_free = self.settings.cluster.discovery.is_none() && is_address(&leader.raft_address);
+        if to.as_ref() != Some(&own.incarnation) || !is_missed || !is_free {
+            return Err(Refusal::NotAstray);
+        }
+        // No write may arrive between this answer and the restart.
+        self.own.complain_of_cluster(&leader.id, &own.id);
+        self.doorstep.identity().recall(&leader.raft_address)?;
+        let why = format!("the cluster at {} calls it as its member", leader.raft_address);
+        self.restart_to_join(&why);
+        Ok(json!({}))
+    }
+
+    /// Notes what the question of an `info` call says.
+    pub(in crate::node) fn hear(&self, question: &Value) {
+        let text = |name: &str| question[name].as_str();
+        let Some((cluster, address)) = text("cluster").zip(text("raft")) else { return };
+        let membership = self.board.consensus.with_raft(|view| view.membership.clone());
+        if cluster == membership.cluster {
+            if text("history").is_some_and(|it| membership.is_foreign(it)) && is_address(address) {
+                *lock(&self.told) = Some(address.to_owned());
+            }
+        } else if let Some((from, to)) = text("from").zip(text("to"))
+            && !membership.members.is_empty()
+            // The caller knows of newer data than its own, and a backup may hold that.
+            && (question["superseded"] != true || self.stake() == Stake::Nothing)
+        {
+            self.own.complain_of_cluster(from, to);
+        }
+    }
+
+    /// Says why this node serves nobody, if it has lost its disk and founded a cluster by mistake.
+    pub(crate) fn astray(&self) -> Option<String> {
+        let before = self.claimed_before.as_ref();
+        let before = || before.filter(|(_, at)| os::since(*at) < CLAIM_KEPT).map(|(id, _)| &**id);
+        let caller = self.own.missed_by().or_else(before)?;
+        let (state, way_out) = match self.stake() {
+            Stake::Data => return None,
+            Stake::Nothing => ("is empty", "restart it with -join"),
+            Stake::Backup => (
+                "has only a restored backup, which is the newer data only if a takeover has left \
+                 the caller out before",
+                "run `quorlited forget DIR` here, and restart it with -join in place of \
+                 -auto-restore",
+            ),
+        };
+        Some(format!(
+            "this node {state}, and node {caller:?} of another cluster calls it as its member. A \
+             voter rejoins by itself when that cluster has a leader; if none can be elected, run \
+             `quorlite takeover` there. Otherwise {way_out} and the Raft address of that node. To \
+             keep it apart, stop that cluster or remove this node from it, and restart this node"
+        ))
+    }
+
+    /// Records that the database is a backup, so that it may give way to a cluster with later
+    /// writes.
+    pub(crate) fn note_restored(&self) {
+        let Self { board, own, .. } = self;
+        let changed = board.writer.disk().changed;
+        // No client has written through this node yet, but another leader may have taken writes.
+        let is_own = board.consensus.is_leading()
+            && changed.term == board.consensus.with_raft(|view| view.term);
+        if (is_own || board.consensus.with_raft(|view| view.membership.is_only(own.id())))
+            && let mut identity = self.doorstep.identity()
+            && identity.restored().is_none()
+            && let Err(error) = identity.note_restored(changed.index)
+        {
+            log::warn!("the restored database counts as written to: {error}");
+        }
+    }
+
+    /// Whether no entry has changed the database, and it holds no table.
+    pub(in crate::node) fn holds_nothing(&self) -> bool {
+        let is_small = |file: std::fs::Metadata| file.len() <= EMPTY_BYTES_MAX;
+        self.board.writer.disk().changed.index == 0
+            && std::fs::metadata(self.readers.path()).is_ok_and(is_small)
+    }
+
+    pub(in crate::node) fn stake(&self) -> Stake {
+        let board = &self.board;
+        let is_member = board.consensus.with_raft(|it| !it.membership.members.is_empty());
+        let changed = board.writer.disk().changed.index;
+        if !is_member || !board.has_applied_all() {
+            Stake::Data
+        } else if self.holds_nothing() {
+            if board.is_restoring() { Stake::Backup } else { Stake::Nothing }
+        } else if self.doorstep.identity().restored() == Some(changed) {
+            Stake::Backup
+        } else {
+            Stake::Data
+        }
+    }
+
+    pub(super) fn record(&self) -> Record {
+        let board = &self.board;
+        let raft = board.consensus.raft();
+        let recalls = board.consensus.is_leading().then(|| !self.holds_nothing());
+        Record {
+            own: self.doorstep.own().clone(),
+            membership: raft.membership,
+            last: (raft.last.term, raft.last.index),
+            stake: self.stake(),
+            is_bound: self.doorstep.cluster().is_some(),
+            recalled: self.doorstep.recalled(),
+            successor: board.successor.get().cloned(),
+            told: lock(&self.told).clone(),
+            phase: Phase::Running { recalls },
+        }
+    }
+}
+
+/// What a running node keeps between two looks.
+#[derive(Default)]
+pub(in crate::node) struct Lookout {
+    asked_at: Option<Instant>,
+    reported_at: Option<Instant>,
+    /// The last look has let another node go first.
+    has_yielded: bool,
+    has_noted_claim: bool,
+    complaints: Complaints,
 }

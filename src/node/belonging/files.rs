@@ -107,11 +107,8 @@ impl Order {
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let read = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
-    };
-    read.map(Some).map_err(|error| durable::at(path, &error))
+    let read = durable::read(path)?.map(|bytes| serde_json::from_slice(&bytes));
+    read.transpose().map_err(|error| durable::at(path, &error.into()))
 }
 
 /// Returns an unused path for the data of a node that rejoins.
@@ -123,10 +120,8 @@ pub(super) fn free_file(directory: &Path) -> io::Result<PathBuf> {
 
 /// Returns the Raft address that this node is to rejoin, if it is.
 pub(in crate::node) fn rejoins_at(directory: &Path) -> io::Result<Option<String>> {
-    Ok(match order(directory)? {
-        Some(Order::Rejoin { address, .. }) => Some(address),
-        Some(Order::Takeover { .. }) | None => None,
-    })
+    let Some(Order::Rejoin { address, .. }) = order(directory)? else { return Ok(None) };
+    Ok(Some(address))
 }
 
 pub(in crate::node) fn remove_order(directory: &Path) -> io::Result<()> {

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | `record` | what a node knows of itself, as one value |
 //! | `decide` | the action that follows from the record, the flags and the peers' answers |
-//! | `starting`, `running` | asking the peers and acting, on a closed directory and on a node |
-//! | `commands`, `rules`, `order` | `takeover` and `rejoin`: accepting, checking, carrying out |
-//! | `desk`, `files` | the state in memory, and on disk |
+//! | `starting`, `desk` | asking the peers and acting, on a closed directory and on a node |
+//! | `commands`, `rules` | `takeover` and `rejoin`: accepting, checking |
+//! | `files` | the state on disk |
 //!
 //! `joining` gets a node into the cluster once it is decided that it joins one.
 
@@ -14,10 +14,8 @@ mod commands;
 mod decide;
 pub(super) mod desk;
 pub(super) mod files;
-pub(super) mod order;
 pub(super) mod record;
 mod rules;
-pub(super) mod running;
 pub(super) mod starting;
 #[cfg(test)]
 mod tests;

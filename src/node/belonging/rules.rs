@@ -172,8 +172,6 @@ pub(super) fn check_rejoin(
         None => (record.successor.clone().ok_or(Refusal::NoSuccessor)?, None),
     };
     let Successor { node, address, .. } = successor;
-    match leader {
-        Some(leader) => Ok((node, leader)),
-        None => Err(Refusal::SuccessorAway { node, address }),
-    }
+    let Some(leader) = leader else { return Err(Refusal::SuccessorAway { node, address }) };
+    Ok((node, leader))
 }

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::elapsed::elapsed;
+use super::{Posted, elapsed};
 use crate::node::cluster::membership::Membership;
 use crate::os::lock;
 use crate::raft::{EntryId, Index, NodeId, Term};
@@ -47,7 +47,7 @@ pub(in crate::node) struct ConsensusBoard {
     followed: AtomicU64,
     /// The last contact by which this node had advanced or had lacked nothing, in `elapsed` time.
     followed_at: AtomicU64,
-    needs: Mutex<Needs>,
+    pub(in crate::node) needs: Posted<Needs>,
 }
 
 impl ConsensusBoard {
@@ -113,14 +113,6 @@ impl ConsensusBoard {
             // Round up, because the true duration is never zero.
             at => Some(Duration::from_millis(elapsed().saturating_sub(at).max(1))),
         }
-    }
-
-    pub(in crate::node) fn set_needs(&self, needs: Needs) {
-        *lock(&self.needs) = needs;
-    }
-
-    pub(in crate::node) fn needs(&self) -> Needs {
-        *lock(&self.needs)
     }
 }
 

@@ -3,15 +3,13 @@
 //! `consensus` and `writer` each hold what that one thread publishes. This file has what several
 //! threads publish, and the answers that need both parts.
 
-mod changes;
 mod consensus;
-mod elapsed;
 mod turnstile;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
@@ -33,7 +31,7 @@ use crate::raft::{EntryId, Index, NodeId};
 
 pub(super) use consensus::{Needs, RaftView};
 pub(super) use turnstile::Pass;
-pub(super) use writer::{Holding, NotApplied};
+pub(super) use writer::{Changes, Holding, NotApplied};
 
 /// Limit on waiting inquiries, far above the number of voters. One more is dropped and repeated.
 const INQUIRIES_MAX: usize = 64;
@@ -61,6 +59,24 @@ impl Default for Inquiries {
 /// Healed pages after which a disk counts as dying. One bad spot costs a few.
 const WORN_AFTER_PAGES: u64 = 100;
 
+/// A value that one thread publishes and others read.
+#[derive(Debug, Default)]
+pub(super) struct Posted<T>(Mutex<T>);
+
+impl<T: Clone> Posted<T> {
+    pub(super) fn get(&self) -> T {
+        lock(&self.0).clone()
+    }
+
+    pub(super) fn set(&self, value: T) {
+        *lock(&self.0) = value;
+    }
+
+    pub(super) fn edit(&self) -> MutexGuard<'_, T> {
+        lock(&self.0)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Board {
     pub(super) consensus: ConsensusBoard,
@@ -78,8 +94,8 @@ pub(super) struct Board {
     is_caught_up: AtomicBool,
     /// The last log index at startup.
     held_at_start: AtomicU64,
-    copying: Copying,
-    unarchived: Unarchived,
+    pub(super) copying: Copying,
+    pub(super) unarchived: Unarchived,
     is_stopping: AtomicBool,
     /// A backup must be restored before writes are accepted.
     is_restoring: AtomicBool,
@@ -92,9 +108,9 @@ pub(super) struct Board {
     /// Describes any known damage to the database.
     damage: Mutex<Option<String>>,
     /// Result of the last clock comparison; `None` before the first.
-    clock: Mutex<Option<Reading>>,
+    pub(super) clock: Posted<Option<Reading>>,
     sql_time: Mutex<SqlTime>,
-    read_faults: Mutex<ReadFaults>,
+    pub(super) read_faults: Posted<ReadFaults>,
     /// The node that has taken over without this one.
     pub(super) successor: OnceLock<Successor>,
 }
@@ -132,10 +148,9 @@ impl Board {
     /// Waits until a new leader has applied the writes that former leaders acknowledged.
     pub(super) fn wait_inherited(&self, wait_max: Duration) -> Result<(), NotApplied> {
         let inherited = self.inherited.load(Ordering::Acquire);
-        let is_applied = self.writer.applied() >= inherited;
         // Reads go on while a full disk keeps the writer from applying.
-        if is_applied || self.writer.fault().is_some_and(|fault| fault.kind == FaultKind::DiskFull)
-        {
+        let is_full = || self.writer.fault.get().is_some_and(|it| it.kind == FaultKind::DiskFull);
+        if self.writer.applied() >= inherited || is_full() {
             return Ok(());
         }
         self.wait_applied(inherited, wait_max)
@@ -163,7 +178,7 @@ impl Board {
 
     pub(super) fn set_damage(&self, damage: Option<String>) {
         // Reads that have failed were of a file that is replaced or proven sound.
-        lock(&self.read_faults).last.take_if(|_| damage.is_none());
+        self.read_faults.edit().last.take_if(|_| damage.is_none());
         *lock(&self.damage) = damage;
     }
 
@@ -171,18 +186,10 @@ impl Board {
         lock(&self.damage).clone()
     }
 
-    pub(super) fn set_clock_reading(&self, clock: Reading) {
-        *lock(&self.clock) = Some(clock);
-    }
-
-    pub(super) fn clock(&self) -> Option<Reading> {
-        *lock(&self.clock)
-    }
-
     /// Returns Unix time in milliseconds, using the peers' time if the local clock is wrong.
     pub(super) fn now(&self) -> i64 {
         let own = clocks::own();
-        let corrected = self.clock().map_or(own, |reading| reading.correct(own));
+        let corrected = self.clock.get().map_or(own, |reading| reading.correct(own));
         // The current members decide, because peers may have joined since the last comparison.
         let is_alone = || self.consensus.with_raft(|view| view.membership.members.len() <= 1);
         if corrected != own && is_alone() { self.trust_clock(own) } else { corrected }
@@ -195,13 +202,11 @@ impl Board {
         lock(&self.sql_time).next(clock, os::now())
     }
 
-    /// Issues the stamp after one with this seed.
-    pub(super) fn next_stamp(&self, seed: u64) -> Stamp {
-        Stamp {
-            unix_milliseconds: self.sql_time(),
-            seed: seed.wrapping_add(SEED_STEP),
-            database_blocks_max: self.writer.database_blocks_max(),
-        }
+    /// Issues the time and the seed for the next entry or request, and advances `seed`.
+    pub(super) fn next_stamp(&self, seed: &mut u64) -> Stamp {
+        *seed = seed.wrapping_add(SEED_STEP);
+        let database_blocks_max = self.writer.database_blocks_max();
+        Stamp { unix_milliseconds: self.sql_time(), seed: *seed, database_blocks_max }
     }
 
     /// Goes on from the time of the log's last entry.
@@ -223,11 +228,11 @@ impl Board {
     }
 
     pub(super) fn is_clock_wrong(&self) -> bool {
-        self.clock().is_some_and(|reading| reading.ahead != 0)
+        self.clock.get().is_some_and(|reading| reading.ahead != 0)
     }
 
     fn trust_clock(&self, own: i64) -> i64 {
-        self.set_clock_reading(Reading::of(own, &[], own));
+        self.clock.set(Some(Reading::of(own, &[], own)));
         own
     }
 
@@ -237,28 +242,18 @@ impl Board {
             && matches!(fault.kind, FaultKind::InputOutput | FaultKind::Damaged)
         {
             log::error!("a read failed: {fault}");
-            let mut faults = lock(&self.read_faults);
+            let mut faults = self.read_faults.edit();
             faults.count += 1;
             faults.last = Some((os::now(), fault.to_string()));
         }
         error.into()
     }
 
-    pub(super) fn read_faults(&self) -> ReadFaults {
-        lock(&self.read_faults).clone()
-    }
-
     /// Sets the commit index that this node must catch up to, unless one is already set.
     pub(super) fn set_catch_up_to(&self, commit: Index) {
-        let first = self.catch_up_to.compare_exchange(
-            0,
-            commit.saturating_add(1),
-            Ordering::AcqRel,
-            Ordering::Acquire,
-        );
-        if first.is_ok() {
-            let applied = self.writer.applied();
-            self.catch_up(applied);
+        let to = commit.saturating_add(1);
+        if self.catch_up_to.compare_exchange(0, to, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+            self.catch_up(self.writer.applied());
         }
     }
 
@@ -276,14 +271,6 @@ impl Board {
         if to > 0 && applied + 1 >= to {
             self.is_caught_up.store(true, Ordering::Release);
         }
-    }
-
-    pub(super) fn unarchived(&self) -> &Unarchived {
-        &self.unarchived
-    }
-
-    pub(super) fn copying(&self) -> &Copying {
-        &self.copying
     }
 
     pub(super) fn set_stopping(&self) {
@@ -339,6 +326,13 @@ impl Board {
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }
+}
+
+/// Returns milliseconds since the first call, plus 1 so that the result is never 0.
+fn elapsed() -> u64 {
+    static START: OnceLock<Instant> = OnceLock::new();
+    let since = os::since(*START.get_or_init(os::now));
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
 #[cfg(test)]

@@ -12,12 +12,12 @@ pub(in crate::node) type Pass = Arc<()>;
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct Turnstile {
-    state: Mutex<State>,
+    state: Mutex<Passage>,
     opened: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Passage {
     closed_until: Option<Instant>,
     /// New passes are clones of this one.
     current: Pass,
@@ -31,7 +31,7 @@ impl Turnstile {
         Arc::clone(&self.when_open().current)
     }
 
-    fn when_open(&self) -> MutexGuard<'_, State> {
+    fn when_open(&self) -> MutexGuard<'_, Passage> {
         let mut state = lock(&self.state);
         while let Some(left) =
             state.closed_until.and_then(|until| until.checked_duration_since(Instant::now()))

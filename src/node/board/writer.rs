@@ -1,11 +1,10 @@
 //! What the writer thread publishes: how far it has saved and applied, and the state of its disk.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::changes::Changes;
-use super::elapsed::elapsed;
+use super::{Posted, elapsed};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::node::sessions::errand::Sender;
@@ -35,10 +34,11 @@ pub(in crate::node) struct DiskView {
 }
 
 impl DiskView {
-    /// Takes what identifies the data.
+    /// Takes what identifies the data, and its settings.
     pub(in crate::node) fn follow(&mut self, standing: &Standing) {
         (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
         self.chain = standing.chain;
+        self.foreign_keys = standing.settings.foreign_keys;
         if *self.membership != standing.membership {
             self.membership = standing.membership.as_str().into();
         }
@@ -65,7 +65,7 @@ pub(crate) struct Holding {
 #[derive(Debug, Default)]
 pub(in crate::node) struct WriterBoard {
     pub(in crate::node) changes: Changes,
-    holding: Mutex<Option<Holding>>,
+    pub(in crate::node) holding: Posted<Option<Holding>>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
@@ -76,14 +76,14 @@ pub(in crate::node) struct WriterBoard {
     /// Recent duration of a sync, in milliseconds.
     sync_time: AtomicU64,
     /// The OS id of the writer thread; 0 if unknown.
-    writer_thread: AtomicU64,
+    pub(in crate::node) thread: Posted<u64>,
     /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
     /// thread, which rarely needs the number at once.
     saved: AtomicU64,
     /// The database size limit to stamp on entries; 0 if unknown.
     database_blocks_max: AtomicU64,
     /// The fault that currently stalls the writer.
-    fault: Mutex<Option<Fault>>,
+    pub(in crate::node) fault: Posted<Option<Fault>>,
     room: Mutex<DiskStatus>,
 }
 
@@ -106,14 +106,6 @@ impl WriterBoard {
         lock(&self.disk).clone()
     }
 
-    pub(in crate::node) fn update_holding(&self, change: impl FnOnce(&mut Option<Holding>)) {
-        change(&mut lock(&self.holding));
-    }
-
-    pub(in crate::node) fn holding(&self) -> Option<Holding> {
-        lock(&self.holding).clone()
-    }
-
     pub(in crate::node) fn set_saved(&self, number: u64) {
         self.saved.store(number, Ordering::Release);
     }
@@ -128,14 +120,6 @@ impl WriterBoard {
 
     pub(in crate::node) fn database_blocks_max(&self) -> u64 {
         self.database_blocks_max.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::node) fn set_fault(&self, fault: Option<Fault>) {
-        *lock(&self.fault) = fault;
-    }
-
-    pub(in crate::node) fn fault(&self) -> Option<Fault> {
-        lock(&self.fault).clone()
     }
 
     pub(in crate::node) fn set_room(&self, room: DiskStatus) {
@@ -165,14 +149,6 @@ impl WriterBoard {
             0 => Duration::ZERO,
             since => Duration::from_millis(elapsed().saturating_sub(since)),
         }
-    }
-
-    pub(in crate::node) fn set_writer_thread(&self, id: u64) {
-        self.writer_thread.store(id, Ordering::Release);
-    }
-
-    pub(in crate::node) fn writer_thread(&self) -> u64 {
-        self.writer_thread.load(Ordering::Acquire)
     }
 
     pub(super) fn wait_applied(
@@ -208,5 +184,60 @@ impl WriterBoard {
     /// Makes all waiting threads check whether the node is stopping.
     pub(super) fn wake_all(&self) {
         self.moved.notify_all();
+    }
+}
+
+/// Counts the changes of the database, and wakes the threads that wait for the next one. The writer
+/// wakes one thread at most, and that one wakes the others.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    count: AtomicU64,
+    /// Whether a thread has begun to wait since the last change.
+    is_awaited: AtomicBool,
+    is_ended: AtomicBool,
+    /// The count at which all threads were last woken.
+    told: Mutex<u64>,
+    moved: Condvar,
+}
+
+impl Changes {
+    pub(super) fn add(&self) {
+        self.count.fetch_add(1, Ordering::SeqCst);
+        if self.is_awaited.swap(false, Ordering::SeqCst) {
+            // The thread that set the flag holds the lock until it sleeps.
+            drop(lock(&self.told));
+            self.moved.notify_one();
+        }
+    }
+
+    pub(in crate::node) fn count(&self) -> u64 {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    /// Waits up to `wait_max` for another count than `seen`. It may return earlier.
+    pub(in crate::node) fn wait(&self, seen: u64, wait_max: Duration) {
+        let mut told = lock(&self.told);
+        self.is_awaited.store(true, Ordering::SeqCst);
+        if self.count() == seen && !self.is_ended() {
+            let waited = self.moved.wait_timeout(told, wait_max);
+            told = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let count = self.count();
+        let is_news = std::mem::replace(&mut *told, count) != count;
+        drop(told);
+        if is_news {
+            self.moved.notify_all();
+        }
+    }
+
+    /// Ends all waits, now and later, so that they do not hold up the shutdown.
+    pub(crate) fn end(&self) {
+        self.is_ended.store(true, Ordering::SeqCst);
+        drop(lock(&self.told));
+        self.moved.notify_all();
+    }
+
+    pub(crate) fn is_ended(&self) -> bool {
+        self.is_ended.load(Ordering::SeqCst)
     }
 }

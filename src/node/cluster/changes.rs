@@ -21,12 +21,20 @@
 //!
 //! A responsive member is never replaced by a node that claims its id or address. The operator must
 //! resolve that conflict.
+//!
+//! Puts a change of membership into words, for the log of every node.
+//!
+//! The leader adds its reason to the entry, as `"why"`. Releases that do not know the field ignore
+//! it.
 
 use std::time::Duration;
+
+use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, is_address};
 use crate::transport::NAME_BYTES_MAX;
 
+/// What is to change. An `id` is a node id without the incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum ChangeRequest {
     /// Adds a node or updates its addresses.
@@ -38,24 +46,12 @@ pub(in crate::node) enum ChangeRequest {
         /// Whether a new node can be meant to replace a silent member that had its Raft address.
         may_replace: bool,
     },
-    /// Removes a member.
-    Remove {
-        /// The node id, without the incarnation.
-        id: String,
-        /// Removes the member even if the cluster loses its quorum.
-        is_forced: bool,
-    },
+    /// Removes a member. If forced, it does so even if the cluster loses its quorum.
+    Remove { id: String, is_forced: bool },
     /// Turns a learner that has caught up into a voter.
-    Promote {
-        /// The node id, without the incarnation.
-        id: String,
-    },
+    Promote { id: String },
     /// Makes a member a voter or a read replica, by an operator's order.
-    Assign {
-        /// The node id, without the incarnation.
-        id: String,
-        is_voter: bool,
-    },
+    Assign { id: String, is_voter: bool },
 }
 
 /// The next step for a request.
@@ -88,7 +84,13 @@ pub(in crate::node) fn next(
 ) -> Result<Change, Refused> {
     let change = match request {
         ChangeRequest::Join { member, cluster, may_replace } => {
-            check_cluster(membership, member, cluster.as_deref())?;
+            if let Some(other) = cluster.as_ref().filter(|it| **it != membership.cluster) {
+                return Err(Refused(format!(
+                    "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
+                     empty data directory",
+                    member.id, membership.cluster
+                )));
+            }
             join(membership, member, *may_replace && cluster.is_none(), &is_heard)?
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
@@ -142,21 +144,6 @@ pub(in crate::node) fn reap(
     };
     let due = membership.members.values().find(is_due)?;
     Some(ChangeRequest::Remove { id: due.id.clone(), is_forced: false })
-}
-
-fn check_cluster(
-    membership: &Membership,
-    member: &Member,
-    cluster: Option<&str>,
-) -> Result<(), Refused> {
-    match cluster {
-        Some(other) if other != membership.cluster => Err(Refused(format!(
-            "node {} belongs to cluster {other}, and this is cluster {}: start it with an empty \
-             data directory",
-            member.id, membership.cluster
-        ))),
-        Some(_) | None => Ok(()),
-    }
 }
 
 fn join(
@@ -224,19 +211,13 @@ fn check_sense(member: &Member) -> Result<(), Refused> {
         );
         return Err(Refused(text));
     }
-    match [&member.raft_address, &member.http_address].into_iter().find(|one| !is_address(one)) {
-        None => Ok(()),
-        Some(wrong) => {
-            Err(Refused(format!("node {} has an invalid address: {wrong:?}", member.id)))
-        }
-    }
+    let addresses = [&member.raft_address, &member.http_address];
+    let Some(wrong) = addresses.into_iter().find(|one| !is_address(one)) else { return Ok(()) };
+    Err(Refused(format!("node {} has an invalid address: {wrong:?}", member.id)))
 }
 
 fn readdress(membership: &Membership, known: &Member, member: &Member) -> Change {
-    let is_same = known.raft_address == member.raft_address
-        && known.http_address == member.http_address
-        && known.writes_pages == member.writes_pages;
-    if is_same {
+    if known.is_set_up_like(member) {
         return Change::Nothing;
     }
     let (is_voter, is_joining) = (known.is_voter, known.is_joining);
@@ -294,6 +275,72 @@ fn with(membership: &Membership, member: Member) -> Change {
 /// Uses rqlite's wording, because clients match on it.
 fn needs_voter() -> Refused {
     Refused("need at least one voter in configuration: {[]}".to_owned())
+}
+
+/// The body of a membership entry with its reason.
+pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {
+    let mut value = json!(members);
+    value["why"] = json!(why);
+    value.to_string().into_bytes()
+}
+
+/// The reason in the body of an entry.
+pub(in crate::node) fn why(members: &[u8]) -> String {
+    let value: Value = serde_json::from_slice(members).unwrap_or_default();
+    value["why"].as_str().unwrap_or("the entry gives no reason").to_owned()
+}
+
+/// Why `request` leads to the step `after`. `is_asked` is false if the leader itself wants it.
+pub(in crate::node) fn reason(
+    request: &ChangeRequest,
+    after: &Membership,
+    is_asked: bool,
+) -> String {
+    match request {
+        ChangeRequest::Join { member, .. } if !after.members.contains_key(&member.id) => {
+            format!("it does not answer, and the new node {} has its Raft address", member.id)
+        }
+        ChangeRequest::Join { .. } => "the node asked for it".to_owned(),
+        ChangeRequest::Remove { is_forced: true, .. } => "the removal was forced".to_owned(),
+        ChangeRequest::Remove { .. } if is_asked => "its removal was requested".to_owned(),
+        ChangeRequest::Remove { .. } => "it has not answered for too long".to_owned(),
+        ChangeRequest::Promote { .. } => "it has caught up".to_owned(),
+        ChangeRequest::Assign { is_voter: true, .. } => "its promotion was requested".to_owned(),
+        ChangeRequest::Assign { is_voter: false, .. } => "its demotion was requested".to_owned(),
+    }
+}
+
+/// One phrase for each member that differs.
+pub(in crate::node) fn differences(before: &Membership, after: &Membership) -> Vec<String> {
+    let gone = before.members.values().filter(|old| !after.members.contains_key(&old.id));
+    let gone = gone.map(|old| format!("node {} at {} is removed", old.id, old.raft_address));
+    let others = after.members.values().filter_map(|new| {
+        let what = match before.members.get(&new.id) {
+            None => format!("is added as {}", role(new)),
+            Some(old) if old == new => return None,
+            Some(old) if old.incarnation != new.incarnation => {
+                format!("has a new data directory and is {}", role(new))
+            }
+            Some(old) if role(old) != role(new) => format!("is now {}", role(new)),
+            Some(old) if old.raft_address != new.raft_address => {
+                format!("has moved from {}", old.raft_address)
+            }
+            Some(old) if old.http_address != new.http_address => {
+                format!("has the HTTP address {}", new.http_address)
+            }
+            Some(_) => "has another release or other settings".to_owned(),
+        };
+        Some(format!("node {} at {} {what}", new.id, new.raft_address))
+    });
+    gone.chain(others).collect()
+}
+
+fn role(member: &Member) -> &'static str {
+    match (member.is_voter, member.is_joining) {
+        (true, _) => "a voter",
+        (false, true) => "a learner that will vote",
+        (false, false) => "a read replica",
+    }
 }
 
 #[cfg(test)]
@@ -513,5 +560,29 @@ mod tests {
         assert_eq!(reaped(Some(5 * second), None), "b");
         assert_eq!(reaped(Some(6 * second), Some(5 * second)), "r");
         assert_eq!(reaped(Some(6 * second), Some(6 * second)), "None");
+    }
+
+    #[test]
+    fn each_difference_has_words_and_the_reason_travels_with_the_entry() {
+        let text = r#"{"id":"1","incarnation":"i","raft":"a:2","http":"a:1","voter":true}"#;
+        let before = Membership::alone("c".to_owned(), serde_json::from_str(text).unwrap());
+        let after = |from, to| {
+            let member = serde_json::from_str(&text.replace(from, to)).unwrap();
+            differences(&before, &Membership::alone("c".to_owned(), member)).join("; ")
+        };
+        assert_eq!(after("a:2", "a:2"), "");
+        assert_eq!(after("a:2", "b:2"), "node 1 at b:2 has moved from a:2");
+        assert_eq!(after("a:1", "b:1"), "node 1 at a:2 has the HTTP address b:1");
+        assert_eq!(after("true", "false"), "node 1 at a:2 is now a read replica");
+        assert_eq!(
+            after("\"i\"", "\"j\""),
+            "node 1 at a:2 has a new data directory and is a voter"
+        );
+        assert_eq!(
+            after("\"1\"", "\"2\""),
+            "node 1 at a:2 is removed; node 2 at a:2 is added as a voter"
+        );
+        let body = body(&before, "so");
+        assert_eq!((why(&body).as_str(), Membership::decode(&body)), ("so", Some(before)));
     }
 }

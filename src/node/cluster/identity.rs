@@ -97,10 +97,8 @@ impl IdentityFile {
             | (read, None) => return read,
             (Ok(None), Some(_)) if !has_log => return Ok(None),
             (Ok(None) | Err(_), Some(copy)) => {
-                log::warn!(
-                    "{} is damaged or missing, and is restored from its copy",
-                    path.display()
-                );
+                let file = path.display();
+                log::warn!("{file} is damaged or missing, and is restored from its copy");
                 (copy, path)
             }
         };
@@ -116,19 +114,13 @@ impl IdentityFile {
     }
 
     fn read_at(path: PathBuf) -> Result<Option<Self>, IdentityError> {
-        let bytes = match std::fs::metadata(&path) {
-            Ok(found) if found.len() > BYTES_MAX => {
-                return Err(IdentityError::Damaged(path, "it is too long"));
-            }
-            Ok(_) => std::fs::read(&path),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => Err(error),
-        };
-        let bytes = bytes.map_err(|error| IdentityError::Files(durable::at(&path, &error)))?;
-        match parse(&path, &bytes) {
-            Ok(identity) => Ok(Some(identity)),
-            Err(why) => Err(IdentityError::Damaged(path, why)),
+        if std::fs::metadata(&path).is_ok_and(|found| found.len() > BYTES_MAX) {
+            return Err(IdentityError::Damaged(path, "it is too long"));
         }
+        let Some(bytes) = durable::read(&path).map_err(IdentityError::Files)? else {
+            return Ok(None);
+        };
+        parse(&path, &bytes).map(Some).map_err(|why| IdentityError::Damaged(path, why))
     }
 
     /// Creates the file. The incarnation is random unless an older release's entries dictate one.
@@ -156,15 +148,12 @@ impl IdentityFile {
 
     /// Binds this node to a cluster, durably and permanently.
     pub(in crate::node) fn adopt(&mut self, cluster: &str) -> Result<(), IdentityError> {
-        match &self.cluster {
-            Some(own) if own == cluster => return Ok(()),
-            Some(own) => {
-                let (own, other) = (own.clone(), cluster.to_owned());
-                return Err(IdentityError::OtherCluster { own, other });
-            }
-            None => {}
+        let other = cluster.to_owned();
+        match self.cluster.clone() {
+            Some(own) if own == other => Ok(()),
+            Some(own) => Err(IdentityError::OtherCluster { own, other }),
+            None => self.store(Self { cluster: Some(other), recalled: None, ..self.clone() }),
         }
-        self.store(Self { cluster: Some(cluster.to_owned()), recalled: None, ..self.clone() })
     }
 
     /// Durably clears the cluster. Allowed only if the log is empty and the founder has given

@@ -10,7 +10,7 @@
 //!
 //! `"joining":true` marks a learner that becomes a voter once it has caught up. `"pages":true`
 //! marks a node that supports page entries. `"since"` appears in a forced membership and in its
-//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `news`.
+//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `changes`.
 
 use std::collections::BTreeMap;
 
@@ -133,6 +133,11 @@ impl Membership {
         self.members.values().any(|member| !member.writes_pages)
     }
 
+    /// The member with this Raft id.
+    pub(in crate::node) fn find(&self, node: &str) -> Option<&Member> {
+        self.members.values().find(|member| member.node_id() == node)
+    }
+
     /// Whether the node with this Raft id is the only member.
     pub(in crate::node) fn is_only(&self, node: &str) -> bool {
         self.members.values().map(Member::node_id).eq([node])
@@ -147,6 +152,13 @@ impl Member {
     /// Returns the id that the Raft core uses.
     pub(in crate::node) fn node_id(&self) -> NodeId {
         format!("{}/{}", self.id, self.incarnation)
+    }
+
+    /// Whether both have the same addresses, and run releases that write the same entries.
+    pub(in crate::node) fn is_set_up_like(&self, other: &Self) -> bool {
+        self.raft_address == other.raft_address
+            && self.http_address == other.http_address
+            && self.writes_pages == other.writes_pages
     }
 }
 

@@ -3,6 +3,5 @@
 pub(super) mod changes;
 pub(super) mod identity;
 pub(super) mod membership;
-pub(super) mod news;
 pub(super) mod peers_file;
 pub(super) mod ranking;

@@ -1,6 +1,10 @@
 //! Carries out membership changes, one committed change at a time.
 //!
 //! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
+//!
+//! A member may announce an address that is not in the log yet. A node uses an announced address at
+//! once. Otherwise a majority that moved together could never elect a leader to record the new
+//! addresses. Nothing is persisted, because members keep announcing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -9,16 +13,15 @@ use std::time::Instant;
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use super::moves::Moves;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, ReapAfter};
 use crate::node::cluster::membership::{Member, Membership};
-use crate::node::cluster::news;
+use crate::node::joining::absence;
 use crate::node::joining::error::Setback;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
-use crate::node::settings::TICKS_PER_ELECTION;
+use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::os;
-use crate::raft::{EntryKind, Index, NodeId, Refusal};
+use crate::raft::{EntryId, EntryKind, Index, NodeId, Refusal};
 use crate::stats::{self, Stat};
 
 /// Limit on queued requests, far above the size of a cluster.
@@ -31,6 +34,7 @@ const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
 pub(super) type Reply = Sender<Result<(), MemberError>>;
 
 /// State of queued and running membership changes.
+#[derive(Default)]
 pub(super) struct Changes {
     waiting: VecDeque<(ChangeRequest, Option<Reply>)>,
     /// The step that is in the log but not yet committed.
@@ -52,19 +56,13 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    pub(super) fn new(reap_after: ReapAfter, stops_when_removed: bool, absence: PathBuf) -> Self {
+    pub(super) fn new(Settings { cluster, directory, .. }: &Settings) -> Self {
+        let (voters, replicas) = (cluster.reap_voters_after, cluster.reap_replicas_after);
         Self {
-            waiting: VecDeque::new(),
-            pending: None,
-            ends: VecDeque::new(),
-            waited_ticks: None,
-            silent_since: BTreeMap::new(),
-            reap_after,
-            moves: Moves::default(),
-            is_removed: false,
-            removed_by: None,
-            stops_when_removed,
-            absence,
+            reap_after: ReapAfter { voters, replicas },
+            stops_when_removed: cluster.stops_when_removed,
+            absence: absence::path(directory),
+            ..Self::default()
         }
     }
 
@@ -116,10 +114,8 @@ impl Consensus {
             let Some((request, reply)) = self.changes.waiting.pop_front() else { return };
             let result = match self.next_step(&request) {
                 Err(refused) => {
-                    stats::add(
-                        Stat::NodesReapedFailed,
-                        is_reaping(&request, reply.as_ref()).into(),
-                    );
+                    let is_reaping = is_reaping(&request, reply.as_ref());
+                    stats::add(Stat::NodesReapedFailed, is_reaping.into());
                     Err(MemberError::Refused(refused.to_string()))
                 }
                 Ok(Change::Nothing) => {
@@ -129,7 +125,7 @@ impl Consensus {
                 Ok(Change::Propose(members)) => {
                     let displaces =
                         is_join(&request) && displaces(self.memberships.latest(), &members);
-                    let why = news::reason(&request, &members, reply.is_some());
+                    let why = changes::reason(&request, &members, reply.is_some());
                     if self.propose_members(members, &why) {
                         stats::add(Stat::RemovedBeforeJoins, displaces.into());
                         let index = self.core.last().index;
@@ -169,8 +165,7 @@ impl Consensus {
     fn next_step(&self, request: &ChangeRequest) -> Result<Change, changes::Refused> {
         let is_heard = |member: &Member| {
             let id = member.node_id();
-            let silent = self.core.silent_ticks(&id);
-            id == self.own.node_id() || silent.is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
+            id == self.own.node_id() || self.has_heard(&id, TICKS_PER_ELECTION)
         };
         let members = self.memberships.latest();
         let change = changes::next(members, request, is_heard)?;
@@ -225,36 +220,24 @@ impl Consensus {
 
     /// Proposes a membership. Returns false if the core does not allow it now.
     pub(super) fn propose_members(&mut self, members: Membership, why: &str) -> bool {
-        let body = news::body(&members, why);
-        match self.core.reconfigure(members.configuration()) {
-            Ok(id) => {
-                self.place(id, body, None);
-                self.memberships.push(id, members, why);
-                self.members_changed();
-                true
-            }
-            Err(Refusal::Unsafe) => {
-                log::error!("a change of members would be unsafe: it is not made");
-                false
-            }
-            Err(_) => false,
+        let accepted = self.core.reconfigure(members.configuration());
+        if accepted == Err(Refusal::Unsafe) {
+            log::error!("a change of members would be unsafe: it is not made");
         }
+        accepted.map(|id| self.place_members(id, members, why)).is_ok()
     }
 
     /// Begins the log of a new cluster.
     pub(super) fn found(&mut self, members: Membership, reply: &Sender<Result<(), Setback>>) {
-        let why = "the cluster is founded";
-        let body = news::body(&members, why);
-        let result = match self.core.found(members.configuration()) {
-            Ok(id) => {
-                self.place(id, body, None);
-                self.memberships.push(id, members, why);
-                self.members_changed();
-                Ok(())
-            }
-            Err(_) => Err(Setback::NotEmpty),
-        };
+        let accepted = self.core.found(members.configuration()).map_err(|_| Setback::NotEmpty);
+        let result = accepted.map(|id| self.place_members(id, members, "the cluster is founded"));
         drop(reply.try_send(result));
+    }
+
+    fn place_members(&mut self, id: EntryId, members: Membership, why: &str) {
+        self.place(id, changes::body(&members, why), None);
+        self.memberships.push(id, members, why);
+        self.members_changed();
     }
 
     /// Records the memberships in entries received from a leader.
@@ -269,7 +252,7 @@ impl Consensus {
                 && !new.is_own
                 && let Some(members) = Membership::decode(&new.entry.body)
             {
-                self.memberships.push(new.entry.id, members, &news::why(&new.entry.body));
+                self.memberships.push(new.entry.id, members, &changes::why(&new.entry.body));
             }
         }
         if self.memberships.index() != before {
@@ -297,17 +280,14 @@ impl Consensus {
             self.changes.is_removed = false;
             self.core.set_removed(false);
         }
-        let others: Vec<(NodeId, String)> = members
-            .members
-            .values()
-            .filter(|member| member.node_id() != own)
-            .map(|member| (member.node_id(), self.changes.moves.address_of(member).to_owned()))
-            .collect();
+        let others = members.members.values().filter(|member| member.node_id() != own);
+        let others: Vec<_> =
+            others.map(|it| (it.node_id(), self.changes.moves.address_of(it).to_owned())).collect();
         if !members.cluster.is_empty() {
-            self.peers.own.set_cluster(&members.cluster);
+            self.transport.set_cluster(&members.cluster);
         }
-        self.peers.own.set_recovery(members.since);
-        self.peers.links.set_peers(&others);
+        self.transport.set_recovery(members.since);
+        self.links.set_peers(&others);
     }
 
     /// Switches to an address that a member announced and the log does not have yet. If a majority
@@ -332,7 +312,9 @@ impl Consensus {
                     stats::add(Stat::Joins, is_join(&request).into());
                     stats::add(Stat::NodesReaped, is_reaping(&request, reply.as_ref()).into());
                     answer(reply, Ok(()));
-                    self.note_own_removal();
+                    if self.memberships.latest().find(&self.own.node_id()).is_none() {
+                        self.stop_belonging(self.memberships.index());
+                    }
                 }
                 Ok(Change::Propose(_)) | Err(_) => {
                     self.changes.waiting.push_front((request, reply));
@@ -351,14 +333,6 @@ impl Consensus {
                      whether it was made";
                 answer(reply, Err(MemberError::Unknown(text.to_owned())));
             }
-        }
-    }
-
-    fn note_own_removal(&mut self) {
-        let own = self.own.node_id();
-        let members = &self.memberships.latest().members;
-        if !members.values().any(|member| member.node_id() == own) {
-            self.stop_belonging(self.memberships.index());
         }
     }
 
@@ -416,6 +390,36 @@ fn is_known(silent: u32, waited: u32) -> bool {
     silent >= TICKS_PER_ELECTION || silent + IN_FLIGHT_TICKS <= waited
 }
 
+#[derive(Debug, Default)]
+pub(super) struct Moves(BTreeMap<NodeId, Move>);
+
+/// An address override. It is valid only while the membership still lists `from`.
+#[derive(Debug, PartialEq, Eq)]
+struct Move {
+    from: String,
+    to: String,
+}
+
+impl Moves {
+    /// Records a member's address, and returns whether it changed.
+    pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
+        self.0.retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
+        let Some(member) = members.find(id) else { return false };
+        if self.address_of(member) == address {
+            return false;
+        }
+        let (from, to) = (member.raft_address.clone(), address.to_owned());
+        self.0.insert(id.clone(), Move { from, to });
+        true
+    }
+
+    /// Returns the address at which to contact `member`.
+    pub(super) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
+        let known = self.0.get(&member.node_id()).filter(|one| one.from == member.raft_address);
+        known.map_or(&member.raft_address, |known| &known.to)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -426,5 +430,30 @@ mod tests {
         let known_after = (0..).find(|silent| is_known(*silent, silent + 1));
         assert_eq!(known_after, Some(TICKS_PER_ELECTION));
         assert!(is_known(1, IN_FLIGHT_TICKS + 1), "a voter that keeps responding is alive");
+    }
+
+    #[test]
+    fn a_member_is_called_where_it_says_until_the_members_say_something_newer() {
+        let member = |address: &str| Member {
+            id: "b".to_owned(),
+            incarnation: "i".to_owned(),
+            raft_address: address.to_owned(),
+            http_address: "b:1".to_owned(),
+            is_voter: true,
+            is_joining: false,
+            writes_pages: true,
+        };
+        let members = |address| Membership::alone("c".to_owned(), member(address));
+        let mut moves = Moves::default();
+        assert_eq!(moves.address_of(&member("old:2")), "old:2");
+        assert!(!moves.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
+        let id = member("old:2").node_id();
+        assert!(!moves.note(&members("old:2"), &id, "old:2"), "it is there");
+        assert!(moves.note(&members("old:2"), &id, "new:2"));
+        assert!(!moves.note(&members("old:2"), &id, "new:2"), "again");
+        assert_eq!(moves.address_of(&member("old:2")), "new:2");
+        assert_eq!(moves.address_of(&member("newer:2")), "newer:2", "an entry is newer");
+        assert!(moves.note(&members("old:2"), &id, "old:2"), "it has gone back");
+        assert_eq!(moves.address_of(&member("old:2")), "old:2");
     }
 }

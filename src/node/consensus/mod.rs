@@ -2,21 +2,14 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `changing` (membership), `transferring` and `yielding` (leadership) and `resting` (when
-//! ticks run).
+//! nodes), `changing` (membership), `handover` (leadership) and `turns` (when ticks run).
 
 mod changing;
-mod handing;
-mod harmless;
-mod memberships;
-mod moves;
+mod handover;
 mod peers;
 mod proposing;
-mod resting;
-mod succession;
-mod transferring;
+mod tracking;
 mod turns;
-mod yielding;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,22 +18,20 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::changing::Changes;
-use self::harmless::Harmless;
-use self::memberships::Memberships;
+use self::handover::Yielding;
 use self::peers::Peers;
 use self::proposing::Placed;
-use self::succession::{Transfer, Yielding};
+use self::tracking::{Harmless, Memberships};
 use super::board::Board;
-use super::cluster::changes::ReapAfter;
 use super::cluster::membership::{Member, id_of};
 use super::directory::Directory;
-use super::joining::absence;
 use super::messages::{Append, Event, Order, Wires};
-use super::requests::AnswerReceiver;
+use super::requests::{AnswerReceiver, ProposeError};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use crate::os;
 use crate::raft::{Core, Index, NodeId, Ready, Role, Start, Term};
 use crate::stats::{self, Stat};
+use crate::transport::{Outbound, Own};
 
 pub(super) use turns::{EventSender, Turns};
 
@@ -63,16 +54,18 @@ pub(super) struct Consensus {
     /// Starts at a random value and advances with each entry.
     seed: u64,
     tick: Duration,
+    /// What this node shares with its transport.
+    transport: Arc<Own>,
+    links: Box<dyn Outbound>,
     peers: Peers,
     changes: Changes,
-    transfer: Transfer,
     yielding: Yielding,
-    state: State,
+    state: BetweenTurns,
 }
 
 /// Working state kept between turns.
 #[derive(Default)]
-struct State {
+struct BetweenTurns {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
     harmless: Harmless,
@@ -93,7 +86,7 @@ struct State {
     is_over: bool,
     /// The consensus thread has started the links.
     is_running: bool,
-    /// This node has asked for the leader's database.
+    /// A repair waits for the leader's database. Nothing is applied meanwhile.
     awaits_copy: bool,
     published: Option<Published>,
     ticks: Ticks,
@@ -129,7 +122,7 @@ impl Consensus {
         settings: &Settings,
         wires: &Wires,
         events: Receiver<Event>,
-        peers: Peers,
+        (transport, links): (Arc<Own>, Box<dyn Outbound>),
     ) -> Self {
         let core = core_of(directory);
         let standing = directory.machine.standing();
@@ -145,17 +138,14 @@ impl Consensus {
             tick: settings.tick(),
             memberships: Memberships::new(std::mem::take(&mut directory.memberships)),
             own: settings.own_member(&directory.identity),
-            peers,
-            changes: Changes::new(
-                reap_after(settings),
-                settings.cluster.stops_when_removed,
-                absence::path(&settings.directory),
-            ),
+            transport,
+            links,
+            peers: Peers::default(),
+            changes: Changes::new(settings),
             owes_members: directory.owes_members,
             wants_foreign_keys: settings.foreign_keys && !enforces,
-            transfer: Transfer::default(),
             yielding: Yielding::default(),
-            state: State::default(),
+            state: BetweenTurns::default(),
         }
     }
 
@@ -211,7 +201,7 @@ impl Consensus {
             Event::Change { request, reply } => self.change(request, reply),
             Event::Found { membership, reply } => self.found(membership, &reply),
             Event::AwaitCopy { is_awaited } => self.state.awaits_copy = is_awaited,
-            Event::SendBody { to, sha256 } => drop(self.peers.links.hand_body(&to, &sha256)),
+            Event::SendBody { to, sha256 } => drop(self.links.hand_body(&to, &sha256)),
             Event::SendCopy { to, reply } => self.send_copy(&to, &reply),
             Event::SetClockBack { reply } => self.set_clock_back(&reply),
             Event::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
@@ -221,11 +211,6 @@ impl Consensus {
             // Sync progress was already read above.
             Event::Saved | Event::Stop => {}
         }
-    }
-
-    /// Whether a repair is waiting for the leader's database. Nothing is applied meanwhile.
-    fn awaits_copy(&self) -> bool {
-        self.state.awaits_copy
     }
 
     /// Carries out the core's pending work and publishes the new state.
@@ -270,14 +255,16 @@ impl Consensus {
         while let Some(ready) = self.core.take_ready() {
             self.carry_out(ready);
         }
-        self.refuse_unnamed();
+        // What is left was accepted in the turn in which the leadership was lost.
+        self.refuse_placed(0, &ProposeError::NotLeader);
     }
 
     fn carry_out(&mut self, ready: Ready) {
         if !self.core.is_leader() && self.state.has_led {
             // Suspend before the log is truncated, or the links could send the replacing entries.
-            self.peers.links.suspend();
-            self.stop_handing();
+            self.links.suspend();
+            // The callers see their channels close.
+            self.peers.handing.clear();
             // An uncommitted introduction may be lost, so repeat it when this node next leads.
             self.state.introduced_at.take_if(|index| *index > self.core.commit());
         }
@@ -317,13 +304,18 @@ impl Consensus {
             self.send_append(append);
         }
         for to in ready.snapshots {
-            self.peers.links.snapshot(&to, self.core.term(), self.memberships.index());
+            self.links.snapshot(&to, self.core.term(), self.memberships.index());
         }
     }
 
     /// Sends an order to the writer, which outlives this thread unless it exits the process.
     fn order(&self, order: Order) {
         drop(self.writer.send(order));
+    }
+
+    /// Whether this node leads, and has heard from the member within so many ticks.
+    fn has_heard(&self, id: &NodeId, ticks: u32) -> bool {
+        self.core.silent_ticks(id).is_some_and(|silent| silent < ticks)
     }
 
     fn announce(&mut self, seen: &Published, was_leading: bool) {
@@ -387,7 +379,7 @@ impl Consensus {
 fn core_of(directory: &mut Directory) -> Core {
     Core::new(Start {
         id: directory.identity.node_id(),
-        hard_state: directory.hard_state.clone(),
+        hard_state: directory.log.hard_state().clone(),
         log_start: directory.log.start(),
         terms: std::mem::take(&mut directory.terms),
         commit: directory.machine.applied().index,
@@ -396,11 +388,4 @@ fn core_of(directory: &mut Directory) -> Core {
         heartbeat_ticks: TICKS_PER_HEARTBEAT,
         seed: os::random_u64(),
     })
-}
-
-fn reap_after(settings: &Settings) -> ReapAfter {
-    ReapAfter {
-        voters: settings.cluster.reap_voters_after,
-        replicas: settings.cluster.reap_replicas_after,
-    }
 }

@@ -2,28 +2,29 @@
 //!
 //! The Raft core never sees entry bodies, so this module matches them to its entries. Nothing here
 //! waits for the network, because the links have their own threads.
+//!
+//! A detached body goes to the other members before its entry is proposed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use super::handing::Handing;
-use crate::memory;
 use crate::node::board::Needs;
+use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::copying::Seen;
-use crate::node::messages::{Arrival, Copy, Install, Order};
+use crate::node::messages::{Arrival, Copy, Order};
 use crate::node::scrub::error::Declined;
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::status::PeerStatus;
-use crate::os;
 use crate::raft::{Append, EntryId, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
-use crate::transport::{APPEND_BYTES_MAX, Outbound, Own};
+use crate::transport::APPEND_BYTES_MAX;
+use crate::{memory, os};
 
 /// Bytes of the newest entries that are sent from memory. Older ones are read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;
@@ -35,14 +36,8 @@ const PROBE_TICKS: u32 = 3;
 /// Ticks of silence (some seconds) after which log compaction treats a member as down.
 const LIVE_TICKS: u32 = 200;
 
-/// A sync has stalled when it exceeds both this multiple of recent syncs and the election timeout.
-const SYNCS_TO_STALL: u32 = 4;
-
 /// Link silence after which a member that is receiving a copy counts as down.
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
-
-/// Minimum interval between step-downs of a leader that cannot write.
-const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// Interval between log lines about impossible messages, so that a bad peer cannot fill the disk.
 const DOUBT_AGAIN_AFTER: Duration = Duration::from_mins(1);
@@ -50,16 +45,15 @@ const DOUBT_AGAIN_AFTER: Duration = Duration::from_mins(1);
 /// Interval between log lines about a member that lost acknowledged entries.
 const FORGETFUL_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
-/// Backoff step between transfer attempts by a leader that cannot accept writes.
-const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// Minimum wait for the remaining responsive members once a majority holds a body.
+const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum backoff between transfer attempts, in multiples of `OFFER_AGAIN_AFTER`.
-const OFFER_PAUSES_MAX: u32 = 15;
+/// Interval for asking holders about a body again. They delete it after ten idle minutes.
+const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
 
 /// The consensus thread's state about its peers.
+#[derive(Default)]
 pub(super) struct Peers {
-    pub(super) own: Arc<Own>,
-    pub(super) links: Box<dyn Outbound>,
     /// The newest entries, without gaps, ending with the log's last.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
@@ -69,38 +63,13 @@ pub(super) struct Peers {
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     copy: Option<Copy>,
     pub(super) handing: BTreeMap<String, Handing>,
-    /// When this node last stepped down or offered leadership because of a local problem.
-    left_at: Option<Instant>,
     /// When an impossible message was last logged.
     doubted_at: Option<Instant>,
     /// When a member's loss of entries was last logged.
     forgetful_at: Option<Instant>,
-    /// Transfer attempts since the local problem began.
-    offers: u32,
 }
 
 impl Peers {
-    pub(super) fn new(own: Arc<Own>, links: Box<dyn Outbound>) -> Self {
-        Self {
-            own,
-            links,
-            recent: VecDeque::new(),
-            recent_bytes: 0,
-            slots: BTreeMap::new(),
-            arrived: BTreeMap::new(),
-            copy: None,
-            handing: BTreeMap::new(),
-            left_at: None,
-            doubted_at: None,
-            forgetful_at: None,
-            offers: 0,
-        }
-    }
-
-    pub(super) fn stop(&mut self) {
-        self.links.stop();
-    }
-
     /// Ends the open append requests without a reply, so that the leader retries at once. After a
     /// full disk they stay open instead, which slows the retries down.
     pub(super) fn end_append_requests(&mut self) {
@@ -139,21 +108,16 @@ impl Peers {
 
     /// Returns cached entries in `from..=last` for one append, or none if `from` is not cached.
     fn recent_from(&self, from: Index, last: Index, bytes_max: usize) -> Vec<Entry> {
-        let Some(first) = self.recent.front().map(|entry| entry.id.index) else {
-            return Vec::new();
-        };
-        let Some(skipped) = from.checked_sub(first) else { return Vec::new() };
+        let skipped = self.recent.front().and_then(|first| from.checked_sub(first.id.index));
+        let Some(skipped) = skipped else { return Vec::new() };
         let mut bytes = 0;
         let skipped = usize::try_from(skipped).unwrap_or(usize::MAX);
-        let wanted = self.recent.iter().skip(skipped);
-        wanted
-            .take_while(|entry| {
-                let is_first = bytes == 0;
-                bytes += entry.body.len() + 1;
-                entry.id.index <= last && (is_first || bytes <= bytes_max)
-            })
-            .cloned()
-            .collect()
+        let fits = |entry: &&Entry| {
+            let is_first = bytes == 0;
+            bytes += entry.body.len() + 1;
+            entry.id.index <= last && (is_first || bytes <= bytes_max)
+        };
+        self.recent.iter().skip(skipped).take_while(fits).cloned().collect()
     }
 }
 
@@ -188,8 +152,7 @@ impl Consensus {
     /// Reports a dropped message that contradicts the committed log or the known leader.
     fn doubt(&mut self, from: &NodeId) {
         stats::add(Stat::TransportRefused, 1);
-        if self.peers.doubted_at.is_none_or(|at| os::since(at) >= DOUBT_AGAIN_AFTER) {
-            self.peers.doubted_at = Some(os::now());
+        if is_due(&mut self.peers.doubted_at, DOUBT_AGAIN_AFTER) {
             log::error!(
                 "{from} sent a message that contradicts this cluster's state and is not believed: \
                  it is an impostor (set -cluster-secret), or its data directory was restored by \
@@ -224,7 +187,7 @@ impl Consensus {
         self.core.step(from, message);
         self.heard(from, None, false);
         // A repair keeps the log, so an idle leader sends no append after it.
-        if !self.awaits_copy() {
+        if !self.state.awaits_copy {
             self.board.expect_more();
         }
     }
@@ -237,7 +200,7 @@ impl Consensus {
         } else if !is_member {
             Err(Declined::NotMember(to.clone()))
         } else {
-            self.peers.links.snapshot(to, self.core.term(), self.memberships.index());
+            self.links.snapshot(to, self.core.term(), self.memberships.index());
             Ok(())
         };
         // The caller may have stopped waiting.
@@ -260,7 +223,7 @@ impl Consensus {
     }
 
     /// Prepares the installation of the database copy that the core has accepted.
-    pub(super) fn install(&mut self, last: EntryId) -> Install {
+    pub(super) fn install(&mut self, last: EntryId) -> Copy {
         let copy = self.peers.copy.take().expect("the core takes what has just arrived");
         let Copy { file, mut standing } = copy;
         assert_eq!(standing.applied, last, "one copy arrives at a time");
@@ -272,14 +235,13 @@ impl Consensus {
             self.memberships.reset(last.index, members);
             self.members_changed();
         }
-        Install { file, standing }
+        Copy { file, standing }
     }
 
     /// Sends a message as the response to an open request, or else over the link.
-    pub(super) fn send(&mut self, to: &NodeId, message: Message) {
+    pub(super) fn send(&mut self, to: &NodeId, mut message: Message) {
         let about_append =
             matches!(message.payload, Payload::Appended { .. } | Payload::Refused { .. });
-        let mut message = message;
         if let Some(slot) = self.peers.slots.remove(&(to.clone(), about_append)) {
             match slot.try_send(message) {
                 Ok(()) => return,
@@ -287,7 +249,7 @@ impl Consensus {
                 Err(error) => message = error.into_inner(),
             }
         }
-        self.peers.links.send(to, message, self.memberships.index());
+        self.links.send(to, message, self.memberships.index());
     }
 
     /// Sends entries. If the previous append is still in flight, the core retries later.
@@ -299,44 +261,43 @@ impl Consensus {
         let recent = self.peers.recent_from(from, append.last, memory::scaled(APPEND_BYTES_MAX));
         let trusted = recent.last().map_or(self.core.durable(), |entry| entry.id.index);
         append.last = append.last.min(trusted).max(append.prev.index);
-        self.peers.links.append(append, recent, self.memberships.index());
+        self.links.append(append, recent, self.memberships.index());
     }
 
     pub(super) fn check_peers(&mut self) {
-        self.board.copying().review(self.core.last().index, |id| self.seen(id));
-        self.board.consensus.set_needs(self.needs());
+        self.board.copying.review(self.core.last().index, |id| self.seen(id));
+        self.board.consensus.needs.set(self.needs());
         self.answer_if_held();
         self.ask_holders_again();
         self.note_forgetful();
         // While its connection is open, a silent leader is probably resting.
         let patience =
-            if self.peers.own.rest().has_line() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
+            if self.transport.rest().has_line() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
         if !self.core.is_leader()
             && self.core.ticks_without_leader() >= patience
             && let Some(leader) = self.core.leader()
         {
-            self.peers.links.probe(leader);
+            self.links.probe(leader);
         }
     }
 
     /// Logs a member that lost acknowledged entries.
     fn note_forgetful(&mut self) {
-        let is_due =
-            self.peers.forgetful_at.is_none_or(|at| os::since(at) >= FORGETFUL_AGAIN_AFTER);
         let mut members = self.core.configuration().members();
-        let Some(id) = members.find(|id| is_due && self.core.is_forgetful(id)) else { return };
+        let forgetful = members.find(|id| self.core.is_forgetful(id));
+        let is_news = |_: &_| is_due(&mut self.peers.forgetful_at, FORGETFUL_AGAIN_AFTER);
+        let Some(id) = forgetful.filter(is_news) else { return };
         log::warn!(
             "node {} lacks entries that it had confirmed, and gets them again: its disk has lost \
              them, or an old copy of its data directory was put back; if this recurs, replace the \
              disk, and check that no two nodes run from copies of one directory",
             id_of(id)
         );
-        self.peers.forgetful_at = Some(os::now());
     }
 
     /// Replies with each peer's link status and, on a leader, its match index.
     pub(super) fn show_peers(&self, reply: &Sender<Vec<PeerStatus>>) {
-        let links = self.peers.links.status().into_iter();
+        let links = self.links.status().into_iter();
         let peers = links.map(|link| PeerStatus {
             matched: self.core.matched(&link.id),
             id: id_of(&link.id).to_owned(),
@@ -349,8 +310,8 @@ impl Consensus {
     fn seen(&self, id: &NodeId) -> Seen {
         let is_member = self.core.configuration().members().any(|member| member == id);
         // On a slow link heartbeats may be late because of the copy itself.
-        let is_answering = self.peers.links.silent_for(id).is_some_and(|time| time < ANSWERS_MAX);
-        let is_heard = self.core.silent_ticks(id).is_some_and(|ticks| ticks < LIVE_TICKS);
+        let is_answering = self.links.silent_for(id).is_some_and(|time| time < ANSWERS_MAX);
+        let is_heard = self.has_heard(id, LIVE_TICKS);
         match self.core.matched(id) {
             _ if !is_member => Seen::Gone,
             Some(matched) if is_heard || is_answering => Seen::Holding(matched),
@@ -365,13 +326,13 @@ impl Consensus {
         for id in others {
             needs.has_others = true;
             needs.has_silent |= self.core.silent_ticks(id) >= Some(TICKS_PER_ELECTION);
-            if self.board.copying().has(id) {
+            if self.board.copying.has(id) {
                 continue;
             }
             let Some(held) = self.core.matched(id) else { continue };
             let least = |known: Option<Index>| Some(known.map_or(held, |least| least.min(held)));
             needs.held_by_all = least(needs.held_by_all);
-            if self.core.silent_ticks(id).is_some_and(|ticks| ticks < LIVE_TICKS) {
+            if self.has_heard(id, LIVE_TICKS) {
                 needs.held_by_live = least(needs.held_by_live);
             }
         }
@@ -388,71 +349,85 @@ impl Consensus {
         }
     }
 
-    /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
-    /// unfit. If it is re-elected because the others are no better, it tries again later.
-    pub(super) fn leave_bad_disk(&mut self) {
-        let sync_time = self.board.writer.sync_time();
-        let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
-        self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
-        let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
-        let stalled = self.board.writer.syncing_for() > limit;
-        let fault = self.board.writer.fault().map(|fault| fault.to_string());
-        let fault = fault.or_else(|| self.board.damage());
-        let is_short = self.board.writer.room().is_short;
-        let is_exchanging = self.awaits_copy();
-        let clock = self.board.clock();
-        let wrong_clock = clock.and_then(|reading| reading.fault());
-        let is_timeless = clock.is_none() || wrong_clock.is_some();
-        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_timeless);
-        if let Some(why) = &wrong_clock
-            && !stalled
-            && fault.is_none()
-        {
-            return self.offer_leadership(why);
-        }
-        if is_exchanging && !stalled {
-            return self.offer_leadership("the database here is being exchanged");
-        }
-        if is_short && !stalled && fault.is_none() {
-            return self.offer_leadership("there is no room on the disk");
-        }
-        self.peers.offers = 0;
-        let has_others = self.core.configuration().voters().len() > 1;
-        let is_due = self.peers.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
-        if !self.core.is_leader() || !has_others || !is_due {
+    /// Starts sending a body to all peers.
+    pub(super) fn hand_body(&mut self, sha256: String, reply: Sender<()>) {
+        if !self.core.is_leader() {
             return;
         }
-        let why = match fault {
-            Some(fault) => fault,
-            None if stalled => format!("the disk has not answered for {limit:?}"),
-            None => return,
-        };
-        log::error!("another node should lead: {why}");
-        self.peers.left_at = Some(os::now());
-        self.core.step_down();
+        let own = self.own.node_id();
+        for id in self.core.configuration().members().filter(|id| **id != own) {
+            self.links.hand_body(id, &sha256);
+        }
+        let holders = BTreeSet::from([own]);
+        let now = os::now();
+        let handing = Handing { since: now, asked_at: now, holders, majority_at: None, reply };
+        self.peers.handing.insert(sha256, handing);
+        self.answer_if_held();
     }
 
-    /// Offers leadership to each voter in turn, with backoff, when this leader is intact but should
-    /// not take writes. It keeps leading until one takes over, because reads need a leader, the
-    /// others may be in the same trouble, and a successor may have to catch up first.
-    fn offer_leadership(&mut self, why: &str) {
-        let own = self.own.node_id();
-        let pause = OFFER_AGAIN_AFTER * self.peers.offers.min(OFFER_PAUSES_MAX);
-        let is_due = self.peers.left_at.is_none_or(|at| os::since(at) >= pause);
-        if !self.core.is_leader() || !is_due {
-            return;
-        }
-        let voters = self.core.configuration().voters().iter().filter(|id| **id != own);
-        let is_live = |id: &&NodeId| {
-            self.core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION / 2)
-        };
-        let live: Vec<NodeId> = voters.filter(is_live).cloned().collect();
-        let at = usize::try_from(self.peers.offers).unwrap_or(0) % live.len().max(1);
-        let Some(to) = live.get(at) else { return };
-        self.peers.left_at = Some(os::now());
-        self.peers.offers += 1;
-        if self.core.transfer(to).is_ok() {
-            log::warn!("{why}: {to} is asked to lead");
+    fn ask_holders_again(&mut self) {
+        for (sha256, handing) in &mut self.peers.handing {
+            if os::since(handing.asked_at) >= ASK_AGAIN_AFTER {
+                handing.asked_at = os::now();
+                for id in &handing.holders {
+                    // The links ignore this node's own id.
+                    self.links.hand_body(id, sha256);
+                }
+            }
         }
     }
+
+    pub(super) fn keep_body(&mut self, sha256: &str) {
+        self.peers.handing.remove(sha256);
+        self.links.withdraw_body(sha256);
+    }
+
+    pub(super) fn body_held(&mut self, by: NodeId, sha256: &str) {
+        if let Some(handing) = self.peers.handing.get_mut(sha256) {
+            handing.holders.insert(by);
+            self.answer_if_held();
+        }
+    }
+
+    /// Replies for each body that a majority holds, after a short wait for other responsive
+    /// members.
+    fn answer_if_held(&mut self) {
+        let configuration = self.core.configuration();
+        let core = &self.core;
+        let own = self.own.node_id();
+        let is_there = |id: &NodeId| {
+            *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
+        };
+        self.peers.handing.retain(|sha256, handing| {
+            if !configuration.is_majority(|id| handing.holders.contains(id)) {
+                return true;
+            }
+            // Slow members get as much extra time as the majority took, because sending them the
+            // whole database instead would take about that long.
+            let majority_at = *handing.majority_at.get_or_insert_with(os::now);
+            let extra = majority_at.duration_since(handing.since).max(STRAGGLERS_WAIT_MIN);
+            let is_overdue = os::since(majority_at) >= extra;
+            let mut live = configuration.members().filter(|id| is_there(id));
+            let is_over = live.all(|id| handing.holders.contains(id)) || is_overdue;
+            if is_over {
+                // A member that refuses the body would get nothing that is queued behind it. One
+                // that still needs the body asks for it when the entry arrives.
+                self.links.withdraw_body(sha256);
+                // The caller may have stopped waiting.
+                handing.reply.try_send(()).ok();
+            }
+            !is_over
+        });
+    }
+}
+
+/// A body that is being sent to the peers.
+pub(super) struct Handing {
+    since: Instant,
+    /// When the holders were last asked about it.
+    asked_at: Instant,
+    holders: BTreeSet<NodeId>,
+    /// When a majority first held it.
+    majority_at: Option<Instant>,
+    reply: Sender<()>,
 }

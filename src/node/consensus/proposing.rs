@@ -3,19 +3,18 @@
 //! An entry carries the leader's time and a seed. The archive finds states by the time, and content
 //! tags hold the seed. Changed pages keep the stamp that the writer gave them.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use oneshot::TryRecvError;
 
 use super::Consensus;
-use crate::command::{Batch, Command, Parameters, Stamp, Statement, Work, restamp};
+use crate::command::{Command, Stamp, Work, restamp};
 use crate::node::cluster::membership::Member;
 use crate::node::messages::Order;
-use crate::node::proposals::{NewEntry, Proposal, Reply, Request, Waiting};
+use crate::node::proposals::{NewEntry, Proposal, Request, Waiting, own_statement};
 use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError};
-use crate::raft::{EntryId, EntryKind, Refusal};
+use crate::raft::{EntryId, EntryKind, Index, Refusal};
 use crate::storage::Entry;
 
 /// An entry that the core has accepted but not yet listed in a `Ready`.
@@ -43,13 +42,10 @@ impl Consensus {
         match self.core.propose() {
             Err(refusal) => proposal.refuse(refused(refusal)),
             Ok(id) => {
-                let stamp = if matches!(proposal.command.work, Work::Pages(_)) {
-                    proposal.command.stamp
-                } else {
-                    self.stamp()
-                };
-                proposal.command.stamp = stamp;
-                restamp(&mut proposal.body, stamp);
+                if !matches!(proposal.command.work, Work::Pages(_)) {
+                    proposal.command.stamp = self.stamp();
+                }
+                restamp(&mut proposal.body, proposal.command.stamp);
                 let Proposal { command, body, reply, staged, .. } = proposal;
                 self.place(id, body, Some(Waiting { command, reply, staged }));
             }
@@ -70,12 +66,16 @@ impl Consensus {
         self.state.placed.push_back(Placed { id, body, waiting });
     }
 
-    /// Refuses entries accepted in the turn in which leadership was lost. No peer has seen them.
-    pub(super) fn refuse_unnamed(&mut self) {
-        for Placed { body, waiting, .. } in std::mem::take(&mut self.state.placed) {
-            self.board.remove_in_flight(body.len() as u64);
-            if let Some(waiting) = waiting {
-                waiting.answer(Err(ProposeError::NotLeader));
+    /// Refuses the accepted entries after `last` that no `Ready` has listed. No peer has seen them.
+    pub(super) fn refuse_placed(&mut self, last: Index, error: &ProposeError) {
+        for placed in std::mem::take(&mut self.state.placed) {
+            if placed.id.index <= last {
+                self.state.placed.push_back(placed);
+                continue;
+            }
+            self.board.remove_in_flight(placed.body.len() as u64);
+            if let Some(waiting) = placed.waiting {
+                waiting.answer(Err(error.clone()));
             }
         }
     }
@@ -130,7 +130,7 @@ impl Consensus {
             }
         }
         if self.wants_foreign_keys {
-            self.state.introduction = Some(self.propose_by_itself(&enforce_foreign_keys()));
+            self.state.introduction = Some(self.propose_by_itself("PRAGMA foreign_keys=ON"));
         }
         self.state.introduced_at = Some(self.core.last().index);
     }
@@ -138,22 +138,11 @@ impl Consensus {
     /// Drops all entries after `last` when an append fails, even those the writer has not seen.
     pub(super) fn take_back(&mut self, last: EntryId) {
         self.core.append_failed(last);
-        let (kept, gone): (_, VecDeque<Placed>) = std::mem::take(&mut self.state.placed)
-            .into_iter()
-            .partition(|placed| placed.id.index <= last.index);
-        self.state.placed = kept;
-        for Placed { body, waiting, .. } in gone {
-            self.board.remove_in_flight(body.len() as u64);
-            if let Some(waiting) = waiting {
-                let text = "the disk was full when this was to be written";
-                waiting.answer(Err(ProposeError::NoRoom(text.to_owned())));
-            }
-        }
+        let text = "the disk was full when this was to be written";
+        self.refuse_placed(last.index, &ProposeError::NoRoom(text.to_owned()));
         self.peers.forget_recent(last.index);
         self.members_dropped();
-        if self.state.introduced_at.is_some_and(|index| index > last.index) {
-            self.state.introduced_at = None;
-        }
+        self.state.introduced_at.take_if(|index| *index > last.index);
     }
 
     /// Resets SQL time to the present, even if entries have later stamps.
@@ -162,7 +151,7 @@ impl Consensus {
             let ahead = Duration::from_millis(self.board.reset_time());
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
             // Append an entry so that later leaders learn the new time.
-            drop(self.propose_by_itself(&statement("SELECT 1")));
+            drop(self.propose_by_itself("SELECT 1"));
             Ok(())
         } else {
             Err(MemberError::NotLeader)
@@ -183,20 +172,15 @@ impl Consensus {
         }
     }
 
-    fn propose_by_itself(&mut self, (command, body): &(Command, Vec<u8>)) -> AnswerReceiver {
-        let (reply, answer) = oneshot::channel();
-        let (command, body) = (command.clone(), body.clone());
-        let allowance = Allowance::Reserve;
-        let reply = Reply::One(reply);
-        self.propose(Proposal { command, body, reply, staged: None, allowance });
+    fn propose_by_itself(&mut self, sql: &str) -> AnswerReceiver {
+        let ((batch, payload), (reply, answer)) = (own_statement(sql), oneshot::channel());
+        self.propose(Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Reserve));
         answer
     }
 
     /// The time and the seed for the next entry.
     fn stamp(&mut self) -> Stamp {
-        let stamp = self.board.next_stamp(self.seed);
-        self.seed = stamp.seed;
-        stamp
+        self.board.next_stamp(&mut self.seed)
     }
 }
 
@@ -207,25 +191,6 @@ fn refused(refusal: Refusal) -> ProposeError {
         }
         _ => ProposeError::NotLeader,
     }
-}
-
-pub(super) fn enforce_foreign_keys() -> (Command, Vec<u8>) {
-    statement("PRAGMA foreign_keys=ON")
-}
-
-fn statement(sql: &str) -> (Command, Vec<u8>) {
-    let statement =
-        Statement { sql: sql.to_owned(), parameters: Parameters::Positional(Vec::new()) };
-    let work = Work::Batch(Batch {
-        statements: vec![statement],
-        transaction: false,
-        returns_rows: false,
-        qualify_columns: false,
-        instructions_max: 0,
-    });
-    let command = Command { stamp: Stamp::default(), work };
-    let body = command.encode(format!("[\"{sql}\"]").as_bytes());
-    (command, body)
 }
 
 #[cfg(test)]
@@ -240,10 +205,10 @@ mod tests {
     use crate::node::bodies::Claims;
     use crate::node::clocks::{self, Reading};
     use crate::node::cluster::membership::Membership;
-    use crate::node::consensus::State;
+    use crate::node::consensus::BetweenTurns;
     use crate::node::consensus::changing::Changes;
-    use crate::node::consensus::memberships::Memberships;
     use crate::node::consensus::peers::Peers;
+    use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
     use crate::node::messages::{Arrival, Event, Order};
     use crate::node::peer_requests::{Copies, Gate};
@@ -287,7 +252,6 @@ mod tests {
         let links =
             Links::new(Arc::clone(&own), log.reader(), Arc::new(copies), claims, Arc::new(gate));
         let mut consensus = Consensus {
-            transfer: crate::node::consensus::Transfer::default(),
             yielding: crate::node::consensus::Yielding::default(),
             core,
             events: event_queue,
@@ -299,13 +263,11 @@ mod tests {
             owes_members: false,
             seed: 0,
             tick: Duration::from_secs(1),
-            peers: Peers::new(own, Box::new(links)),
-            changes: Changes::new(
-                crate::node::cluster::changes::ReapAfter::default(),
-                false,
-                "".into(),
-            ),
-            state: State::default(),
+            transport: own,
+            links: Box::new(links),
+            peers: Peers::default(),
+            changes: Changes::default(),
+            state: BetweenTurns::default(),
         };
         for _ in 0..2 {
             consensus.core.tick();
@@ -316,11 +278,9 @@ mod tests {
     }
 
     fn propose(consensus: &mut Consensus) -> AnswerReceiver {
-        let (command, body) = enforce_foreign_keys();
+        let (batch, payload) = own_statement("PRAGMA foreign_keys=ON");
         let (reply, answer) = oneshot::channel();
-        let allowance = Allowance::Usual;
-        let reply = Reply::One(reply);
-        let proposal = Proposal { command, body, reply, staged: None, allowance };
+        let proposal = Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Usual);
         consensus.step(Event::Propose(proposal));
         answer
     }
@@ -410,17 +370,17 @@ mod tests {
         let (mut consensus, _orders) = leader(folder.path());
         consensus.process_ready();
         let (board, ahead) = (Arc::clone(&consensus.board), clocks::own() + 1_000_000_000);
-        board.set_clock_reading(Reading::of(ahead, &[], 0));
+        board.clock.set(Some(Reading::of(ahead, &[], 0)));
         assert!(board.now() < ahead, "a single node has only its own clock");
         board.consensus.update_raft(true, |view| {
             view.membership.members.insert("b".to_owned(), consensus.own.clone());
         });
         assert!(board.now() < ahead, "a join does not bring the wrong time back");
-        board.set_clock_reading(Reading::of(ahead, &[ahead], 0));
+        board.clock.set(Some(Reading::of(ahead, &[ahead], 0)));
         assert!(consensus.stamp().unix_milliseconds >= ahead, "with peers, a jump is suspect");
         consensus.set_clock_back(&unbounded().0);
         assert!(consensus.stamp().unix_milliseconds < ahead, "the operator has confirmed it");
-        board.set_clock_reading(Reading::of(ahead, &[ahead], 0));
+        board.clock.set(Some(Reading::of(ahead, &[ahead], 0)));
         assert!(board.sql_time() >= ahead);
         board.follow_time(clocks::own());
         assert!(board.sql_time() < ahead, "a leader's entry confirms it too");

@@ -5,6 +5,10 @@
 //! several times on every node.
 //!
 //! Events are dequeued only under the lock, so they are handled in the order they were sent.
+//!
+//! An idle node rests: a leader sends fewer heartbeats, and the thread sleeps through ticks. No
+//! tick is lost. Those that were slept through run before the next event or tick, so every timeout
+//! keeps its length. The thread wakes for each tick at which a timeout can end.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
@@ -13,16 +17,19 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 
 use super::Consensus;
-use super::peers::Peers;
 use crate::node::directory::Directory;
 use crate::node::messages::{Event, Order, Wires};
 use crate::node::proposals::Proposal;
-use crate::node::settings::Settings;
+use crate::node::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_REST, TICKS_TO_MISS_REST};
 use crate::os;
+use crate::raft::{NodeId, Payload};
 use crate::transport::{Outbound, Own};
 
 /// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
+
+/// Ticks without work after which a node rests. A node with a request each second never does.
+const QUIET_TICKS: u32 = TICKS_PER_ELECTION;
 
 /// The consensus state, from [`Turns::fill`] until its thread has ended.
 #[derive(Clone, Default)]
@@ -36,9 +43,9 @@ impl Turns {
         settings: &Settings,
         wires: &Wires,
         events: Receiver<Event>,
-        (own, links): (Arc<Own>, Box<dyn Outbound>),
+        network: (Arc<Own>, Box<dyn Outbound>),
     ) {
-        let consensus = Consensus::new(directory, settings, wires, events, Peers::new(own, links));
+        let consensus = Consensus::new(directory, settings, wires, events, network);
         // Callers may ask for the members before the thread has started.
         consensus.publish_state(false);
         *os::lock(&self.0) = Some(consensus);
@@ -70,7 +77,7 @@ impl Turns {
         let events = self.take(|consensus| {
             consensus.members_changed();
             consensus.state.is_running = true;
-            (consensus.events.clone(), consensus.peers.own.rest().alarm().clone())
+            (consensus.events.clone(), consensus.transport.rest().alarm().clone())
         });
         let Some((events, alarm)) = events else { return };
         let mut waiting = Select::new();
@@ -83,7 +90,7 @@ impl Turns {
         // Stop the links outside the lock, because that can be slow and may need the writer.
         let consensus = os::lock(&self.0).take();
         if let Some(mut consensus) = consensus {
-            consensus.peers.stop();
+            consensus.links.stop();
             consensus.order(Order::Stop);
         }
     }
@@ -146,30 +153,124 @@ impl Consensus {
         }
         true
     }
+
+    /// Runs the ticks that are due.
+    fn keep_time(&mut self) {
+        if self.transport.rest().alarm().try_recv().is_ok() {
+            self.catch_up();
+            self.stop_resting();
+        }
+        self.catch_up();
+        if self.state.ticks.next.is_none_or(|next| os::now() >= next) {
+            self.state.ticks.quiet = self.state.ticks.quiet.saturating_add(1);
+            self.core.set_rest_ticks(if self.may_rest() { TICKS_PER_REST } else { 0 });
+            self.on_tick();
+            self.state.ticks.next = Some(os::now() + self.tick);
+        }
+    }
+
+    /// Returns when the thread must take its next turn.
+    fn plan_sleep(&mut self) -> Instant {
+        let ticks = if !self.may_rest() {
+            1
+        } else if self.core.is_leader() {
+            self.core.ticks_to_heartbeat()
+        } else {
+            TICKS_TO_MISS_REST.saturating_sub(self.core.ticks_without_leader())
+        };
+        self.state.ticks.slept = ticks.saturating_sub(1);
+        self.state.ticks.next.unwrap_or_else(os::now) + self.tick * self.state.ticks.slept
+    }
+
+    /// Brings the time up to date for `event`, and ends the rest if the event brings work.
+    pub(super) fn stir(&mut self, event: &Event) {
+        self.catch_up();
+        if !self.is_routine(event) {
+            if self.state.ticks.slept > 0 {
+                self.transport.rest().sound_alarm();
+            }
+            self.stop_resting();
+        }
+    }
+
+    fn stop_resting(&mut self) {
+        (self.state.ticks.slept, self.state.ticks.quiet) = (0, 0);
+    }
+
+    /// Runs the ticks that the thread has slept through so far.
+    fn catch_up(&mut self) {
+        while self.state.ticks.slept > 0
+            && let Some(due) = self.state.ticks.next.filter(|due| os::now() >= *due)
+        {
+            self.state.ticks.slept -= 1;
+            self.state.ticks.next = Some(due + self.tick);
+            self.on_tick();
+        }
+    }
+
+    /// Whether an idle cluster has this event too, even with a member down.
+    fn is_routine(&self, event: &Event) -> bool {
+        if let Event::Message(arrival) = event {
+            let payload = &arrival.message.payload;
+            let is_reply = matches!(payload, Payload::HeartbeatReply { .. });
+            return arrival.message.term == self.core.term()
+                && (matches!(payload, Payload::Heartbeat { .. })
+                    || (is_reply && !self.transport.rest().take_objection()));
+        }
+        if let Event::Unreachable { from: id, .. } | Event::AppendEnded { to: id } = event {
+            return self.core.silent_ticks(id).is_some_and(|ticks| ticks >= TICKS_PER_ELECTION);
+        }
+        matches!(
+            event,
+            Event::Pulse { .. }
+                | Event::Peers { .. }
+                | Event::Report { .. }
+                | Event::Reported { .. }
+        )
+    }
+
+    fn may_rest(&self) -> bool {
+        if self.state.ticks.quiet < QUIET_TICKS || self.core.commit() < self.core.last().index {
+            return false;
+        }
+        if !self.core.is_leader() {
+            return self.core.leader().is_some() && self.transport.rest().has_line();
+        }
+        // A leader must notice on the very tick that it has lost its majority.
+        let is_late = |id: &NodeId| {
+            let late = TICKS_TO_MISS_REST..TICKS_PER_ELECTION;
+            self.core.silent_ticks(id).is_some_and(|ticks| late.contains(&ticks))
+        };
+        !self.core.is_transferring() && !self.core.configuration().members().any(is_late)
+    }
 }
 
 /// The simulation takes the turns of the consensus thread itself.
 #[cfg(test)]
-impl Turns {
-    pub(in crate::node) fn begin(&self) {
-        self.take(Consensus::members_changed);
-    }
+mod simulated {
+    use super::{Consensus, Turns};
 
-    pub(in crate::node) fn turn(&self, ticks: bool) {
-        self.take(|consensus| {
-            if ticks {
-                consensus.on_tick();
-            }
-            consensus.take_events();
-            consensus.process_ready();
-        });
-    }
+    impl Turns {
+        pub(in crate::node) fn begin(&self) {
+            self.take(Consensus::members_changed);
+        }
 
-    pub(in crate::node) fn last(&self) -> Option<crate::raft::Index> {
-        self.take(|consensus| consensus.core.last().index)
-    }
+        pub(in crate::node) fn turn(&self, ticks: bool) {
+            self.take(|consensus| {
+                if ticks {
+                    consensus.on_tick();
+                }
+                consensus.take_events();
+                consensus.process_ready();
+            });
+        }
 
-    pub(in crate::node) fn own(&self) -> Option<crate::node::Member> {
-        self.take(|consensus| consensus.own.clone())
+        pub(in crate::node) fn last(&self) -> Option<crate::raft::Index> {
+            self.take(|consensus| consensus.core.last().index)
+        }
+
+        pub(in crate::node) fn own(&self) -> Option<crate::node::Member> {
+            self.take(|consensus| consensus.own.clone())
+        }
     }
 }

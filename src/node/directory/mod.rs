@@ -3,13 +3,11 @@
 //! The order is lock, identity, database, log, so each part is checked against the earlier ones.
 //! Unexpected content fails the start with an error. Nothing is guessed or repaired silently.
 
-mod capture;
 pub(super) mod forget;
-mod mending;
+mod opening;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
-pub(super) mod unused;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,13 +19,10 @@ use super::bodies::Claims;
 use super::cluster::identity::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
-use super::joining::survivors;
 use super::settings::Settings;
 use crate::command::Command;
 use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};
-use crate::memory;
-use crate::os;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
 use crate::storage::bodies::Bodies;
@@ -36,6 +31,7 @@ use crate::storage::outbox::Outbox;
 use crate::storage::reserve::Reserve;
 use crate::storage::{Entry, Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
+use crate::{memory, os};
 
 /// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;
@@ -65,7 +61,6 @@ pub(super) struct Directory {
     /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
     pub(super) claims: Arc<Claims>,
-    pub(super) hard_state: HardState,
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
     /// Detached bodies that log entries refer to.
@@ -96,9 +91,9 @@ impl Directory {
         if !has_log && identity.is_none() && !directory.join("db").join(mark::NAME).exists() {
             Log::open(&folder, Options::default()).map_err(sentence)?;
         }
-        let mut machine = mending::open_database(settings, identity.as_ref())?;
+        let mut machine = opening::open_database(settings, identity.as_ref())?;
         let (mut log, recovered) =
-            mending::open_log(settings, identity.as_ref(), machine.standing())?;
+            opening::open_log(settings, identity.as_ref(), machine.standing())?;
         if let Some(cut) = &recovered.cut {
             log::warn!(
                 "{}: the data after byte {} was not written whole, as after a power cut, or is \
@@ -122,10 +117,7 @@ impl Directory {
         }
         content.memberships.splice(..0, membership_of_mark(&log, &machine)?);
         let last = content.memberships.last().map(|(_, membership)| membership);
-        let identity = match identity {
-            Some(identity) => identity,
-            None => new_identity(settings, last)?,
-        };
+        let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
         check_name(settings, &identity.id)?;
         let named = content.bodies.iter().map(|(_, sha256)| sha256.clone());
         let claims = Claims::open(&folder, named).map_err(sentence)?;
@@ -139,7 +131,6 @@ impl Directory {
             announces_loads: false,
             skipped,
             claims: Arc::new(claims),
-            hard_state: recovered.hard_state,
             terms: content.terms,
             named_bodies: content.bodies,
             clock: content.clock,
@@ -161,10 +152,8 @@ impl Directory {
 
     /// Returns the memberships as Raft configurations, beginning with the one at the log's start.
     pub(super) fn configurations(&self) -> Vec<(Index, Configuration)> {
-        let configurations = self.memberships.iter();
-        let mut all: Vec<_> = configurations
-            .map(|(index, membership)| (*index, membership.configuration()))
-            .collect();
+        let all = self.memberships.iter().map(|(index, members)| (*index, members.configuration()));
+        let mut all: Vec<_> = all.collect();
         let start = self.log.start().index;
         if all.first().is_none_or(|(index, _)| *index > start) {
             all.insert(0, (start, Configuration::default()));
@@ -177,8 +166,7 @@ impl Directory {
         let cluster = os::random_name();
         let membership = Membership::alone(cluster.clone(), member);
         let first = EntryId { term: 1, index: 1 };
-        self.hard_state = HardState { term: first.term, vote: None };
-        self.log.set_hard_state(&self.hard_state);
+        self.log.set_hard_state(&HardState { term: first.term, vote: None });
         let body = membership.encode().into_bytes().into();
         self.log.append(&Entry { id: first, kind: EntryKind::Membership, body });
         self.log.sync().map_err(sentence)?;
@@ -190,9 +178,8 @@ impl Directory {
     /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut off.
     fn doubt_if_garbled(&mut self, settings: &Settings) -> Result<(), StartError> {
         let members = self.membership().map(|(_, members)| members);
-        if self.log.was_garbled() && mending::has_peers(settings, &self.identity, members) {
-            self.hard_state = HardState::in_doubt(self.hard_state.term);
-            self.log.set_hard_state(&self.hard_state);
+        if self.log.was_garbled() && opening::has_peers(settings, &self.identity, members) {
+            self.log.set_hard_state(&HardState::in_doubt(self.log.hard_state().term));
             self.log.sync().map_err(sentence)?;
         }
         Ok(())
@@ -229,12 +216,12 @@ impl Directory {
         let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
         let known = self.membership().map(|(_, known)| known.clone()).unwrap_or_default();
         let own = settings.own_member(&self.identity);
-        let term = self.hard_state.term.max(self.log.last().term);
+        let term = self.log.hard_state().term.max(self.log.last().term);
         let mut forced = peers_file::membership(&text, &known, &own, term).map_err(refused)?;
         // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
         if self.identity.forced() == Some(&known) && known.members == forced.members {
             forced = known;
-        } else if let Some(why) = survivors::living(&known, &forced, settings) {
+        } else if let Some(why) = peers_file::living(&known, &forced, settings) {
             let text = format!("{why}: remove the file, and start this node normally");
             return Err(StartError(peers_file::refusal(&text)));
         }
@@ -250,9 +237,8 @@ impl Directory {
         means: &str,
     ) -> Result<(), StartError> {
         self.identity.force(forced.clone()).map_err(sentence)?;
-        if self.hard_state.term < forced.since {
-            self.hard_state = HardState { term: forced.since, vote: None };
-            self.log.set_hard_state(&self.hard_state);
+        if self.log.hard_state().term < forced.since {
+            self.log.set_hard_state(&HardState { term: forced.since, vote: None });
             self.log.sync().map_err(sentence)?;
         }
         if durable::unlink(&directory.join(SUPERSEDED)).map_err(sentence)? {

@@ -30,7 +30,7 @@ pub(in crate::node) const SKIPPED: &str = "it was passed over by hand (raft/skip
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum BadList {
     #[error(transparent)]
-    Unreadable(io::Error),
+    Unreadable(#[from] io::Error),
     #[error("{path}: expected an array of entry indexes, such as [21]: {error}")]
     Malformed { path: PathBuf, error: serde_json::Error },
 }
@@ -38,10 +38,7 @@ pub(in crate::node) enum BadList {
 /// Reads the indexes to skip. A missing file means none.
 pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, BadList> {
     let path = log.join(NAME);
-    let text = match std::fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
-        read => read.map_err(|error| BadList::Unreadable(durable::at(&path, &error)))?,
-    };
+    let Some(text) = durable::read(&path)? else { return Ok(BTreeSet::new()) };
     let entries: Vec<Index> = serde_json::from_slice(&text)
         .map_err(|error| BadList::Malformed { path: path.clone(), error })?;
     log::warn!("entries {entries:?} are passed over, as {} says", path.display());

@@ -65,7 +65,7 @@ fn a_database_from_a_leader_begins_the_log_and_any_other_must_fit_it() {
             Ok(directory) => {
                 assert!(is_good, "taken without a word");
                 assert_eq!((directory.log.start(), directory.log.last()), (applied, applied));
-                assert_eq!(directory.hard_state, HardState { term: 1, vote: None }, "kept");
+                assert_eq!(*directory.log.hard_state(), HardState { term: 1, vote: None }, "kept");
                 let first = &directory.configurations()[0];
                 assert_eq!((first.0, first.1.voters().len()), (100, 1), "as the mark says");
                 assert!(!directory.machine.standing().begins_log, "once");
@@ -115,7 +115,7 @@ fn members_set_by_hand_are_in_force_and_a_crash_in_between_does_no_harm() {
         let (_, membership) = directory.membership().unwrap();
         assert_eq!(membership.since, since, "the same for all survivors");
         assert_eq!(membership.members["1"].raft_address, "new:2");
-        assert_eq!(directory.hard_state.term, since);
+        assert_eq!(directory.log.hard_state().term, since);
         assert_eq!(directory.configurations().len(), 1, "none that is superseded");
         assert!(!file.exists() && file.with_extension("info").exists(), "set aside");
     }

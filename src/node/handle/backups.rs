@@ -4,29 +4,26 @@
 //! backup's own threads. A shared registry of pins limits the cost of slow downloads.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Instant;
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::Sender;
 
+use super::{Handle, Inner};
 use crate::db::dump::{self, Selection};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
-use crate::db::scrub::Slice;
 use crate::db::snapshot::{self, Pins, Unpinned};
 use crate::db::{compress, connection, vacuum};
 use crate::memory::{self, Held};
-use crate::node::board::Board;
-use crate::node::messages::{Order, PinAt, Pinned};
-use crate::node::requests::{Backup, BackupError, BackupHead, Content, DigestError, Format};
-use crate::node::settings::Settings;
+use crate::node::messages::{Order, ask};
+use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
 use crate::os;
-use crate::raft::{EntryId, Index};
+use crate::raft::EntryId;
+use crate::streams::Holding;
 
 /// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;
@@ -59,15 +56,10 @@ impl From<PinError> for BackupError {
     }
 }
 
+/// The backups that run.
 pub(in crate::node) struct Backups {
-    board: Arc<Board>,
-    readers: Arc<Readers>,
     pins: Pins,
-    /// Where temporary copies are made.
-    folder: PathBuf,
     running: Arc<AtomicUsize>,
-    /// Limit on concurrent backups. Each needs threads and about 0.5 MB, and slows the others.
-    running_max: usize,
     next_name: AtomicU64,
 }
 
@@ -83,136 +75,9 @@ impl Drop for Slot {
     }
 }
 
-/// A stream that occupies a slot until it is dropped.
-struct Slotted<R> {
-    source: R,
-    _slot: Slot,
-}
-
-impl<R: io::Read> io::Read for Slotted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.source.read(buffer)
-    }
-}
-
 impl Backups {
-    pub(in crate::node) fn new(
-        board: Arc<Board>,
-        readers: Arc<Readers>,
-        pins: Pins,
-        settings: &Settings,
-    ) -> Self {
-        Self {
-            board,
-            readers,
-            pins,
-            folder: settings.directory.clone(),
-            running: Arc::default(),
-            running_max: settings.backups_max,
-            next_name: AtomicU64::new(0),
-        }
-    }
-
-    /// Pins a snapshot and starts streaming a backup of it. Also returns its chain.
-    pub(super) fn start(
-        &self,
-        writer: &Sender<Order>,
-        format: &Format,
-        compress: bool,
-    ) -> Result<(Backup, Option<u64>), BackupError> {
-        // A dump has a job of its own, which includes the buffers.
-        let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
-        let slot = self.slot(if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
-        let Pinned { snapshot, standing } = self.pin(writer)?;
-        let id = snapshot.at();
-        let tag = self.tag(&standing, format, compress);
-        let (length, source) = self.stream(snapshot, format).map_err(failed)?;
-        let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
-            (None, Box::new(compress::compress(source).map_err(failed)?))
-        } else {
-            (length, source)
-        };
-        let source = Box::new(Slotted { source, _slot: slot });
-        Ok((Backup { id, tag, length, source }, standing.chain))
-    }
-
-    /// Pins a snapshot and streams its pages from byte `offset` on, if all nodes have these pages.
-    pub(super) fn start_at(
-        &self,
-        writer: &Sender<Order>,
-        journal: Journal,
-        offset: u64,
-    ) -> Result<Option<Backup>, BackupError> {
-        let slot = self.slot(BUFFER_BYTES)?;
-        let Pinned { snapshot, standing } = self.pin(writer)?;
-        if standing.is_legacy() {
-            return Ok(None);
-        }
-        let format = match journal {
-            Journal::Wal => Format::Binary,
-            Journal::Delete => Format::Delete,
-        };
-        let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
-        let tag = self.tag(&standing, &format, false);
-        let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
-        Ok(Some(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) }))
-    }
-
-    /// Pins a snapshot for a digest, either now or `at` an index with a deadline.
-    pub(super) fn pin_for_digest(
-        &self,
-        writer: &Sender<Order>,
-        at: Option<(Index, Instant)>,
-    ) -> Result<(Pinned, Slot), DigestError> {
-        let slot = self.slot(0).map_err(DigestError::Backup)?;
-        let pinned = match at {
-            None => pin(&self.readers, writer),
-            Some((index, until)) => pin_by(&self.readers, writer, |connection, reply| {
-                Order::PinAt(PinAt { index, until, connection, reply })
-            }),
-        };
-        Ok((pinned.map_err(|error| DigestError::Backup(error.into()))?, slot))
-    }
-
-    /// Returns a backup's metadata without making the backup.
-    pub(super) fn head(
-        &self,
-        writer: &Sender<Order>,
-        format: &Format,
-        compress: bool,
-    ) -> Result<BackupHead, BackupError> {
-        let Pinned { snapshot, standing } = self.pin(writer)?;
-        let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
-        Ok(BackupHead {
-            id: snapshot.at(),
-            tag: self.tag(&standing, format, compress),
-            length: is_exact.then(|| snapshot.bytes()),
-        })
-    }
-
-    /// Pins a snapshot for a copy that the caller makes.
-    pub(super) fn pin_content(&self, writer: &Sender<Order>) -> Result<Content, PinError> {
-        let Pinned { snapshot, standing } = pin(&self.readers, writer)?;
-        let tag = self.content_tag(standing.changed, standing.changed_seed);
-        Ok(Content { snapshot, tag })
-    }
-
-    /// Returns the current content tag without pinning. A pin would write to disk, because readers
-    /// record their position in the WAL index.
-    pub(super) fn content_tag_now(&self) -> String {
-        let disk = self.board.writer.disk();
-        self.content_tag(disk.changed, disk.changed_seed)
-    }
-
-    /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
-    pub(super) fn content_tag(&self, changed: EntryId, seed: u64) -> String {
-        let cluster = self.board.consensus.with_raft(|view| view.membership.history().to_owned());
-        let EntryId { term, index } = changed;
-        if seed == 0 {
-            format!("{cluster}-{term}-{index}")
-        } else {
-            format!("{cluster}-{term}-{index}.{seed:016x}")
-        }
+    pub(in crate::node) fn new(pins: Pins) -> Self {
+        Self { pins, running: Arc::default(), next_name: AtomicU64::new(0) }
     }
 
     pub(super) fn status(&self) -> BackupsStatus {
@@ -226,75 +91,167 @@ impl Backups {
             free_bytes_min: pins.limits.free_bytes_min,
         }
     }
+}
 
-    fn slot(&self, bytes: u64) -> Result<Slot, BackupError> {
-        let mut slot = Slot { running: Arc::clone(&self.running), memory: None };
-        if self.running.fetch_add(1, Ordering::AcqRel) >= self.running_max {
-            let max = self.running_max;
-            let text = format!("{max} backups are being sent already; try again later");
-            return Err(BackupError::Busy(text));
-        }
-        slot.memory =
-            memory::reserve(bytes).map_err(|short| BackupError::Busy(short.to_string()))?;
-        Ok(slot)
+impl Handle {
+    /// Pins a snapshot and starts streaming a backup of it.
+    pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
+        start(self, format, compress).map(|(backup, _)| backup)
     }
 
-    fn pin(&self, writer: &Sender<Order>) -> Result<Pinned, BackupError> {
-        Ok(pin(&self.readers, writer)?)
-    }
-
-    /// Returns the backup's length, if known in advance, and its stream.
-    fn stream(
+    /// Like [`Self::backup`], but the source begins at byte `offset` of the database file. The
+    /// length is that of the whole file.
+    ///
+    /// Returns `None` until the nodes have compared their pages. Nodes that each ran the SQL of an
+    /// entry can have different bytes under one tag.
+    pub fn backup_from(
         &self,
-        snapshot: snapshot::Snapshot,
-        format: &Format,
-    ) -> io::Result<(Option<u64>, Box<dyn io::Read + Send>)> {
-        let journal = match format {
-            Format::Binary => Journal::Wal,
-            Format::Delete => Journal::Delete,
-            Format::Vacuum => {
-                let number = self.next_name.fetch_add(1, Ordering::Relaxed);
-                let name = format!("vacuum-{number}");
-                let margin = os::margin(&self.folder, FREE_BYTES_MIN);
-                let copy = vacuum::vacuum(snapshot, &self.folder, &name, margin, || true)?;
-                return Ok((Some(copy.length()), Box::new(copy)));
-            }
-            Format::Sql { tables } => {
-                let selection = if tables.is_empty() {
-                    Selection::All
-                } else {
-                    Selection::Tables(tables.clone())
-                };
-                return Ok((None, Box::new(dump::dump(snapshot, selection)?)));
-            }
+        journal: Journal,
+        offset: u64,
+    ) -> Result<Option<Backup>, BackupError> {
+        refuse_damaged(self)?;
+        let slot = slot(&self.inner, BUFFER_BYTES)?;
+        let snapshot = pin(&self.inner)?;
+        if snapshot.standing().is_legacy() {
+            return Ok(None);
+        }
+        let format = match journal {
+            Journal::Wal => Format::Binary,
+            Journal::Delete => Format::Delete,
         };
-        let bytes = snapshot.bytes();
-        Ok((Some(bytes), Box::new(Pages::uniform(snapshot, journal, 0)?)))
+        let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
+        let tag = tag(self, snapshot.standing(), &format, false);
+        let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
+        Ok(Some(Backup { id, tag, length, source: Box::new(Holding(source, slot)) }))
     }
 
-    /// Returns the content tag followed by the format.
-    fn tag(&self, standing: &Standing, format: &Format, compress: bool) -> String {
-        let form = match format {
-            Format::Binary => "binary",
-            Format::Delete => "delete",
-            Format::Vacuum => "vacuum",
-            Format::Sql { tables } => {
-                // Another release may write other text for the same data.
-                let names = format!("{}\n{}", dump::TEXT_VERSION, tables.join("\n"));
-                let digest = crc32c::crc32c(names.as_bytes());
-                return self.tag_of(standing, &format!("sql-{digest:08x}"), compress);
-            }
-        };
-        self.tag_of(standing, form, compress)
+    /// Returns a backup's metadata without making the backup.
+    pub fn backup_head(&self, format: &Format, compress: bool) -> Result<BackupHead, BackupError> {
+        refuse_damaged(self)?;
+        let snapshot = pin(&self.inner)?;
+        let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
+        Ok(BackupHead {
+            id: snapshot.at(),
+            tag: tag(self, snapshot.standing(), format, compress),
+            length: is_exact.then(|| snapshot.bytes()),
+        })
     }
 
-    fn tag_of(&self, standing: &Standing, form: &str, compress: bool) -> String {
-        let packed = if compress { PACKED } else { "" };
-        let uncompared = if standing.is_legacy() { UNCOMPARED } else { "" };
-        let content = self.content_tag(standing.changed, standing.changed_seed);
-        // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
-        format!("{content}-{form}.{}{packed}{uncompared}", connection::sqlite_version())
+    /// Pins a snapshot of the current database for the caller to copy.
+    pub fn pin(&self) -> Result<Content, String> {
+        refuse_damaged(self).map_err(|error| error.to_string())?;
+        let snapshot = pin(&self.inner).map_err(|error| error.to_string())?;
+        Ok(content(self, snapshot))
     }
+
+    /// The tag that a copy taken now would have.
+    pub fn content_tag(&self) -> String {
+        // A pin would write to disk, because readers record their position in the WAL index.
+        let disk = self.inner.board.writer.disk();
+        content_tag(self, disk.changed, disk.changed_seed)
+    }
+}
+
+/// Fails if the data is damaged or absent, because its backup could be mistaken for a good one.
+fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
+    node.awaited_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
+    node.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
+}
+
+/// Pins a snapshot and starts streaming a backup of it. Also returns its chain.
+pub(super) fn start(
+    node: &Handle,
+    format: &Format,
+    compress: bool,
+) -> Result<(Backup, Option<u64>), BackupError> {
+    refuse_damaged(node)?;
+    // A dump has a job of its own, which includes the buffers.
+    let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
+    let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
+    let snapshot = pin(&node.inner)?;
+    let (id, chain) = (snapshot.at(), snapshot.standing().chain);
+    let tag = tag(node, snapshot.standing(), format, compress);
+    let (length, source) = stream(node, snapshot, format).map_err(failed)?;
+    let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
+        (None, Box::new(compress::compress(source).map_err(failed)?))
+    } else {
+        (length, source)
+    };
+    let source = Box::new(Holding(source, slot));
+    Ok((Backup { id, tag, length, source }, chain))
+}
+
+pub(super) fn content(node: &Handle, snapshot: snapshot::Snapshot) -> Content {
+    let Standing { changed, changed_seed, .. } = *snapshot.standing();
+    Content { snapshot, tag: content_tag(node, changed, changed_seed) }
+}
+
+/// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
+fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
+    let cluster = node.cluster_name();
+    let EntryId { term, index } = changed;
+    if seed == 0 {
+        format!("{cluster}-{term}-{index}")
+    } else {
+        format!("{cluster}-{term}-{index}.{seed:016x}")
+    }
+}
+
+/// Limits concurrent backups. Each needs threads and about 0.5 MB, and slows the others.
+pub(super) fn slot(node: &Inner, bytes: u64) -> Result<Slot, BackupError> {
+    let mut slot = Slot { running: Arc::clone(&node.backups.running), memory: None };
+    let max = node.desk.settings.backups_max;
+    if slot.running.fetch_add(1, Ordering::AcqRel) >= max {
+        let text = format!("{max} backups are being sent already; try again later");
+        return Err(BackupError::Busy(text));
+    }
+    slot.memory = memory::reserve(bytes).map_err(|short| BackupError::Busy(short.to_string()))?;
+    Ok(slot)
+}
+
+/// Returns the backup's length, if known in advance, and its stream.
+fn stream(
+    node: &Handle,
+    snapshot: snapshot::Snapshot,
+    format: &Format,
+) -> io::Result<(Option<u64>, Box<dyn io::Read + Send>)> {
+    let journal = match format {
+        Format::Binary => Journal::Wal,
+        Format::Delete => Journal::Delete,
+        Format::Vacuum => {
+            let number = node.inner.backups.next_name.fetch_add(1, Ordering::Relaxed);
+            let name = format!("vacuum-{number}");
+            let margin = os::margin(node.folder(), FREE_BYTES_MIN);
+            let copy = vacuum::vacuum(snapshot, node.folder(), &name, margin, || true)?;
+            return Ok((Some(copy.length()), Box::new(copy)));
+        }
+        Format::Sql { tables } => {
+            let selection =
+                if tables.is_empty() { Selection::All } else { Selection::Tables(tables.clone()) };
+            return Ok((None, Box::new(dump::dump(snapshot, selection)?)));
+        }
+    };
+    let bytes = snapshot.bytes();
+    Ok((Some(bytes), Box::new(Pages::uniform(snapshot, journal, 0)?)))
+}
+
+/// Returns the content tag followed by the format.
+fn tag(node: &Handle, standing: &Standing, format: &Format, compress: bool) -> String {
+    let form = match format {
+        Format::Binary => "binary",
+        Format::Delete => "delete",
+        Format::Vacuum => "vacuum",
+        Format::Sql { tables } => {
+            // Another release may write other text for the same data.
+            let names = format!("{}\n{}", dump::TEXT_VERSION, tables.join("\n"));
+            &format!("sql-{:08x}", crc32c::crc32c(names.as_bytes()))
+        }
+    };
+    let packed = if compress { PACKED } else { "" };
+    let uncompared = if standing.is_legacy() { UNCOMPARED } else { "" };
+    let content = content_tag(node, standing.changed, standing.changed_seed);
+    // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
+    format!("{content}-{form}.{}{packed}{uncompared}", connection::sqlite_version())
 }
 
 /// Whether all backups with this tag have the same bytes, and not only the same content.
@@ -302,31 +259,12 @@ pub(crate) fn names_bytes(tag: &str) -> bool {
     !tag.ends_with(PACKED) && !tag.ends_with(UNCOMPARED)
 }
 
+pub(super) fn pin(node: &Inner) -> Result<snapshot::Snapshot, PinError> {
+    pin_by(&node.readers, &node.orders, |connection, reply| Order::Pin { connection, reply })
+}
+
 /// Opens a connection and asks the writer to begin a read transaction on it.
-pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, PinError> {
-    pin_by(readers, writer, |connection, reply| Order::Pin { connection, reply })
-}
-
-/// Pins a snapshot to send to another member. Only a nearly full disk cancels this pin.
-pub(in crate::node) fn pin_for_member(
-    readers: &Readers,
-    writer: &Sender<Order>,
-) -> Result<Pinned, PinError> {
-    pin_by(readers, writer, |connection, reply| Order::Pin {
-        connection: connection.for_member(),
-        reply,
-    })
-}
-
-/// Pins a snapshot to read a few pages.
-pub(in crate::node) fn pin_slice(
-    readers: &Readers,
-    writer: &Sender<Order>,
-) -> Result<Slice, PinError> {
-    pin_by(readers, writer, |connection, reply| Order::PinSlice { connection, reply })
-}
-
-fn pin_by<T>(
+pub(in crate::node) fn pin_by<T>(
     readers: &Readers,
     writer: &Sender<Order>,
     order: impl FnOnce(Unpinned, Sender<Result<T, Fault>>) -> Order,
@@ -335,9 +273,7 @@ fn pin_by<T>(
         FaultKind::Damaged => PinError::Damaged(fault),
         _ => PinError::Fault(fault),
     })?;
-    let (reply, pinned) = bounded(1);
-    writer.send(order(connection, reply)).map_err(|_| PinError::Stopping)?;
-    Ok(pinned.recv().map_err(|_| PinError::Stopping)??)
+    Ok(ask(writer, |reply| order(connection, reply)).ok_or(PinError::Stopping)??)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]

@@ -2,21 +2,24 @@
 //!
 //! Reads run on the caller's thread. They wait for the writer only to apply the entries that their
 //! level requires.
+//!
+//! A thread that waits until a read may give another result holds no connection.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
-use super::Handle;
+use super::writes::RESTORING;
+use super::{Handle, Inner};
 use crate::command::{Batch, Statement, Work};
 use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
-use crate::db::redact;
-use crate::db::scan;
+use crate::db::{redact, scan};
+use crate::flaw::{Flaw, planted};
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
 use crate::node::proposals::Terms;
@@ -31,6 +34,12 @@ thread_local! {
     /// The wait of a connection for its read index.
     static EAGER: RefCell<os::Eager> = RefCell::default();
 }
+
+const NOT_RECEIVED: &str =
+    "this node does not have its cluster's data yet; try again when /readyz says that it is ready";
+
+const NOT_APPLIED: &str = "this node has its data only in its log, and cannot apply that without a \
+                           leader: start the other nodes, or see `quorlite manual rescue`";
 
 impl Handle {
     /// Waits until the query's consistency level is met, then borrows a read connection. `is_gone`
@@ -60,23 +69,22 @@ impl Handle {
         let reads_table = || query.statements.iter().any(|one| scan::may_read_table(&one.sql));
         self.refuse_without_data(query.level, reads_table)?;
         if query.level == Level::None
-            && board.consensus.needs().has_others
+            && board.consensus.needs.get().has_others
             && let Some(damage) = self.damage()
         {
             return Err(ReadError::Unavailable(damage));
         }
         match query.level {
-            Level::None => match query.freshness {
-                Some(freshness) if !board.consensus.is_leading() => self.check_freshness(freshness),
-                Some(_) | None => Ok(0),
-            },
+            Level::None => query.freshness.map_or(Ok(()), |it| self.is_fresh(it)).map(|()| 0),
             Level::Weak | Level::Linearizable => {
                 self.await_leader(query.level, query.wait_max).map(|()| 0)
             }
             Level::Strong => {
                 self.await_earlier_writes(query.wait_max);
                 let payload = describe(query.statements);
-                let answer = self.propose(Work::Read, payload.as_bytes(), query.wait_max);
+                // A read's entry is tiny, so low disk space must not fail it.
+                let terms = (Allowance::Reserve, None, &Terms::default());
+                let answer = self.propose(Work::Read, payload.as_bytes(), query.wait_max, terms);
                 answer.map(|answer| answer.index).map_err(|error| match error {
                     ProposeError::NotLeader => ReadError::NotLeader,
                     ProposeError::OutcomeUnknown(_) => ReadError::TimedOut,
@@ -97,8 +105,41 @@ impl Handle {
         {
             let terms = Terms { looks_since: Some(os::now()), ..Terms::default() };
             let terms = (Allowance::Reserve, None, &terms);
-            drop(self.propose_with(Work::Batch(Batch::default()), b"[]", wait_max, terms));
+            drop(self.propose(Work::Batch(Batch::default()), b"[]", wait_max, terms));
         }
+    }
+
+    /// Says why this node answers no read, if it does not hold the data of its cluster.
+    pub(in crate::node) fn absent_data(&self) -> Option<String> {
+        let Inner { board, desk, .. } = &*self.inner;
+        // All of its data may be in entries that it cannot apply yet.
+        let is_stranded = || {
+            !board.is_caught_up()
+                && desk.holds_nothing()
+                && board.unapplied_since_start() > 0
+                && !planted(Flaw::ReadsWithoutData)
+        };
+        self.awaited_data().or_else(|| is_stranded().then(|| NOT_APPLIED.to_owned()))
+    }
+
+    /// Like `absent_data`, for data that is on its way. A survivor may wait for ever, so it still
+    /// gives an incomplete copy, and answers a query that reads no table.
+    pub(super) fn awaited_data(&self) -> Option<String> {
+        let Inner { board, desk, own, .. } = &*self.inner;
+        let is_alone = || board.consensus.with_raft(|view| view.membership.is_only(own.id()));
+        let expects_data = || match board.unapplied_since_start() {
+            0 => !is_alone(),
+            _ => is_alone() || board.consensus.has_leader(),
+        };
+        desk.astray().or_else(|| {
+            let text = match (board.is_restoring(), board.is_caught_up()) {
+                _ if planted(Flaw::ReadsWithoutData) => return None,
+                (true, _) => RESTORING,
+                (_, false) if desk.holds_nothing() && expects_data() => NOT_RECEIVED,
+                _ => return None,
+            };
+            Some(text.to_owned())
+        })
     }
 
     /// A read that a follower passes on to its leader needs no data here.
@@ -114,7 +155,7 @@ impl Handle {
     }
 
     /// Waits until this leader may read at level weak, or else at level linearizable.
-    pub(super) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
+    pub(crate) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
         let board = &self.inner.board;
         self.refuse_without_data(level, || true)?;
         if level != Level::Weak {
@@ -164,10 +205,9 @@ impl Handle {
     /// Confirms leadership with a majority and returns the term. A node that was paused may
     /// otherwise wrongly believe that it still leads.
     pub fn confirm_lead(&self, wait_max: Duration) -> Result<Term, ReadError> {
-        let term = || self.inner.board.consensus.with_raft(|view| view.term);
-        let before = term();
+        let before = self.term();
         self.read_index(wait_max)?;
-        if term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
+        if self.term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
     }
 
     /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does.
@@ -175,11 +215,6 @@ impl Handle {
         if self.inner.board.consensus.is_leading() {
             return Ok(());
         }
-        self.check_freshness(freshness).map(drop)
-    }
-
-    /// Checks the last leader contact and, if strict and behind, the age of the last applied entry.
-    fn check_freshness(&self, freshness: Freshness) -> Result<Index, ReadError> {
         let board = &self.inner.board;
         self.end_rest_for(freshness.staleness_max);
         let silent_for = board.consensus.leader_silent_for().ok_or(ReadError::Stale)?;
@@ -188,23 +223,18 @@ impl Handle {
         }
         let disk = board.writer.disk();
         if freshness.strict && disk.applied.index < board.consensus.known_commit() {
-            let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+            let now = os::unix_milliseconds();
             let age = u64::try_from(now - disk.applied_unix_milliseconds).unwrap_or(0);
             if Duration::from_millis(age) > freshness.staleness_max {
                 return Err(ReadError::Stale);
             }
         }
-        Ok(0)
+        Ok(())
     }
 
     /// How many committed entries the log lacks, and for how long it has gained none of them.
     pub(crate) fn stall(&self) -> Option<(u64, Duration)> {
         self.inner.board.consensus.stall()
-    }
-
-    /// Frees memory by ending the read that its client has stalled longest, if that is too long.
-    pub(crate) fn end_stalled_read(&self) {
-        self.inner.readers.expel_stillest();
     }
 
     /// Asks for every heartbeat if those of a resting leader are too rare for `staleness_max`.
@@ -216,14 +246,10 @@ impl Handle {
         }
         rest.want_pace();
         let resting = staleness_max..tick * TICKS_TO_MISS_REST;
+        let silence = || self.inner.board.consensus.leader_silent_for();
         while staleness_max >= tick * TICKS_PER_HEARTBEAT
             && rest.has_line()
-            && self
-                .inner
-                .board
-                .consensus
-                .leader_silent_for()
-                .is_some_and(|time| resting.contains(&time))
+            && silence().is_some_and(|time| resting.contains(&time))
         {
             std::thread::sleep(tick / 2);
         }
@@ -231,7 +257,7 @@ impl Handle {
 
     /// Returns the reads that hit an I/O error or corruption.
     pub fn read_faults(&self) -> ReadFaults {
-        self.inner.board.read_faults()
+        self.inner.board.read_faults.get()
     }
 
     /// Whether SQLite considers the first SQL statement of each text read-only. One that does not
@@ -250,6 +276,38 @@ impl Handle {
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
         let error = self.inner.readers.syntax_error(sql);
         error.map_err(|error| self.inner.board.read_failed(error))
+    }
+
+    /// Take it before the read, or a change during the read would be missed.
+    pub(crate) fn standing(&self) -> Standing {
+        Standing { changes: self.inner.board.writer.changes.count(), has_leader: self.has_leader() }
+    }
+
+    /// Waits up to `wait_max`, and returns whether `seen` is outdated. A change of the database
+    /// ends the wait at once. The loss of the leader shows only at its end.
+    pub(crate) fn await_change(
+        &self,
+        seen: Standing,
+        wait_max: Duration,
+    ) -> Result<bool, ReadError> {
+        let board = &self.inner.board;
+        board.writer.changes.wait(seen.changes, wait_max);
+        if board.writer.changes.is_ended() || board.is_stopping() {
+            return Err(ReadError::Stopped);
+        }
+        Ok(self.standing() != seen)
+    }
+
+    /// How long ago a load or a copy has replaced the database, if one has. Across a restart, only
+    /// the wall clock can tell.
+    pub(crate) fn replaced_ago(&self) -> Option<Duration> {
+        let readers = &self.inner.readers;
+        readers.replaced_at().map(os::since).or_else(|| {
+            let path = readers.path();
+            let first = crate::db::recovery::next_name("");
+            let made = path.metadata().ok().filter(|_| !path.ends_with(first))?.created().ok()?;
+            Some(os::wall_clock().saturating_sub(made.duration_since(UNIX_EPOCH).ok()?))
+        })
     }
 }
 
@@ -300,4 +358,11 @@ impl Reading {
             None => ReadError::Unavailable(error.to_string()),
         })
     }
+}
+
+/// While it stays the same, this node knows of nothing that changes the answer to a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Standing {
+    changes: u64,
+    has_leader: bool,
 }

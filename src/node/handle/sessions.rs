@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Handle, Inner, admission};
+use super::{Handle, Inner, writes};
 use crate::command::Statement;
 use crate::db::session::{Done, Step};
 use crate::node::board::Holding;
@@ -11,8 +11,7 @@ use crate::node::messages::Order;
 use crate::node::proposals::Request;
 use crate::node::requests::{Allowance, AnswerReceiver, Level, ProposeError};
 use crate::node::sessions::errand::Errand;
-use crate::node::sessions::running::{Need, Progress, SessionError, Visit};
-use crate::node::sessions::session::Session;
+use crate::node::sessions::session::{Need, Progress, Session, SessionError, Visit};
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::tenure::SessionLimits;
 use crate::stats;
@@ -27,7 +26,7 @@ pub(crate) struct SessionsStatus {
 
 impl Handle {
     pub(crate) fn limit_sessions(&self, limits: SessionLimits) {
-        self.inner.sessions.set_limits(limits);
+        self.inner.sessions.limits.set(limits);
     }
 
     /// Whether the cluster enforces foreign keys on rqlite's routes.
@@ -49,71 +48,70 @@ impl Handle {
     }
 
     pub(crate) fn sessions(&self) -> SessionsStatus {
-        let (limits, (kept, bytes)) = (self.inner.sessions.limits(), self.inner.sessions.size());
-        SessionsStatus { limits, kept, bytes, holding: self.inner.board.writer.holding() }
+        let (limits, (kept, bytes)) =
+            (self.inner.sessions.limits.get(), self.inner.sessions.size());
+        SessionsStatus { limits, kept, bytes, holding: self.inner.board.writer.holding.get() }
     }
+}
 
+impl Session {
     /// Runs a batch on the leader, and returns a result for each step.
     pub(crate) fn run_steps(
-        &self,
-        session: &mut Session,
+        &mut self,
+        node: &Handle,
         steps: Vec<Step>,
         visit: &mut Visit,
         wait_max: Duration,
     ) -> Result<Vec<Done>, SessionError> {
-        let (Inner { board, readers, .. }, mut progress) = (&*self.inner, Progress::new(steps));
-        session.pass.get_or_insert_with(|| board.turnstile.enter());
+        let (Inner { board, readers, .. }, mut progress) = (&*node.inner, Progress::new(steps));
+        self.pass.get_or_insert_with(|| board.turnstile.enter());
         // Even a statement that is only compiled needs the tables that earlier leaders made.
-        self.await_leader(Level::Weak, wait_max).map_err(SessionError::Read)?;
+        node.await_leader(Level::Weak, wait_max).map_err(SessionError::Read)?;
         loop {
-            match session.advance(&mut progress, visit, (board, readers))? {
+            match self.advance(&mut progress, visit, (board, readers))? {
                 Need::Nothing => return Ok(progress.done),
                 Need::Freshness => {
                     // A lone node applies each write before it answers, unless a fault stalls it.
-                    if board.consensus.needs().has_others || board.writer.fault().is_some() {
-                        let fresh = self.await_leader(Level::Linearizable, wait_max);
+                    if board.consensus.needs.get().has_others || board.writer.fault.get().is_some()
+                    {
+                        let fresh = node.await_leader(Level::Linearizable, wait_max);
                         fresh.map_err(SessionError::Read)?;
                     }
                     visit.is_fresh = true;
                 }
                 Need::Writer(errand) => {
-                    let answer = stats::timed_write(|| self.have_run(&errand, wait_max));
-                    session.absorb((&mut progress, visit), &errand, answer)?;
+                    let answer = stats::timed_write(|| have_run(node, &errand, wait_max));
+                    self.absorb((&mut progress, visit), &errand, answer)?;
                 }
             }
         }
     }
 
     /// Ends a session. The next write need not wait until the writer notices that.
-    pub(crate) fn close_session(
-        &self,
-        mut session: Session,
-        visit: &mut Visit,
-        wait_max: Duration,
-    ) {
-        if session.is_writing() {
+    pub(crate) fn close(mut self, node: &Handle, visit: &mut Visit, wait_max: Duration) {
+        if self.is_writing() {
             let rollback = vec![Step::new(Statement::plain("ROLLBACK"))];
             // If this fails, the transaction ends with the session.
-            drop(self.run_steps(&mut session, rollback, visit, wait_max));
+            drop(self.run_steps(node, rollback, visit, wait_max));
         }
     }
+}
 
-    fn have_run(&self, errand: &Arc<Errand>, wait_max: Duration) -> Result<(), ProposeError> {
-        self.check_ready()?;
-        self.check_fault(false)?;
-        let commits = errand.call.rest().iter().any(|step| step.class().commits());
-        let may_commit = commits || !(errand.call.continues || errand.opens());
-        let _under_way = may_commit.then(|| Arc::clone(&self.inner.board.writes));
-        let submit = || self.wait(&self.inner.send_errand(errand)?, wait_max);
-        let first = submit();
-        // A transaction does not survive the first attempt.
-        let answer = if admission::is_short_now(&first) && !errand.call.continues {
-            crate::memory::lend_to_writer(submit).unwrap_or(first)
-        } else {
-            first
-        };
-        answer.map(drop)
-    }
+fn have_run(node: &Handle, errand: &Arc<Errand>, wait_max: Duration) -> Result<(), ProposeError> {
+    node.check_ready()?;
+    node.check_fault(false)?;
+    let commits = errand.call.rest().iter().any(|step| step.class().commits());
+    let may_commit = commits || !(errand.call.continues || errand.opens());
+    let _under_way = may_commit.then(|| Arc::clone(&node.inner.board.writes));
+    let submit = || writes::wait(&node.inner.board, &node.inner.send_errand(errand)?, wait_max);
+    let first = submit();
+    // A transaction does not survive the first attempt.
+    let answer = if writes::is_short_now(&first) && !errand.call.continues {
+        crate::memory::lend_to_writer(submit).unwrap_or(first)
+    } else {
+        first
+    };
+    answer.map(drop)
 }
 
 impl Inner {

@@ -11,8 +11,7 @@
 //!
 //! Six more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
-//! which lists the backups and the age of the latest. `greeting` handles `greet`, and `inquiry`
-//! handles `rank`.
+//! which lists the backups and the age of the latest. `neighbours` handles `greet` and `rank`.
 //!
 //! Absent values are omitted, and an error is a text message. The listener authorizes the caller,
 //! so this module trusts the request. The leader decides on membership (see `changes`).
@@ -26,8 +25,8 @@
 //! return the leader's address.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
@@ -189,6 +188,12 @@ impl Doorstep {
         &self.own
     }
 
+    /// Locks the identity, to read or record a fact. Only `adopt` and `take_back` may set the
+    /// cluster.
+    pub(in crate::node) fn identity(&self) -> MutexGuard<'_, IdentityFile> {
+        lock(&self.identity)
+    }
+
     pub(in crate::node) fn cluster(&self) -> Option<String> {
         lock(&self.identity).cluster().map(str::to_owned)
     }
@@ -222,25 +227,6 @@ impl Doorstep {
             log::info!("cluster {} was never founded: this node is free again", promise.cluster);
         }
         Ok(())
-    }
-
-    /// Remembers, also across restarts, that a cluster was found at `address`.
-    pub(super) fn see(&self, address: &str) -> Result<(), IdentityError> {
-        lock(&self.identity).see(address)
-    }
-
-    /// Remembers across the restart that this node is to rejoin the cluster at `address`.
-    pub(in crate::node) fn recall(&self, address: &str) -> Result<(), IdentityError> {
-        lock(&self.identity).recall(address)
-    }
-
-    /// Records the entry that has loaded the copy of `-auto-restore`.
-    pub(in crate::node) fn note_restored(&self, index: Index) -> Result<(), IdentityError> {
-        lock(&self.identity).note_restored(index)
-    }
-
-    pub(in crate::node) fn restored(&self) -> Option<Index> {
-        lock(&self.identity).restored()
     }
 
     pub(in crate::node) fn recalled(&self) -> Option<String> {
@@ -377,16 +363,13 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
         return Err(Refusal::Removed(member.id));
     }
     let (id, address) = (member.id.clone(), member.raft_address.clone());
-    change(
-        door,
-        ChangeRequest::Join { member, cluster, may_replace: !door.is_discovered() },
-        || {
-            if !is_known {
-                log::info!("node {id} at {address} belongs to the cluster");
-            }
-            json!({ "cluster": door.membership().cluster })
-        },
-    )
+    let request = ChangeRequest::Join { member, cluster, may_replace: !door.is_discovered() };
+    change(door, request, || {
+        if !is_known {
+            log::info!("node {id} at {address} belongs to the cluster");
+        }
+        json!({ "cluster": door.membership().cluster })
+    })
 }
 
 /// Removes the calling member, unless another incarnation has taken over its id. The response says

@@ -160,7 +160,7 @@ pub(in crate::node) enum Refusal {
     OtherIncarnation(String),
     #[error("it is in use, has discovery, or was not called as a member of that cluster")]
     NotAstray,
-    /// The words of `Handle::astray`.
+    /// The words of `Desk::astray`.
     #[error("{0}")]
     Astray(String),
     #[error("node {0} has members already")]

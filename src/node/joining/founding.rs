@@ -67,37 +67,35 @@ pub(super) enum Round {
     Waits(Setback),
 }
 
+/// A node that takes part in founding.
+#[derive(Clone, Copy)]
+pub(super) struct Founding<'a> {
+    pub(super) doorstep: &'a Doorstep,
+    pub(super) door: &'a dyn Door,
+    pub(super) caller: &'a dyn Caller,
+}
+
 /// Polls every address once, and founds the cluster if this node is the founder.
-pub(super) fn round(
-    expected: usize,
-    addresses: &[String],
-    doorstep: &Doorstep,
-    door: &dyn Door,
-    caller: &dyn Caller,
-) -> Round {
-    if !door.membership().members.is_empty() {
+pub(super) fn round(expected: usize, addresses: &[String], node: Founding<'_>) -> Round {
+    if !node.door.membership().members.is_empty() {
         return Round::Done;
     }
-    let poll = Poll::take(expected, addresses, doorstep, caller);
-    poll.act(poll.voters(expected, doorstep.own()), doorstep, door, caller)
+    let poll = Poll::take(expected, addresses, node);
+    poll.act(poll.voters(expected, node.doorstep.own()), node)
 }
 
 /// Like [`round`], for addresses from a discovery service.
-pub(super) fn open_round(
-    expected: usize,
-    listed: &[String],
-    doorstep: &Doorstep,
-    door: &dyn Door,
-    caller: &dyn Caller,
-) -> Round {
-    let poll = Poll::take(expected, listed, doorstep, caller);
+pub(super) fn open_round(expected: usize, listed: &[String], node: Founding<'_>) -> Round {
+    let poll = Poll::take(expected, listed, node);
     let voters = if poll.found.len() >= expected && !poll.has_majority_of(listed) {
         Err(Setback::NoMajority(listed.to_vec()))
     } else {
-        poll.voters(expected.max(poll.found.len()), doorstep.own())
+        poll.voters(expected.max(poll.found.len()), node.doorstep.own())
     };
-    match poll.act(voters, doorstep, door, caller) {
-        Round::Join(some) if some.len() < poll.living.len() && doorstep.cluster().is_none() => {
+    match poll.act(voters, node) {
+        Round::Join(some)
+            if some.len() < poll.living.len() && node.doorstep.cluster().is_none() =>
+        {
             Round::Waits(Setback::SeveralClusters)
         }
         round => round,
@@ -124,12 +122,8 @@ struct Poll {
 }
 
 impl Poll {
-    fn take(
-        expected: usize,
-        addresses: &[String],
-        doorstep: &Doorstep,
-        caller: &dyn Caller,
-    ) -> Self {
+    fn take(expected: usize, addresses: &[String], node: Founding<'_>) -> Self {
+        let Founding { doorstep, caller, .. } = node;
         let own = doorstep.own();
         let mut poll = Self { promise: doorstep.promise(), ..Self::default() };
         poll.found.insert(own.incarnation.clone(), own.clone());
@@ -190,13 +184,8 @@ impl Poll {
     }
 
     /// Claims the `voters` if there are any and no cluster exists. Otherwise joins or waits.
-    fn act(
-        &self,
-        voters: Result<Vec<Member>, Setback>,
-        doorstep: &Doorstep,
-        door: &dyn Door,
-        caller: &dyn Caller,
-    ) -> Round {
+    fn act(&self, voters: Result<Vec<Member>, Setback>, node: Founding<'_>) -> Round {
+        let Founding { doorstep, door, .. } = node;
         if !door.membership().members.is_empty() {
             return Round::Done;
         }
@@ -207,7 +196,7 @@ impl Poll {
             Some(_) | None => Ok(()),
         };
         if let Some((_, address)) = self.living.first() {
-            let seen = doorstep.see(address).map_err(Setback::from);
+            let seen = doorstep.identity().see(address).map_err(Setback::from);
             return seen
                 .and_then(|()| release())
                 .map_or_else(Round::Waits, |()| self.join(doorstep));
@@ -221,7 +210,7 @@ impl Poll {
             };
         }
         let round = match doorstep.check_unseen().map_err(Setback::from).and(voters) {
-            Ok(voters) => claim(&voters, doorstep, door, caller).map(|()| Round::Done),
+            Ok(voters) => claim(&voters, node).map(|()| Round::Done),
             Err(why) => release().and(Err(why)),
         };
         round.unwrap_or_else(Round::Waits)
@@ -243,7 +232,7 @@ impl Poll {
         if nodes.is_empty() {
             return Round::Waits(Setback::BoundElsewhere(doorstep.own().id.clone()));
         }
-        nodes.sort_by_key(|(info, _)| info.leader.is_none());
+        crate::sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
         Round::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -260,7 +249,7 @@ fn all_addresses(addresses: &[String], doorstep: &Doorstep) -> Vec<String> {
 
 /// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, Setback> {
-    found.sort_by(|one, other| one.id.cmp(&other.id));
+    crate::sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());
@@ -275,23 +264,18 @@ fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, Setb
 }
 
 /// Carries out steps 1 to 3 of the module documentation.
-fn claim(
-    voters: &[Member],
-    doorstep: &Doorstep,
-    door: &dyn Door,
-    caller: &dyn Caller,
-) -> Result<(), Setback> {
-    let cluster = doorstep.own().incarnation.clone();
-    doorstep.adopt(&cluster, door)?;
+fn claim(voters: &[Member], node: Founding<'_>) -> Result<(), Setback> {
+    let cluster = node.doorstep.own().incarnation.clone();
+    node.doorstep.adopt(&cluster, node.door)?;
     for voter in &voters[1..] {
         let question = json!({
-            "member": doorstep.own(),
+            "member": node.doorstep.own(),
             "cluster": cluster.clone(),
             "to": voter.incarnation,
         });
-        caller.call(&voter.raft_address, "claim", &question)?;
+        node.caller.call(&voter.raft_address, "claim", &question)?;
     }
     let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
-    door.found(Membership { cluster, members, ..Membership::default() })
+    node.door.found(Membership { cluster, members, ..Membership::default() })
 }

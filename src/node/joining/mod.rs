@@ -4,7 +4,7 @@
 //! |---|---|
 //! | no membership, `-join` | tries each address in turn, up to the attempt limit |
 //! | no membership, `-bootstrap-expect` | founds a cluster (see `founding`) or joins an existing one |
-//! | no membership, `-disco-mode` | the same through a service (see `finding` and `register`) |
+//! | no membership, `-disco-mode` | the same through a service (see `finding`) |
 //! | listed with other addresses | announces its addresses until they are updated |
 //! | no leader for a while | announces its addresses, in case the peers use old ones |
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
@@ -24,12 +24,8 @@ pub(super) mod calls;
 pub(super) mod error;
 pub(super) mod finding;
 mod founding;
-mod greeting;
 pub(super) mod info;
-mod inquiry;
 pub(super) mod neighbours;
-mod register;
-pub(super) mod survivors;
 #[cfg(test)]
 mod tests;
 pub(super) mod twins;
@@ -45,7 +41,7 @@ use serde_json::{Value, json};
 use self::absence::Absence;
 use self::calls::{Caller, Door, Doorstep};
 use self::error::{Fatal, Setback};
-use self::founding::Round;
+use self::founding::{Founding, Round};
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
@@ -99,13 +95,7 @@ impl Known {
         match membership.members.get(&own.id) {
             None => Self::Not,
             Some(known) if known.incarnation != own.incarnation => Self::Replaced,
-            Some(known)
-                if known.raft_address == own.raft_address
-                    && known.http_address == own.http_address
-                    && known.writes_pages == own.writes_pages =>
-            {
-                Self::AsItIs
-            }
+            Some(known) if known.is_set_up_like(own) => Self::AsItIs,
             Some(_) => Self::Elsewhere,
         }
     }
@@ -198,9 +188,7 @@ impl Joining<'_> {
         }
         if self.settings.bootstrap_expect > 0 {
             let (expected, addresses) = (self.settings.bootstrap_expect, &self.settings.join);
-            return self.gather(&|caller| {
-                founding::round(expected, addresses, self.doorstep, self.door, caller)
-            });
+            return self.gather(&|node| founding::round(expected, addresses, node));
         }
         if self.settings.join.is_empty() {
             // The node is already bound to a cluster and waits for its leader.
@@ -248,15 +236,16 @@ impl Joining<'_> {
     }
 
     /// Runs bootstrap rounds until a cluster exists.
-    fn gather(&self, round: &dyn Fn(&dyn Caller) -> Round) -> Result<(), Fatal> {
+    fn gather(&self, round: &dyn Fn(Founding<'_>) -> Round) -> Result<(), Fatal> {
         let settings = self.settings;
         let begun = Instant::now();
         let is_late =
             || settings.bootstrap_expect_timeout.is_some_and(|max| begun.elapsed() >= max);
         let mut rounds = 0;
         let caller = Logged(self.caller, Mutex::default());
+        let node = Founding { doorstep: self.doorstep, door: self.door, caller: &caller };
         while !self.has_members() {
-            let waits_for = match round(&caller) {
+            let waits_for = match round(node) {
                 Round::Done => return Ok(()),
                 Round::Join(addresses) if self.join_any(&addresses) => return Ok(()),
                 Round::Join(addresses) => Setback::NotAdmitted(addresses),

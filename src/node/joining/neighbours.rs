@@ -1,32 +1,50 @@
 //! Connects the logic in `calls`, `joining` and `founding` to the network and the running node.
+//!
+//! The call `greet`: the join of a member that restarts with `-join` and has not changed.
+//!
+//! rqlite counts such a restart as a join request that the leader ignores, and tools watch these
+//! counters. A real `join` could undo a removal that is under way, so this call changes nothing.
+//! Its request is that of `join`. Its response is `{}` or `{"leader":"host:port"}`.
+//!
+//! The call `rank`, with which a leader asks a voter whether it should lead; see `ranking`.
+//!
+//! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
+//! response is a `Report`. The call changes nothing.
+//!
+//! A member that starts sends `{"started":"2/9a3e..."}` to the others. The leader then asks anew.
 
+use std::error::Error;
 use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, thread};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use serde_json::Value;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
+use serde_json::{Value, json};
 
 use super::absence::Absence;
 use super::calls::{self, Door, Doorstep, Reach};
 use super::error::{LeaveError, Setback};
-use super::finding::Discovery;
+use super::finding::{self, Discovery};
 use super::info::{Info, Last};
-use super::{Caller, Joining, inquiry, register};
+use super::{Caller, Joining, Known};
+use crate::node::belonging::desk::Lookout;
 use crate::node::belonging::files;
 use crate::node::belonging::record::{Answers, Stake, ask_all};
-use crate::node::belonging::running::Lookout;
+use crate::node::board::Inquiry;
 use crate::node::clocks::{self, Reading};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::node::cluster::ranking::Report;
 use crate::node::handle::Handle;
-use crate::node::messages::Event;
+use crate::node::messages::{Event, ask};
 use crate::node::requests::MemberError;
-use crate::node::scrub::{self, Digests};
+use crate::node::scrub::{Digests, repair};
 use crate::node::settings::ClusterSettings;
 use crate::os;
 use crate::raft::Index;
-use crate::transport::{self, Way};
+use crate::stats::{self, Stat};
+use crate::transport::{self, CallError, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -38,6 +56,9 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 /// waits for that if the machine is off, so it takes well below `POLL_SILENCE_MAX`.
 const OLD_ADDRESS_TRIES: usize = 2;
 
+/// The status with which a release refuses a call that it does not know.
+const UNKNOWN_CALL: u16 = 409;
+
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
     handle: Handle,
@@ -47,7 +68,7 @@ pub struct Neighbours {
 
 impl Neighbours {
     pub(in crate::node) fn new(handle: Handle) -> Self {
-        let absence = Absence::read(&handle.inner.identity.directory);
+        let absence = Absence::read(handle.folder());
         Self { handle, absence, digests: Arc::default() }
     }
 
@@ -62,41 +83,24 @@ impl Neighbours {
 
     /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
-        let answer = match name {
-            "greet" => Ok(super::greeting::answer(question, self.doorstep(), self)),
-            "rank" => {
-                return inquiry::answer(question, &self.handle, self)
-                    .map_err(|why| why.to_string());
-            }
-            "digest" => self.digests.answer(&self.handle, question),
-            "page" => scrub::pages::answer(&self.handle, question),
-            "sound" => Ok(scrub::pages::answer_sound(&self.handle)),
-            "body" => scrub::answer_body(&self.handle, question),
-            "state" => scrub::answer_repair(&self.handle, question),
-            "recall" => return self.handle.answer_recall(question).map_err(|why| why.to_string()),
-            _ => {
-                if name == "info" {
-                    self.handle.hear(question);
-                }
-                return calls::answer(name, question, self.doorstep(), self)
-                    .map_err(|why| why.to_string());
-            }
-        };
-        answer.map_err(|why| why.to_string())
+        self.dispatch(name, question).map_err(|why| why.to_string())
     }
 
-    pub(in crate::node) fn ask(
-        &self,
-        address: &str,
-        name: &str,
-        question: &Value,
-    ) -> Result<Value, Setback> {
-        self.call(address, name, question)
-    }
-
-    /// Returns the JSON that identifies this node in a call.
-    pub(in crate::node) fn introduction(&self) -> Value {
-        self.doorstep().introduction()
+    fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
+        if name == "info" {
+            self.handle.desk().hear(question);
+        }
+        Ok(match name {
+            "greet" => self.answer_greet(question),
+            "rank" => self.answer_rank(question)?,
+            "digest" => self.digests.answer(&self.handle, question)?,
+            "page" => repair::answer_page(&self.handle, question)?,
+            "sound" => repair::answer_sound(&self.handle),
+            "body" => repair::answer_body(&self.handle, question)?,
+            "state" => repair::answer_state(&self.handle, question)?,
+            "recall" => self.handle.desk().answer_recall(question)?,
+            _ => calls::answer(name, question, self.doorstep(), self)?,
+        })
     }
 
     /// Returns the kind of member that a call affects, for the permission check.
@@ -113,52 +117,48 @@ impl Neighbours {
     pub(in crate::node) fn start_joining(
         self: &Arc<Self>,
         mut settings: ClusterSettings,
-    ) -> std::io::Result<Sender<()>> {
+    ) -> io::Result<Sender<()>> {
         if self.membership().members.is_empty() {
             settings.join.extend(self.doorstep().recalled());
         }
         // All nodes may share one `-join` list, so skip this node's address.
         settings.join.retain(|address| *address != self.doorstep().own().raft_address);
         let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
-        super::greeting::start(self, self.doorstep(), &settings.join)?;
-        let (neighbours, stops) = (Arc::clone(self), stop.clone());
-        os::spawn("clocks", move || neighbours.compare_clocks(&stops))?;
-        let node = Arc::clone(self);
-        os::spawn("started", move || inquiry::announce(node.doorstep().own(), &*node))?;
-        let (node, stops) = (Arc::clone(self), stop.clone());
-        os::spawn("ranking", move || inquiry::keep_asking(&node.handle, &*node, &stops))?;
+        self.greet(&settings.join)?;
+        self.spawn("clocks", &stop, Self::compare_clocks)?;
+        self.spawn("started", &stop, |node, _| node.announce())?;
+        self.spawn("ranking", &stop, Self::keep_asking)?;
         if let Some(Discovery::Register(key)) = settings.discovery.clone() {
-            let (node, stop) = (Arc::clone(self), stop.clone());
-            os::spawn("discovery", move || {
-                register::keep(&*key, node.doorstep().own(), &*node, &stop);
+            self.spawn("discovery", &stop, move |node, stop| {
+                finding::keep_registered(&*key, node.doorstep().own(), node, stop);
             })?;
         }
         if let Some(address) = files::rejoins_at(self.handle.folder())? {
-            let (node, stop) = (Arc::clone(self), stop.clone());
-            os::spawn("rejoining", move || node.end_rejoin(&stop))?;
+            self.spawn("rejoining", &stop, Self::end_rejoin)?;
             settings.join.insert(0, address);
             (settings.discovery, settings.bootstrap_expect) = (None, 0);
         }
-        let neighbours = Arc::clone(self);
-        os::spawn("joining", move || {
-            let joining = Joining {
-                absence: &neighbours.absence,
-                settings: &settings,
-                doorstep: neighbours.doorstep(),
-                door: neighbours.as_ref(),
-                caller: neighbours.as_ref(),
-                stop: &stop,
-            };
+        self.spawn("joining", &stop, move |node, stop| {
+            let (absence, settings, doorstep) = (&node.absence, &settings, node.doorstep());
+            let joining = Joining { absence, settings, doorstep, door: node, caller: node, stop };
             let mut lookout = Lookout::default();
-            if let Err(why) = joining.run(&mut || neighbours.handle.look(&mut lookout)) {
+            if let Err(why) = joining.run(&mut || node.handle.desk().look(&mut lookout)) {
                 os::die(&why.to_string());
             }
         })?;
         Ok(running)
     }
-}
 
-impl Neighbours {
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        stop: &Receiver<()>,
+        work: impl FnOnce(&Self, &Receiver<()>) + Send + 'static,
+    ) -> io::Result<()> {
+        let (node, stop) = (Arc::clone(self), stop.clone());
+        os::spawn(name, move || work(&node, &stop)).map(drop)
+    }
+
     /// Removes the order to rejoin once this node needs no address to find its cluster.
     fn end_rejoin(&self, stop: &Receiver<()>) {
         while !self.handle.is_caught_up() {
@@ -197,7 +197,7 @@ impl Neighbours {
                     log::error!("{fault}: correct the clock; this node avoids leading until then");
                 }
                 is_told = fault.is_some();
-                self.handle.inner.board.set_clock_reading(reading);
+                self.handle.inner.board.clock.set(Some(reading));
                 let is_complete = is_compared && answers.len() == peers.len();
                 last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }
@@ -211,6 +211,91 @@ impl Neighbours {
         let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
         let stamped = self.handle.inner.board.writer.disk().applied_unix_milliseconds;
         Reading::of(clocks::own(), &times, stamped)
+    }
+
+    /// Greets the leader once, on a thread of its own, because a dead address must delay nothing.
+    fn greet(self: &Arc<Self>, addresses: &[String]) -> io::Result<()> {
+        if addresses.is_empty()
+            || Known::of(self.doorstep().own(), &self.membership()) != Known::AsItIs
+        {
+            return Ok(());
+        }
+        let (node, question, addresses) =
+            (Arc::clone(self), self.doorstep().introduction(), addresses.to_vec());
+        let greet = move || {
+            let call = |address: &str| node.call(address, "greet", &question).ok();
+            let answer = addresses.iter().find_map(|address| call(address))?;
+            call(answer["leader"].as_str()?)
+        };
+        os::spawn("greeting", greet).map(drop)
+    }
+
+    /// Counts the greeting if this node leads the caller's cluster. A follower names the leader.
+    fn answer_greet(&self, question: &Value) -> Value {
+        let membership = self.membership();
+        let is_listed = membership.members.keys().any(|id| question["member"]["id"] == *id);
+        let leader =
+            self.leader().filter(|_| is_listed && question["cluster"] == membership.cluster);
+        match leader.and_then(|id| membership.members.get(&id)) {
+            Some(leader) if leader.id == self.doorstep().own().id => {
+                stats::add(Stat::IgnoredJoins, 1);
+            }
+            Some(leader) => return json!({ "leader": leader.raft_address }),
+            None => {}
+        }
+        json!({})
+    }
+
+    /// Tells all other members at once that this node has started.
+    fn announce(&self) {
+        let own = self.doorstep().own();
+        let (question, members) = (json!({ "started": own.node_id() }), self.membership().members);
+        thread::scope(|scope| {
+            for member in members.values().filter(|member| member.id != own.id) {
+                // A leader that misses the call also misses a reply to its heartbeats.
+                scope.spawn(|| self.call(&member.raft_address, "rank", &question).ok());
+            }
+        });
+    }
+
+    /// Makes the calls that the consensus thread wants, until the node stops.
+    fn keep_asking(&self, stop: &Receiver<()>) {
+        loop {
+            let inquiry = select! {
+                recv(self.handle.inner.board.inquiries.1) -> inquiry => inquiry.ok(),
+                recv(stop) -> _ => None,
+            };
+            let Some(Inquiry { id, address, reached }) = inquiry else { return };
+            let report = match self.call(&address, "rank", &json!({ "reached": reached })) {
+                Ok(answer) => serde_json::from_value(answer).ok(),
+                Err(Setback::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
+                    Some(Report::OF_OLDER_RELEASE)
+                }
+                Err(_) => None,
+            };
+            drop(self.handle.inner.events.send(Event::Reported { from: id, report }));
+        }
+    }
+
+    fn answer_rank(&self, question: &Value) -> Result<Value, Setback> {
+        if let Some(id) = question["started"].as_str() {
+            let event = Event::Restarted { id: id.to_owned() };
+            self.handle.inner.events.send(event).map_err(|_| Setback::Stopping)?;
+            return Ok(json!({}));
+        }
+        let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let members = self.membership().members;
+        let answers = |member: &Member| {
+            self.info_at(&member.raft_address).is_some_and(|there| there.member.id == member.id)
+        };
+        let reaches_all = thread::scope(|scope| {
+            let named = members.values().filter(|member| ids.iter().any(|id| *id == member.id));
+            let asked: Vec<_> = named.map(|member| scope.spawn(move || answers(member))).collect();
+            asked.into_iter().all(|asked| asked.join().unwrap_or(false))
+        });
+        let event = |reply| Event::Report { reply };
+        let report = ask(&self.handle.inner.events, event).ok_or(Setback::Stopping)?;
+        Ok(json!(Report { reaches_all, ..report }))
     }
 }
 
@@ -228,10 +313,8 @@ impl Door for Neighbours {
     }
 
     fn found(&self, membership: Membership) -> Result<(), Setback> {
-        let (reply, result) = bounded(1);
-        let event = Event::Found { membership, reply };
-        self.handle.inner.events.send(event).map_err(|_| Setback::Stopping)?;
-        result.recv().unwrap_or(Err(Setback::Stopping))
+        let event = |reply| Event::Found { membership, reply };
+        ask(&self.handle.inner.events, event).ok_or(Setback::Stopping)?
     }
 
     fn met(&self, member: &Member) {
@@ -268,11 +351,11 @@ impl Door for Neighbours {
     }
 
     fn stake(&self) -> Stake {
-        self.handle.stake()
+        self.handle.desk().stake()
     }
 
     fn astray(&self) -> Option<String> {
-        self.handle.astray()
+        self.handle.desk().astray()
     }
 
     fn is_discovered(&self) -> bool {

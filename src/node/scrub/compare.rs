@@ -16,10 +16,11 @@ use serde_json::{Value, json};
 use super::error::{Declined, NoDigest};
 use crate::db::dump::TEXT_VERSION;
 use crate::node::board::Board;
+use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::handle::digest::Digest;
-use crate::node::joining::error::Setback;
+use crate::node::handle::report::Digest;
 use crate::node::requests::DigestError;
+use crate::node::status::Comparison;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 
@@ -37,36 +38,6 @@ const DIGEST_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Attempts to get digests at the same entry.
 const ATTEMPTS: u64 = 5;
-
-/// How a node's database compares with those of the others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Comparison {
-    /// There are no other nodes.
-    Alone,
-    /// All compared nodes have the same data.
-    Same {
-        /// The other nodes.
-        with: Vec<String>,
-        /// The log index of the comparison.
-        index: Index,
-    },
-    /// A majority agrees, and some nodes differ from it.
-    Differ {
-        /// The differing nodes, possibly including this one.
-        nodes: Vec<String>,
-        /// The log index of the comparison.
-        index: Index,
-    },
-    /// The nodes differ and no majority agrees, so the correct data is unknown.
-    Split {
-        /// The nodes that were compared.
-        nodes: Vec<String>,
-        /// The log index of the comparison.
-        index: Index,
-    },
-    /// No comparison was possible, for the given reason.
-    Unknown(String),
-}
 
 impl Comparison {
     /// Whether the leader found equal data on a majority. Nodes that did not answer do not count.
@@ -93,9 +64,6 @@ struct Job {
     since: Instant,
     result: Option<Result<Digest, Arc<DigestError>>>,
 }
-
-/// Calls a peer, given its address, the call's name and the request.
-pub(in crate::node) type Ask<'a> = &'a dyn Fn(&str, &str, &Value) -> Result<Value, Setback>;
 
 impl Digests {
     /// Handles a `digest` call: starts a job, or reports its state.
@@ -124,7 +92,7 @@ impl Digests {
         let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.to_owned());
         os::spawn("digest", move || {
             os::lower_priority();
-            let result = handle.digest_at(index, ENTRY_WAIT);
+            let result = Digest::at(&handle.inner, index, ENTRY_WAIT);
             if let Some(job) = lock(&digests.job).as_mut().filter(|job| job.session == name) {
                 job.result = Some(result.map_err(Arc::new));
             }
@@ -137,24 +105,19 @@ impl Digests {
 }
 
 /// Compares this node with all others.
-pub(in crate::node) fn compare(handle: &Handle, ask: Ask<'_>) -> Comparison {
+pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
     let cluster = handle.cluster();
-    let others: BTreeMap<String, String> = cluster
-        .members
-        .values()
-        .filter(|member| member.id != cluster.id)
-        .map(|member| (member.id.clone(), member.raft_address.clone()))
-        .collect();
+    let others: Vec<_> = cluster.members.values().filter(|one| one.id != cluster.id).collect();
     if others.is_empty() {
         return Comparison::Alone;
     }
-    if handle.inner.board.writer.fault().is_some() {
+    if handle.inner.board.writer.fault.get().is_some() {
         return Comparison::Unknown("this node applies no entries now".to_owned());
     }
     let mut last = Comparison::Unknown("no other node has answered".to_owned());
     for attempt in 1..=ATTEMPTS {
-        last = compare_once(handle, &cluster.id, &others, ask, attempt);
-        let is_over = !matches!(last, Comparison::Unknown(_)) || is_stopping(handle);
+        last = compare_once(handle, &cluster.id, &others, attempt);
+        let is_over = !matches!(last, Comparison::Unknown(_)) || handle.inner.board.is_stopping();
         if is_over {
             break;
         }
@@ -162,19 +125,13 @@ pub(in crate::node) fn compare(handle: &Handle, ask: Ask<'_>) -> Comparison {
     last
 }
 
-fn compare_once(
-    handle: &Handle,
-    own_id: &str,
-    others: &BTreeMap<String, String>,
-    ask: Ask<'_>,
-    attempt: u64,
-) -> Comparison {
+fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64) -> Comparison {
     let index = meeting_place(&handle.inner.board, attempt);
     let question = json!({ "session": os::random_name(), "index": index, "text": TEXT_VERSION });
     let mut failures = Vec::new();
     let mut asked = Vec::new();
-    for (id, address) in others {
-        match ask(address, "digest", &question) {
+    for Member { id, raft_address: address, .. } in others {
+        match handle.desk().caller.call(address, "digest", &question) {
             Ok(answer) if is_comparable(&answer) => asked.push((id, address)),
             Ok(_) => failures.push(format!("{id}: {}", NoDigest::OtherRelease)),
             Err(why) => failures.push(format!("{id}: {why}")),
@@ -183,13 +140,13 @@ fn compare_once(
     if asked.is_empty() {
         return Comparison::Unknown(failures.join("; "));
     }
-    let own = match handle.digest_at(index, ENTRY_WAIT) {
+    let own = match Digest::at(&handle.inner, index, ENTRY_WAIT) {
         Ok(own) => own,
         Err(why) => return Comparison::Unknown(format!("this node has no digest: {why}")),
     };
     let mut digests = BTreeMap::from([(own_id.to_owned(), own.sha256.clone())]);
     for (id, address) in asked {
-        match fetch(handle, address, &question, ask) {
+        match fetch(handle, address, &question) {
             Ok((changed, sha256)) if changed == own.changed => {
                 drop(digests.insert(id.clone(), sha256));
             }
@@ -205,21 +162,16 @@ fn compare_once(
 
 /// Picks an index that no node has applied yet and that a busy cluster reaches soon.
 fn meeting_place(board: &Board, attempt: u64) -> Index {
-    let before = board.writer.disk().applied.index;
+    let before = board.writer.applied();
     std::thread::sleep(RATE_OVER);
-    let now = board.writer.disk().applied.index.max(board.consensus.with_raft(|view| view.commit));
+    let now = board.writer.applied().max(board.consensus.with_raft(|view| view.commit));
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 
-fn fetch(
-    handle: &Handle,
-    address: &str,
-    question: &Value,
-    ask: Ask<'_>,
-) -> Result<(EntryId, String), NoDigest> {
+fn fetch(handle: &Handle, address: &str, question: &Value) -> Result<(EntryId, String), NoDigest> {
     let began = Instant::now();
-    while began.elapsed() < DIGEST_MAX && !is_stopping(handle) {
-        let answer = ask(address, "digest", question)?;
+    while began.elapsed() < DIGEST_MAX && !handle.inner.board.is_stopping() {
+        let answer = handle.desk().caller.call(address, "digest", question)?;
         // The peer may have restarted with another release.
         if !is_comparable(&answer) {
             return Err(NoDigest::OtherRelease);
@@ -230,10 +182,6 @@ fn fetch(
         std::thread::sleep(ASK_EVERY);
     }
     Err(NoDigest::TooSlow)
-}
-
-fn is_stopping(handle: &Handle) -> bool {
-    handle.inner.board.is_stopping()
 }
 
 /// Finds the nodes that differ from a majority of all `members`.

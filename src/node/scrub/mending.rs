@@ -1,14 +1,17 @@
-//! What a node does by itself about damage that no single page has healed.
+//! Declares the database damaged and sound again, and acts on damage that no page has healed.
 //!
-//! It gives up its database only if its own checksums have failed, or a majority holds other data.
-//! Being the leader proves nothing. It waits until a leader without known damage can send one.
+//! A node gives up its database only if its own checksums have failed, or a majority holds other
+//! data. Being the leader proves nothing. It waits until a leader without damage can send one.
 
 use std::time::{Duration, Instant};
 
-use super::doubts::{self, Doubts};
-use super::{Scrub, Tally, damage, pages};
-use crate::db::scrub::Finding;
+use serde_json::Value;
+
+use super::damage::{self, Doubts};
+use super::{Scrub, Tally};
+use crate::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
+use crate::node::status::Comparison;
 use crate::raft::Index;
 
 /// Time between two attempts. A peer that has the pages may be starting.
@@ -49,10 +52,10 @@ impl Scrub {
     pub(super) fn mend(&mut self) {
         self.mend_at = None;
         let Some(what) = self.handle.inner.board.damage() else { return };
-        let doubts = damage::doubts(&self.directory, &self.database_name(), &what);
+        let doubts = damage::doubts(self.handle.folder(), &self.database_name(), &what);
         let is_of_pages = doubts == Doubts { pages: doubts.pages.clone(), ..Doubts::default() };
         // The record holds only the first pages, and after a restart nothing else does.
-        let is_complete = (1..doubts::PAGES_MAX).contains(&doubts.pages.len());
+        let is_complete = (1..damage::PAGES_MAX).contains(&doubts.pages.len());
         let are_healed = !doubts.pages.is_empty() && self.has_old_pages(&doubts);
         if is_of_pages && is_complete && are_healed && self.lift(&what, "the pages are healed") {
             return;
@@ -83,7 +86,7 @@ impl Scrub {
             "other nodes have applied entry {last}, which does not fit the data here (were data \
              directories put back from images?)"
         );
-        let differs = pages::is_outvoted(&changed, own + 1);
+        let differs = is_outvoted(&changed, own + 1);
         if differs {
             let finding = Finding { page: None, table: None, what };
             self.found(&[finding], Doubts { differs, ..Doubts::default() });
@@ -97,8 +100,8 @@ impl Scrub {
         let Some((index, is_told)) = self.differs_at else { return false };
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
-        let applied: Vec<_> = voters.map(|voter| self.applied_by(voter)).collect();
-        let is_outvoted = pages::is_outvoted(&applied, index);
+        let applied: Vec<_> = voters.map(|voter| self.ask_sound(voter, "applied")).collect();
+        let is_outvoted = is_outvoted(&applied, index);
         if !is_outvoted && !is_told {
             log::error!("no majority has applied entry {index}, so this node keeps its database");
         }
@@ -109,16 +112,131 @@ impl Scrub {
     fn has_sound_leader(&self) -> bool {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().filter(|leader| leader.id != cluster.id);
-        leader.is_some_and(|leader| self.applied_by(leader).is_some())
+        leader.is_some_and(|leader| self.ask_sound(leader, "applied").is_some())
     }
 
-    /// The last entry that a member has applied, if it answers and is sound. This node is not.
-    fn applied_by(&self, member: &Member) -> Option<Index> {
-        self.ask_sound(member, "applied")
-    }
-
+    /// An index that a member tells, if it answers and is sound. This node is not.
     fn ask_sound(&self, member: &Member, field: &str) -> Option<Index> {
-        let answer = self.neighbours.ask(&member.raft_address, "sound", &serde_json::Value::Null);
+        let answer = self.handle.desk().caller.call(&member.raft_address, "sound", &Value::Null);
         answer.ok()?[field].as_u64()
+    }
+
+    /// Returns a finding if this node differs from the majority, and logs any other problem.
+    pub(in crate::node) fn verdict(&self, comparison: &Comparison) -> Option<Finding> {
+        let own = self.handle.cluster().id;
+        match comparison {
+            Comparison::Differ { nodes, index } if nodes.contains(&own) => {
+                let what =
+                    format!("after entry {index} the majority of the nodes holds other data");
+                return Some(Finding { page: None, table: None, what });
+            }
+            Comparison::Differ { nodes, index } => log::error!(
+                "after entry {index} the database of {} is not what the majority holds: scrub it, \
+                 and repair it (POST /repair there)",
+                nodes.join(", ")
+            ),
+            Comparison::Split { nodes, index } => log::error!(
+                "after entry {index} the databases of {} differ, and no majority holds the same: \
+                 compare them, and restore a backup if it cannot be told which is right",
+                nodes.join(", ")
+            ),
+            Comparison::Unknown(why) => {
+                log::warn!("the database was not compared with other nodes: {why}");
+            }
+            Comparison::Alone | Comparison::Same { .. } => {}
+        }
+        None
+    }
+
+    /// Lifts the verdict `what` after a scrub without findings, if that scrub disproves it.
+    pub(super) fn reconsider(
+        &mut self,
+        what: &str,
+        skipped: &[(String, String)],
+        comparison: &Comparison,
+    ) {
+        let doubts = damage::doubts(self.handle.folder(), &self.database_name(), what);
+        let members = self.handle.cluster().members.len();
+        if doubts.are_covered(skipped, comparison, members) && self.has_old_pages(&doubts) {
+            self.lift(what, "the scrub shows that the damage is gone");
+        } else if let Some(sentence) = self.handle.damage() {
+            log::error!("the scrub found nothing new, but does not disprove that {sentence}");
+        }
+    }
+
+    pub(super) fn has_old_pages(&mut self, doubts: &Doubts) -> bool {
+        let has_all = |slice: &Slice| {
+            doubts.pages.iter().try_fold(true, |all, (&page, &sum)| {
+                let is_sound = slice.read(page, 1)?.findings.is_empty();
+                Ok(is_sound && all && (sum == damage::ANY_SUM || slice.has_sum(page, sum)?))
+            })
+        };
+        self.with_slice(has_all).unwrap_or(false)
+    }
+
+    /// Ends the verdict `what`, unless something still supports it. Returns whether it has.
+    pub(super) fn lift(&self, what: &str, why: &str) -> bool {
+        let board = &self.handle.inner.board;
+        let readers = &self.handle.inner.readers;
+        let is_sound = !readers.is_unproven() && readers.unhealed().is_empty();
+        // The writer reports its own findings as a fault.
+        let is_over = is_sound && board.writer.fault.get().is_none();
+        let is_over = is_over && board.damage().as_deref() == Some(what);
+        if is_over {
+            damage::clear(self.handle.folder());
+            board.set_damage(None);
+            log::warn!("{why} ({what}); check the hardware");
+        }
+        is_over
+    }
+
+    pub(super) fn database_name(&self) -> String {
+        let path = self.handle.inner.readers.path();
+        path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    pub(super) fn found(&self, findings: &[Finding], new: Doubts) {
+        let first: Vec<String> = findings.iter().take(3).map(ToString::to_string).collect();
+        let more = findings.len().saturating_sub(first.len());
+        let mut what = first.join("; ");
+        if more > 0 {
+            what += &format!("; and {more} more");
+        }
+        let (name, known) = (self.database_name(), self.handle.inner.board.damage());
+        let is_news = known.as_ref() != Some(&what);
+        let mut doubts = known
+            .map(|known| damage::doubts(self.handle.folder(), &name, &known))
+            .unwrap_or_default();
+        doubts.add(new);
+        self.handle.inner.board.set_damage(Some(what.clone()));
+        let path = self.handle.inner.readers.path();
+        if let Err(error) = damage::write(self.handle.folder(), &name, &what, &doubts) {
+            log::error!("cannot record the damage, so a restart will forget it: {error}");
+        }
+        if is_news {
+            let sentence = self.handle.damage().unwrap_or_default();
+            log::error!("{sentence} (file {})", path.display());
+        }
+    }
+}
+
+/// Whether a majority of the voters has applied the entry `index`. Each of them has then found the
+/// pages that the entry was made from.
+fn is_outvoted(voters_applied: &[Option<Index>], index: Index) -> bool {
+    let agreeing = voters_applied.iter().filter(|applied| applied.is_some_and(|at| at >= index));
+    agreeing.count() > voters_applied.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_alone_outvotes_only_a_replica_of_its_own() {
+        assert!(is_outvoted(&[Some(9), Some(7), None], 7));
+        assert!(!is_outvoted(&[Some(9), Some(6), None], 7), "the other follower has refused it");
+        assert!(!is_outvoted(&[Some(9), None], 7));
+        assert!(!is_outvoted(&[Some(9), Some(9), None, None, None], 7));
+        assert!(is_outvoted(&[Some(9)], 7));
     }
 }

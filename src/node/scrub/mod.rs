@@ -9,52 +9,41 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `state` | the thread's status, and the calls that give it tasks |
 //! | `compare` | comparing digests across nodes |
-//! | `verdict` | declaring the database damaged, and sound again |
-//! | `damage` | persisting known damage across restarts |
-//! | `doubts` | what a later scrub must show to lift the verdict |
+//! | `damage` | persisting known damage across restarts; what a later scrub must show to lift the verdict |
 //! | `error` | why a scrub, a repair or a request of a peer fails |
-//! | `pages` | single pages for the peers |
-//! | `mending` | what the node does by itself about damage that stays |
-//! | `repair` | replacing a damaged database with the leader's |
+//! | `mending` | declaring the database damaged and sound again; what the node does about damage |
+//! | `repair` | replacing a damaged database with the leader's; pages and bodies for the peers |
 
 mod compare;
 mod damage;
-mod doubts;
 pub(super) mod error;
 mod mending;
-pub(super) mod pages;
-mod repair;
-mod state;
-mod verdict;
+pub(super) mod repair;
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use self::doubts::Doubts;
+use self::damage::Doubts;
 use self::error::ScrubError;
-use self::state::State;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
-use super::joining::neighbours::Neighbours;
-use super::messages::{Task, TaskReply};
+use super::messages::{Order, Task, TaskReply};
 use super::settings::ScrubSettings;
+use super::status::{Comparison, ScrubBoard, ScrubReport};
 use crate::db::scrub::{Finding, Slice, Structure};
 use crate::os::{self, lock};
 use crate::raft::Index;
 
-pub use compare::Comparison;
 pub(super) use compare::Digests;
 pub(super) use damage::read as known_damage;
-pub(super) use repair::{answer as answer_repair, answer_body};
-pub(super) use state::{ScrubHandle, TASKS_MAX};
-pub use state::{ScrubReport, ScrubStatus};
+
+/// Capacity of the task queue. Further tasks are refused.
+pub(in crate::node) const TASKS_MAX: usize = 16;
 
 /// Delay of the first scrub, unless the interval is shorter. A machine is busy just after boot.
 const FIRST_AFTER: Duration = Duration::from_secs(3600);
@@ -74,12 +63,10 @@ const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
 const FINDINGS_MAX: usize = 100;
 
 /// The scrub thread's state.
-pub(in crate::node) struct Scrub {
-    pub(in crate::node) handle: Handle,
-    pub(in crate::node) neighbours: Arc<Neighbours>,
-    pub(in crate::node) directory: PathBuf,
-    pub(in crate::node) tasks: Receiver<Task>,
-    pub(in crate::node) settings: ScrubSettings,
+struct Scrub {
+    handle: Handle,
+    tasks: Receiver<Task>,
+    settings: ScrubSettings,
     /// Callers waiting for the running scrub.
     waiting: Vec<TaskReply<ScrubError>>,
     /// Tasks that arrived during a scrub.
@@ -102,27 +89,11 @@ struct Tally {
     doubts: Doubts,
 }
 
-pub(in crate::node) fn start(
-    handle: Handle,
-    neighbours: Arc<Neighbours>,
-    directory: PathBuf,
-    tasks: Receiver<Task>,
-    settings: ScrubSettings,
-) -> std::io::Result<JoinHandle<()>> {
+pub(super) fn start(handle: Handle, tasks: Receiver<Task>) -> std::io::Result<JoinHandle<()>> {
+    let settings = handle.desk().settings.scrub;
     let (waiting, later) = (Vec::new(), VecDeque::new());
     let (is_alarmed, mend_at, differs_at) = (false, None, None);
-    let scrub = Scrub {
-        handle,
-        neighbours,
-        directory,
-        tasks,
-        settings,
-        waiting,
-        later,
-        is_alarmed,
-        mend_at,
-        differs_at,
-    };
+    let scrub = Scrub { handle, tasks, settings, waiting, later, is_alarmed, mend_at, differs_at };
     os::spawn("scrub", move || {
         os::lower_priority();
         scrub.run();
@@ -175,8 +146,8 @@ impl Scrub {
         }
     }
 
-    pub(in crate::node) fn show<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        change(&mut lock(&self.handle.inner.scrub.state))
+    fn show<T>(&self, change: impl FnOnce(&mut ScrubBoard) -> T) -> T {
+        change(&mut lock(&self.handle.inner.scrub))
     }
 
     fn scrub_and_tell(&mut self) {
@@ -216,11 +187,8 @@ impl Scrub {
         }
     }
 
-    pub(in crate::node) fn compare(&self) -> Comparison {
-        let ask = |address: &str, name: &str, question: &serde_json::Value| {
-            self.neighbours.ask(address, name, question)
-        };
-        compare::compare(&self.handle, &ask)
+    fn compare(&self) -> Comparison {
+        compare::compare(&self.handle)
     }
 
     fn scrub(&mut self) -> Result<Tally, ScrubError> {
@@ -244,20 +212,14 @@ impl Scrub {
         self.read_pages(tally)?;
         match self.with_slice(Slice::tables)? {
             Err(finding) => tally.findings.push(finding),
-            Ok(tables) => {
-                for table in tables {
-                    self.check_table(&table, tally)?;
-                }
-            }
+            Ok(tables) => tables.iter().try_for_each(|table| self.check_table(table, tally))?,
         }
         Ok(())
     }
 
     fn read_pages(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
-        let bytes_max = self
-            .settings
-            .rate
-            .map_or(SLICE_BYTES_MAX, |rate| (rate / SLICES_PER_SECOND).min(SLICE_BYTES_MAX));
+        let rate = self.settings.rate.unwrap_or(u64::MAX);
+        let bytes_max = (rate / SLICES_PER_SECOND).min(SLICE_BYTES_MAX);
         let mut first = 1;
         let mut database = String::new();
         loop {
@@ -346,7 +308,8 @@ impl Scrub {
         let mut attempt = 1;
         loop {
             let inner = &self.handle.inner;
-            let done = match backups::pin_slice(&inner.readers, &inner.orders) {
+            let order = |connection, reply| Order::PinSlice { connection, reply };
+            let done = match backups::pin_by(&inner.readers, &inner.orders, order) {
                 Ok(slice) => work(&slice),
                 Err(PinError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
                 Err(error) => Err(std::io::Error::other(error)),

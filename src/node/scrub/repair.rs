@@ -2,21 +2,26 @@
 //!
 //! The node's log and vote are intact and are kept, so it cannot vote twice. A leader first
 //! transfers leadership. The writer then stops applying, the leader sends its database as it would
-//! to a lagging follower, and the writer resumes from the copy's entry (`holding`). Finally the
+//! to a lagging follower, and the writer resumes from the copy's entry (`replacing`). Finally the
 //! content is compared with the other nodes again.
+//!
+//! A peer may also ask for a single page, and whether this node is sound. A node of an older
+//! release refuses both calls, which counts as no answer.
 
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::error::{Declined, RepairError};
 use super::{Scrub, damage};
-use crate::node::board::Board;
+use crate::db::PageId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::messages::{Event, Hold, Order, TaskReply};
+use crate::node::messages::{Event, Hold, Order, TaskReply, ask};
 use crate::raft::EntryId;
 
 /// Interval between requests to the leader. Each response reports the progress.
@@ -32,7 +37,7 @@ const LEAD_MAX: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
-pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value, Declined> {
+pub(in crate::node) fn answer_state(handle: &Handle, question: &Value) -> Result<Value, Declined> {
     let member = Member::deserialize(&question["member"]).ok();
     let member = member.ok_or(Declined::Incomplete("valid member field"))?;
     let applied = question["applied"].as_u64().ok_or(Declined::Incomplete("applied index"))?;
@@ -40,14 +45,13 @@ pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value
     if let Some(damage) = inner.board.damage() {
         return Err(Declined::Damaged(damage));
     }
-    let own = inner.board.writer.disk().applied.index;
+    let own = inner.board.writer.applied();
     if own < applied {
         return Err(Declined::Behind { own, wanted: applied });
     }
     let to = member.node_id();
-    let (reply, answer) = bounded(1);
-    inner.events.send(Event::SendCopy { to: to.clone(), reply }).map_err(|_| Declined::Stopping)?;
-    answer.recv().map_err(|_| Declined::Stopping)??;
+    let event = |reply| Event::SendCopy { to: to.clone(), reply };
+    ask(&inner.events, event).ok_or(Declined::Stopping)??;
     let peers = handle.peers();
     let sent = peers.iter().find(|peer| peer.link.id == to).and_then(|peer| peer.link.snapshot);
     Ok(json!({ "sent": sent.map_or(0, |(sent, _)| sent) }))
@@ -58,7 +62,7 @@ pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<
     let member = Member::deserialize(&question["member"]).ok();
     let to = member.ok_or(Declined::Incomplete("valid member field"))?.node_id();
     let sha256 = question["sha256"].as_str().ok_or(Declined::Incomplete("sha256"))?.to_owned();
-    if !handle.inner.loads.holds(&sha256) {
+    if handle.inner.loads.claims.path_of(&sha256).is_none() {
         return Err(Declined::NoBody);
     }
     handle.inner.events.send(Event::SendBody { to, sha256 }).map_err(|_| Declined::Stopping)?;
@@ -69,10 +73,10 @@ impl Scrub {
     /// Asks each peer for a body until one agrees to send it.
     pub(in crate::node) fn fetch_body(&self, sha256: &str) {
         let cluster = self.handle.cluster();
-        let mut question = self.neighbours.introduction();
+        let mut question = self.handle.desk().doorstep.introduction();
         question["sha256"] = json!(sha256);
         for other in cluster.members.values().filter(|member| member.id != cluster.id) {
-            match self.neighbours.ask(&other.raft_address, "body", &question) {
+            match self.handle.desk().caller.call(&other.raft_address, "body", &question) {
                 Ok(_) => {
                     log::warn!("{} hands over body {sha256}, which was damaged here", other.id);
                     return;
@@ -104,11 +108,9 @@ impl Scrub {
     fn repair(&mut self) -> Result<(), RepairError> {
         self.let_another_lead()?;
         let inner = &self.handle.inner;
-        let (begun, held) = bounded(1);
         let (done, result) = bounded(1);
-        let hold = Hold { begun, done, copy: None };
-        inner.orders.send(Order::Hold(hold)).map_err(|_| RepairError::Stopping)?;
-        let stands_at = held.recv().map_err(|_| RepairError::Stopping)?;
+        let hold = |begun| Order::Hold(Hold { begun, done, copy: None });
+        let stands_at = ask(&inner.orders, hold).ok_or(RepairError::Stopping)?;
         log::warn!(
             "the database is to be exchanged for the leader's, from entry {} on",
             stands_at.index
@@ -119,7 +121,7 @@ impl Scrub {
         drop(inner.orders.send(Order::GoOn));
         let last = outcome?;
         inner.board.set_damage(None);
-        damage::clear(&self.directory);
+        damage::clear(self.handle.folder());
         let comparison = self.compare();
         if let Some(finding) = self.verdict(&comparison) {
             inner.board.set_damage(Some(finding.to_string()));
@@ -155,49 +157,53 @@ impl Scrub {
         let mut sent = 0;
         let mut moved = Instant::now();
         let mut why = RepairError::NoLeader;
-        while moved.elapsed() < PATIENCE {
+        'asking: while moved.elapsed() < PATIENCE {
             match self.ask_leader(stands_at) {
                 Ok(now) if now != sent => (sent, moved) = (now, Instant::now()),
                 Ok(_) => {}
                 Err(error) => why = error,
             }
-            match self.wait_for(result) {
-                Some(outcome) => return outcome,
-                None if self.handle.inner.board.is_stopping() => break,
-                None => {}
-            }
-        }
-        Err(RepairError::NotArrived(Box::new(why)))
-    }
-
-    fn wait_for(
-        &self,
-        result: &Receiver<Result<EntryId, RepairError>>,
-    ) -> Option<Result<EntryId, RepairError>> {
-        let until = Instant::now() + ASK_EVERY;
-        while Instant::now() < until && !self.board().is_stopping() {
-            match result.recv_timeout(POLL_EVERY) {
-                Ok(outcome) => return Some(outcome),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    return Some(Err(RepairError::Stopping));
+            let until = Instant::now() + ASK_EVERY;
+            while Instant::now() < until {
+                if self.handle.inner.board.is_stopping() {
+                    break 'asking;
+                }
+                match result.recv_timeout(POLL_EVERY) {
+                    Err(RecvTimeoutError::Timeout) => {}
+                    outcome => return outcome.unwrap_or(Err(RepairError::Stopping)),
                 }
             }
         }
-        None
-    }
-
-    fn board(&self) -> &Board {
-        &self.handle.inner.board
+        Err(RepairError::NotArrived(Box::new(why)))
     }
 
     /// Requests the leader's database, and returns the bytes sent so far.
     fn ask_leader(&self, stands_at: EntryId) -> Result<u64, RepairError> {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().ok_or(RepairError::NoLeader)?;
-        let mut question = self.neighbours.introduction();
+        let mut question = self.handle.desk().doorstep.introduction();
         question["applied"] = json!(stands_at.index);
-        let answer = self.neighbours.ask(&leader.raft_address, "state", &question)?;
+        let answer = self.handle.desk().caller.call(&leader.raft_address, "state", &question)?;
         Ok(answer["sent"].as_u64().unwrap_or(0))
     }
+}
+
+/// Handles a member's request for a page. A damaged node answers too, because the page is checked.
+pub(in crate::node) fn answer_page(handle: &Handle, question: &Value) -> Result<Value, Declined> {
+    let number = |name| {
+        let number = question[name].as_u64().and_then(|number| u32::try_from(number).ok());
+        number.ok_or(Declined::Incomplete(name))
+    };
+    let id = PageId { page: number("page")?, sum: number("sum")? };
+    let bytes = handle.inner.readers.find_page(id).ok_or(Declined::NoBody)?;
+    Ok(json!({ "bytes": STANDARD.encode(bytes) }))
+}
+
+/// Handles the call `sound`: the last entry applied, if the database has no known damage.
+pub(in crate::node) fn answer_sound(handle: &Handle) -> Value {
+    let (board, readers) = (&handle.inner.board, &handle.inner.readers);
+    let is_sound = board.damage().is_none() && readers.unhealed().is_empty();
+    let disk = is_sound.then(|| board.writer.disk());
+    let (applied, changed) = disk.map(|disk| (disk.applied.index, disk.changed.index)).unzip();
+    json!({ "applied": applied, "changed": changed })
 }

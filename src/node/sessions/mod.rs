@@ -2,8 +2,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `session` | the state of one session |
-//! | `running` | where each step runs; it never blocks on another thread |
+//! | `session` | one session, and where each step runs; it never blocks on another thread |
 //! | `errand` | a call on its way to the writer, and the ticket of a write transaction |
 //! | `tenure` | how long a transaction may hold the right to write; pure |
 //! | `table` | the sessions that wait for their next request on the leader |
@@ -20,7 +19,6 @@
 //! * **A COMMIT whose outcome is unknown is reported as that.**
 
 pub(super) mod errand;
-pub(super) mod running;
 pub(super) mod session;
 pub(super) mod table;
 pub(super) mod tenure;

@@ -1,30 +1,50 @@
-//! The state of one session.
+//! One session, and how it runs a batch: on a reader where it can, and in the draft where it must.
+//!
+//! [`Session::advance`] returns what it needs from other threads instead of waiting for it. So the
+//! simulation can drive the same code as `handle/sessions`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
-use super::errand::{LOST, Ticket, lost};
+use super::errand::{Errand, LOST, Sender, Ticket, lost};
+use crate::db::calls::{Call, Called, End};
 use crate::db::class::Class;
+use crate::db::readers::{Gone, Readers};
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
+use crate::db::stepping::Results;
 use crate::db::view::View;
-use crate::node::board::Pass;
+use crate::flaw::{Flaw, planted};
+use crate::memory::{self, Held, Job, Patience, Short};
+use crate::node::board::{Board, Pass};
+use crate::node::requests::{ProposeError, ReadError};
+use crate::os;
 use crate::raft::EntryId;
 
 /// A session and its entry in the table, without what they point to.
 const SESSION_BYTES: u64 = 1 << 10;
+
+/// The stack and the buffers of a read.
+const READ_BYTES: u64 = 128 << 10;
+
+/// A transaction that has more statements of control before its first write moves into the draft.
+const OPENING_MAX: usize = 1_000;
+
+/// Smaller results are not charged to the pool.
+const UNCHARGED_BYTES: u64 = 16 << 10;
 
 /// A client's logical connection. Dropping it rolls its transaction back.
 pub(crate) struct Session {
     pub(crate) context: Context,
     /// The SQL that the client has stored, by its number.
     pub(crate) texts: BTreeMap<i32, String>,
-    pub(super) transaction: Transaction,
+    transaction: Transaction,
     /// Keeps the leadership here during a request, and between those of a transaction.
     pub(in crate::node) pass: Option<Pass>,
 }
 
-pub(super) enum Transaction {
+enum Transaction {
     None,
     /// It has not written.
     Reading(Reading),
@@ -34,20 +54,20 @@ pub(super) enum Transaction {
     Lost(Failure),
 }
 
-pub(super) struct Reading {
+struct Reading {
     /// Its BEGIN, savepoints and their ends. They give any connection the same transaction.
-    pub(super) opening: Vec<String>,
-    pub(super) is_read_only: bool,
+    opening: Vec<String>,
+    is_read_only: bool,
     /// The database file. A restore gives it another name.
-    pub(super) file: PathBuf,
+    file: PathBuf,
     /// Set from its first read on.
-    pub(super) snapshot: Option<Box<Snapshot>>,
+    snapshot: Option<Box<Snapshot>>,
 }
 
-pub(super) struct Snapshot {
-    pub(super) view: View,
+struct Snapshot {
+    view: View,
     /// The last change before it. In a race it may hold a later one, which only fails its write.
-    pub(super) changed: EntryId,
+    changed: EntryId,
 }
 
 impl Session {
@@ -73,7 +93,7 @@ impl Session {
     ///
     /// A failed COMMIT ends the transaction, because pools send nothing more. Other clients send
     /// ROLLBACK then, whose error would hide the first one.
-    pub(super) fn answer_lost(&mut self, step: &Step) -> Option<Done> {
+    fn answer_lost(&mut self, step: &Step) -> Option<Done> {
         let class = step.class();
         let loss = match self.loss() {
             Some(loss) => loss.clone(),
@@ -94,7 +114,7 @@ impl Session {
     }
 
     /// Ends a lost transaction if the statement that was just answered is its COMMIT or ROLLBACK.
-    pub(super) fn end_lost(&mut self, class: Class) {
+    fn end_lost(&mut self, class: Class) {
         if class.is_end() {
             self.transaction = Transaction::None;
             self.context.has_failed_commit = class == Class::Commit;
@@ -148,4 +168,318 @@ impl Session {
         let view = self.view().map_or(0, View::bytes);
         SESSION_BYTES + texts.sum::<usize>() as u64 + view + self.context.bytes()
     }
+
+    /// Runs steps until the batch ends or needs another thread.
+    pub(in crate::node) fn advance(
+        &mut self,
+        progress: &mut Progress,
+        visit: &mut Visit,
+        (board, readers): (&Board, &Readers),
+    ) -> Result<Need, SessionError> {
+        let steps = Arc::clone(&progress.steps);
+        while let [step, later @ ..] = &steps[progress.done.len()..] {
+            self.notice_loss(readers);
+            if !step.is_due(&progress.succeeded, self.is_autocommit()) {
+                progress.push(Done::Skipped);
+                continue;
+            }
+            let done = match self.route(step, later) {
+                Route::Done(done) => Some(done),
+                Route::Reader
+                    if step.class().may_read() && !visit.is_fresh && self.view().is_none() =>
+                {
+                    return Ok(Need::Freshness);
+                }
+                Route::Reader => self.read(step, visit, (board, readers))?,
+                Route::Writer => None,
+            };
+            let Some(done) = done.or_else(|| self.refuse_write(step, visit)) else {
+                return Ok(Need::Writer(Arc::new(self.errand(progress, visit))));
+            };
+            progress.push(done);
+        }
+        Ok(Need::Nothing)
+    }
+
+    fn notice_loss(&mut self, readers: &Readers) {
+        let why = match &self.transaction {
+            Transaction::Reading(reading) if reading.file != readers.path() => {
+                "a restore has replaced the database"
+            }
+            _ if self.view().is_some_and(View::is_expelled) => {
+                "its snapshot has kept the WAL from shrinking for too long"
+            }
+            _ => return,
+        };
+        self.lose(lost(LOST, why));
+    }
+
+    fn lose(&mut self, loss: Failure) {
+        let slips = planted(Flaw::LostSlipsIntoAutocommit);
+        self.transaction = if slips { Transaction::None } else { Transaction::Lost(loss) };
+    }
+
+    fn route(&mut self, step: &Step, later: &[Step]) -> Route {
+        let nothing = || Route::Done(Done::Ran(Yield::default()));
+        if let Kind::Invalid(failure) = &step.kind {
+            return Route::Done(Done::Failed(failure.clone()));
+        }
+        if step.is_described_apart() {
+            return Route::Reader;
+        }
+        if let Some(done) = self.answer_lost(step) {
+            return Route::Done(done);
+        }
+        match (&self.transaction, step.class()) {
+            (Transaction::Writing(_), _) => Route::Writer,
+            (Transaction::None, Class::ForeignKeys(_)) => {
+                self.context.follow_pragma(step);
+                nothing()
+            }
+            // SQLite ignores this pragma in a transaction.
+            (Transaction::Reading(_), Class::ForeignKeys(_)) => nothing(),
+            _ if self.context.has_temporary() => Route::Writer,
+            (Transaction::Reading(_), Class::BeginToWrite) => {
+                let message = "cannot start a transaction within a transaction";
+                Route::Done(Done::Failed(Failure::new("SQLITE_ERROR", message)))
+            }
+            (Transaction::Reading(reading), Class::Savepoint)
+                if reading.opening.len() >= OPENING_MAX =>
+            {
+                Route::Writer
+            }
+            // A transaction that writes in the same batch takes no snapshot, which could go stale.
+            (Transaction::None, Class::Begin | Class::Savepoint) if writes_before_end(later) => {
+                Route::Writer
+            }
+            (_, class) if class == Class::BeginToWrite || class.is_write() => Route::Writer,
+            _ => Route::Reader,
+        }
+    }
+
+    fn refuse_write(&self, step: &Step, visit: &Visit) -> Option<Done> {
+        if matches!(&self.transaction, Transaction::Reading(reading) if reading.is_read_only) {
+            return Some(Done::Failed(Failure::read_only()));
+        }
+        let message = "not authorized: this statement needs the permission execute";
+        let is_refused = !visit.may_write && step.class() != Class::Rollback;
+        is_refused.then(|| Done::Failed(Failure::new("SQLITE_AUTH", message)))
+    }
+
+    /// Runs a step on a reader. Returns `None` if it needs the draft.
+    fn read(
+        &mut self,
+        step: &Step,
+        visit: &mut Visit,
+        (board, readers): (&Board, &Readers),
+    ) -> Result<Option<Done>, SessionError> {
+        let mut job =
+            Job::begin(READ_BYTES, visit.patience.clone()).map_err(SessionError::Memory)?;
+        let done = job.run(|| {
+            if step.kind != Kind::Describe {
+                return self.read_in_transaction(step, visit, (board, readers));
+            }
+            let mut context = self.context.clone();
+            let mut view = readers.view(&context, &[], &visit.gone)?;
+            view.run(step, &mut context, &mut visit.results, visit.query_time_max)
+        });
+        drop(job);
+        visit.charge_results();
+        done.map_err(|error| SessionError::Read(board.read_failed(error)))
+    }
+
+    fn read_in_transaction(
+        &mut self,
+        step: &Step,
+        visit: &mut Visit,
+        (board, readers): (&Board, &Readers),
+    ) -> Result<Option<Done>, crate::db::readers::ReadError> {
+        let was_open = !self.is_autocommit();
+        let mut reading = match std::mem::replace(&mut self.transaction, Transaction::None) {
+            Transaction::Reading(reading) => Some(reading),
+            _ => None,
+        };
+        let snapshot = reading.as_mut().and_then(|reading| reading.snapshot.take());
+        let Snapshot { mut view, changed } = if let Some(snapshot) = snapshot {
+            snapshot.view.resume(&visit.gone);
+            *snapshot
+        } else {
+            let opening = reading.as_ref().map_or(&[][..], |reading| &reading.opening);
+            let changed = board.writer.disk().changed;
+            Snapshot { view: readers.view(&self.context, opening, &visit.gone)?, changed }
+        };
+        let done = view.run(step, &mut self.context, &mut visit.results, visit.query_time_max)?;
+        let has_succeeded = done.as_ref().is_some_and(Done::has_succeeded);
+        if !view.is_in_transaction() {
+            if was_open && !has_succeeded {
+                self.lose(lost(LOST, "a statement has exceeded a limit of the node"));
+                self.end_lost(step.class());
+            }
+            return Ok(done);
+        }
+        let mut reading = reading.unwrap_or_else(|| Reading {
+            opening: Vec::new(),
+            is_read_only: step.class() == Class::BeginToRead,
+            file: readers.path(),
+            snapshot: None,
+        });
+        if has_succeeded && step.class().is_control() {
+            reading.opening.push(step.statement.sql.clone());
+        }
+        if view.has_snapshot() {
+            view.pause()?;
+            reading.snapshot = Some(Box::new(Snapshot { view, changed }));
+        }
+        self.transaction = Transaction::Reading(reading);
+        Ok(done)
+    }
+
+    fn errand(&self, progress: &Progress, visit: &Visit) -> Errand {
+        let (ticket, reading) = match &self.transaction {
+            Transaction::Writing(ticket) => (Some(Arc::clone(ticket)), None),
+            Transaction::Reading(reading) => (None, Some(reading)),
+            Transaction::None | Transaction::Lost(_) => (None, None),
+        };
+        let call = Call {
+            steps: Arc::clone(&progress.steps),
+            succeeded: progress.succeeded.clone(),
+            context: self.context.clone(),
+            opening: reading.map(|reading| reading.opening.clone()).unwrap_or_default(),
+            continues: ticket.is_some(),
+            instructions_max: visit.instructions_max,
+            results: visit.results,
+            is_gone: Arc::clone(&visit.gone),
+        };
+        let new = || Arc::new(Ticket { sender: visit.sender.clone(), loss: OnceLock::new() });
+        let read_at = reading.and_then(|it| it.snapshot.as_ref()).map(|snapshot| snapshot.changed);
+        let (recorded_bytes, ticket) = (call.recorded_bytes(), ticket.unwrap_or_else(new));
+        Errand { call, recorded_bytes, ticket, read_at, called: Mutex::new(None) }
+    }
+
+    /// Takes in the writer's answer to an errand.
+    pub(in crate::node) fn absorb(
+        &mut self,
+        (progress, visit): (&mut Progress, &mut Visit),
+        errand: &Errand,
+        answer: Result<(), ProposeError>,
+    ) -> Result<(), SessionError> {
+        let why = match answer {
+            Ok(()) => {
+                let called = os::lock(&errand.called).take().expect("the writer has run it");
+                self.take_results((progress, visit), errand, called);
+                return Ok(());
+            }
+            Err(ProposeError::OutcomeUnknown(why)) if planted(Flaw::UnknownCountsAsLost) => why,
+            Err(error @ ProposeError::OutcomeUnknown(_)) => return Err(SessionError::Write(error)),
+            Err(error) if self.is_autocommit() => return Err(SessionError::Write(error)),
+            Err(ProposeError::NotLeader) => "the leader has changed".to_owned(),
+            Err(ProposeError::Stopped) => "the node is stopping".to_owned(),
+            Err(
+                ProposeError::Refused(why)
+                | ProposeError::NoRoom(why)
+                | ProposeError::NotReady(why),
+            ) => why,
+        };
+        let why = why.trim_start_matches("nothing was written: ");
+        self.lose(errand.ticket.loss.get().cloned().unwrap_or_else(|| lost(LOST, why)));
+        Ok(())
+    }
+
+    fn take_results(
+        &mut self,
+        (progress, visit): (&mut Progress, &mut Visit),
+        errand: &Errand,
+        called: Called,
+    ) {
+        let Called { done, context, results, end, .. } = called;
+        done.into_iter().for_each(|done| progress.push(done));
+        (self.context, visit.results) = (context, results);
+        visit.charge_results();
+        visit.has_committed |= end == End::Committed;
+        match end {
+            End::Committed | End::RolledBack => self.transaction = Transaction::None,
+            End::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
+            End::Aborted => {
+                self.lose(lost(LOST, "a statement has failed and could not be undone alone"));
+                self.end_lost(progress.steps[progress.done.len() - 1].class());
+            }
+            End::Stale => {}
+        }
+    }
+}
+
+/// One request of a session, which may hold several batches.
+pub(crate) struct Visit {
+    pub(crate) sender: Sender,
+    pub(crate) may_write: bool,
+    pub(crate) gone: Gone,
+    pub(crate) patience: Patience,
+    pub(crate) query_time_max: Option<Duration>,
+    /// The limit of a statement in the draft; 0 means the default.
+    pub(crate) instructions_max: u64,
+    pub(crate) results: Results,
+    /// Whether this node has applied all writes that were acknowledged before the request.
+    pub(crate) is_fresh: bool,
+    /// Whether the request has committed anything, so that it must not be sent again.
+    pub(crate) has_committed: bool,
+    /// The memory of the results.
+    pub(crate) held: Option<Held>,
+}
+
+/// A batch, and how far it has got.
+pub(in crate::node) struct Progress {
+    steps: Arc<[Step]>,
+    pub(in crate::node) done: Vec<Done>,
+    succeeded: Vec<bool>,
+}
+
+/// What a batch needs to go on.
+pub(in crate::node) enum Need {
+    /// All steps are done.
+    Nothing,
+    /// A read index, after which the caller sets [`Visit::is_fresh`].
+    Freshness,
+    /// The writer's answer, for [`Session::absorb`].
+    Writer(Arc<Errand>),
+}
+
+/// Why a batch has no results. The session cannot go on.
+#[derive(Debug)]
+pub(crate) enum SessionError {
+    Read(ReadError),
+    Write(ProposeError),
+    Memory(Short),
+}
+
+/// Where a step runs.
+enum Route {
+    /// It needs no connection.
+    Done(Done),
+    Reader,
+    Writer,
+}
+
+impl Progress {
+    pub(in crate::node) fn new(steps: Vec<Step>) -> Self {
+        Self { done: Vec::with_capacity(steps.len()), steps: steps.into(), succeeded: Vec::new() }
+    }
+
+    fn push(&mut self, done: Done) {
+        self.succeeded.push(done.has_succeeded());
+        self.done.push(done);
+    }
+}
+
+impl Visit {
+    fn charge_results(&mut self) {
+        if self.results.bytes > self.held.as_ref().map_or(0, Held::bytes) + UNCHARGED_BYTES {
+            self.held = Some(memory::work().record(self.results.bytes));
+        }
+    }
+}
+
+/// Whether a step writes before the transaction may end.
+fn writes_before_end(later: &[Step]) -> bool {
+    let is_inside = |step: &&Step| !step.class().is_end();
+    later.iter().take_while(is_inside).any(|step| step.class().is_write())
 }

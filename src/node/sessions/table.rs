@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::session::Session;
 use super::tenure::SessionLimits;
 use crate::memory::{self, Held};
+use crate::node::board::Posted;
 use crate::os;
 use crate::raft::Term;
 
@@ -36,7 +37,7 @@ pub(crate) struct SessionKey {
 
 #[derive(Default)]
 pub(in crate::node) struct Sessions {
-    limits: Mutex<SessionLimits>,
+    pub(in crate::node) limits: Posted<SessionLimits>,
     table: Mutex<Table>,
 }
 
@@ -60,14 +61,6 @@ struct Waiting {
 }
 
 impl Sessions {
-    pub(in crate::node) fn limits(&self) -> SessionLimits {
-        *os::lock(&self.limits)
-    }
-
-    pub(in crate::node) fn set_limits(&self, limits: SessionLimits) {
-        *os::lock(&self.limits) = limits;
-    }
-
     pub(in crate::node) fn put(
         &self,
         session: Session,
@@ -114,7 +107,7 @@ impl Sessions {
 
     /// Drops the sessions that have expired. `term` is `None` unless this node leads.
     pub(in crate::node) fn sweep(&self, term: Option<Term>, is_short_of_disk: bool) {
-        let idle_max = self.limits().idle_max.unwrap_or(Duration::MAX);
+        let idle_max = self.limits.get().idle_max.unwrap_or(Duration::MAX);
         let mut table = os::lock(&self.table);
         let is_over = |waiting: &Waiting| {
             let idle = os::since(waiting.since);

@@ -2,18 +2,22 @@
 //!
 //! An entry that fails for a local reason, such as a full disk, is neither answered nor skipped.
 //! The writer reports the fault and retries.
+//!
+//! The change events of an entry go to the outbox first, because an applied entry cannot be
+//! retried. The outbox ignores repeats.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Cursor, Seek, SeekFrom};
 use std::time::Duration;
 
 use super::Writer;
-use crate::command::{Changes, Command, Pages, Stamp, Work};
+use crate::command::{Changes, Command, Pages, Stamp, Work, events};
 use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
+use crate::db::meanwhile;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::flaw::{Flaw, planted};
 use crate::node::directory::skipped;
@@ -23,6 +27,8 @@ use crate::node::requests::Answer;
 use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
+use crate::storage::Entry;
+use crate::storage::outbox::Position;
 
 /// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;
@@ -44,6 +50,16 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 const NOT_EMPTY: &str = "the database is not empty";
 
+const NOT_CAPTURED: &str = "changes from this entry on have no events, until the next event: every \
+                            voting node needs this version and -cdc-config";
+
+const LOADED: &str = "the database was restored from a file: read the tables again";
+
+/// The changes of an entry, in memory or in its detached body.
+trait Source: BufRead + Seek {}
+
+impl<T: BufRead + Seek> Source for T {}
+
 /// The result of applying consecutive entries.
 struct Done {
     /// The outcomes of each entry.
@@ -55,16 +71,16 @@ struct Done {
 }
 
 impl Done {
-    /// The result of one entry that changed nothing.
-    fn nothing(outcomes: Vec<Outcome>) -> Self {
-        Self { outcomes: vec![outcomes], stamp: None, void: Vec::new() }
+    /// The result of one entry.
+    fn one(outcomes: Vec<Outcome>, stamp: Option<Stamp>) -> Self {
+        Self { outcomes: vec![outcomes], stamp, void: Vec::new() }
     }
 }
 
 impl Writer {
     /// How much longer committed entries may wait for others to share their transaction.
     pub(super) fn apply_delay(&self) -> Duration {
-        if self.board.consensus.is_leading() || self.saver().has_visits() {
+        if self.board.consensus.is_leading() || !self.saver().visits.is_empty() {
             return Duration::ZERO;
         }
         FOLLOWER_APPLIES_EVERY.saturating_sub(os::since(self.applied_at))
@@ -78,10 +94,7 @@ impl Writer {
 
     /// Applies committed entries until none is left or one fails.
     pub(super) fn apply_committed(&mut self) {
-        if self.is_held() {
-            return;
-        }
-        if self.retry_at.is_some_and(|at| os::now() < at) {
+        if self.is_held() || self.retry_at.is_some_and(|at| os::now() < at) {
             return;
         }
         let mut entries_max = if self.retry_at.is_some() { 1 } else { ENTRIES_PER_TRANSACTION };
@@ -158,9 +171,8 @@ impl Writer {
                 break;
             }
         }
-        self.publish(
-            run.iter().zip(&commands).map(|(new, (_, command))| (&new.entry, &**command)),
-        )?;
+        let entries = run.iter().zip(&commands).map(|(new, (_, it))| (&new.entry, &**it));
+        self.publish(entries)?;
         match commands.first().map(|(_, first)| &first.work) {
             None => self.apply_single(&run[0]),
             Some(Work::Pages(_)) => self.write_pages(run, &commands),
@@ -175,13 +187,11 @@ impl Writer {
 
     /// Runs entries that hold SQL, the format of release 0.1.0.
     fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<Done, Fault> {
-        let tasks: Vec<Task<'_>> = commands
-            .iter()
-            .filter_map(|(id, command)| match &command.work {
-                Work::Batch(batch) => Some(Task { id: *id, stamp: command.stamp, batch }),
-                _ => None,
-            })
-            .collect();
+        let mut tasks = Vec::with_capacity(commands.len());
+        for (id, command) in commands {
+            let Work::Batch(batch) = &command.work else { unreachable!("they are all alike") };
+            tasks.push(Task { id: *id, stamp: command.stamp, batch });
+        }
         let applied = self.machine.apply(&tasks)?;
         let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
         let outcomes = applied.into_iter().map(|one| one.outcomes).collect();
@@ -197,13 +207,12 @@ impl Writer {
         let mut sources = Vec::with_capacity(commands.len());
         for (new, (_, command)) in run.iter().zip(commands) {
             let Work::Pages(pages) = &command.work else { unreachable!("they are all alike") };
-            sources.push((self.changes_of(new, pages)?, pages, command.stamp, new.entry.id));
+            sources.push((self.changes_of(&new.entry, pages)?, pages, command.stamp, new.entry.id));
         }
-        let task = |(changes, pages, stamp, id)| PagesTask { id, stamp, pages, changes };
-        let mut tasks: Vec<PagesTask<'_>> = sources
-            .iter_mut()
-            .map(|(changes, pages, stamp, id)| task((changes.as_mut(), *pages, *stamp, *id)))
-            .collect();
+        let mut tasks = Vec::with_capacity(sources.len());
+        for (changes, pages, stamp, id) in &mut sources {
+            tasks.push(PagesTask { id: *id, stamp: *stamp, pages, changes: changes.as_mut() });
+        }
         if self.outbox.is_some() && self.machine.is_resized_by(tasks[0].changes) {
             self.save_outbox()?;
         }
@@ -222,11 +231,11 @@ impl Writer {
 
     fn changes_of<'e>(
         &self,
-        new: &'e NewEntry,
+        entry: &'e Entry,
         pages: &Pages,
-    ) -> Result<Box<dyn BufRead + 'e>, Fault> {
+    ) -> Result<Box<dyn Source + 'e>, Fault> {
         Ok(match &pages.changes {
-            Changes::Here(range) => Box::new(&new.entry.body[range.clone()]),
+            Changes::Here(range) => Box::new(Cursor::new(&entry.body[range.clone()])),
             Changes::InBody(sha256) => {
                 let path = self.saver().bodies.path(sha256)?;
                 let file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
@@ -262,12 +271,12 @@ impl Writer {
                 self.machine.set_membership(text);
             }
             self.machine.skip(id, None);
-            return Ok(Done::nothing(Vec::new()));
+            return Ok(Done::one(Vec::new(), None));
         };
         if self.is_skipped(id.index, &command) {
             log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             self.machine.skip(id, None);
-            return Ok(Done::nothing(vec![failed(skipped::SKIPPED.to_owned())]));
+            return Ok(Done::one(vec![failed(skipped::SKIPPED.to_owned())], None));
         }
         self.publish([(entry, &*command)])?;
         let stamp = command.stamp;
@@ -300,7 +309,7 @@ impl Writer {
             }
             Work::Pages(_) | Work::Batch(_) => unreachable!("these share a transaction"),
         };
-        Ok(Done { outcomes: vec![outcomes], stamp: Some(stamp), void: Vec::new() })
+        Ok(Done::one(outcomes, Some(stamp)))
     }
 
     /// Replaces the database with a detached body. An empty result means success.
@@ -328,7 +337,6 @@ impl Writer {
         let standing = self.machine.standing();
         self.board.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.foreign_keys = standing.settings.foreign_keys;
             disk.follow(standing);
             if let Some(stamp) = stamp {
                 disk.applied_unix_milliseconds = stamp.unix_milliseconds;
@@ -376,7 +384,7 @@ impl Writer {
             log::error!("entry {next} cannot be applied: {fault}; trying again until it can");
         }
         self.retry_at = Some(os::now() + RETRY_AFTER);
-        self.board.writer.set_fault(Some(fault.clone()));
+        self.board.writer.fault.set(Some(fault.clone()));
         if fault.kind == FaultKind::DiskFull {
             // The draft may occupy as much disk space as the entry needs.
             self.machine.drop_draft();
@@ -398,8 +406,67 @@ impl Writer {
         self.troubles = 0;
         if self.retry_at.take().is_some() {
             log::info!("applying resumes at entry {}", self.machine.applied().index);
-            self.board.writer.set_fault(None);
+            self.board.writer.fault.set(None);
         }
+    }
+
+    /// Publishes the events of the entries that are applied next.
+    fn publish<'e>(
+        &mut self,
+        entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
+    ) -> Result<(), Fault> {
+        let Some(outbox) = self.outbox.clone() else { return Ok(()) };
+        let mut chain = self.machine.standing().chain;
+        for (entry, command) in entries {
+            let index = entry.id.index;
+            let moment = (index, command.stamp.unix_milliseconds);
+            let push = |part, group| {
+                meanwhile::run();
+                outbox.push(Position { index, part }, group)
+            };
+            if let Work::Pages(pages) = &command.work {
+                if chain != Some(pages.from) {
+                    // Every node skips this entry.
+                    continue;
+                }
+                chain = Some(pages.to);
+            }
+            match &command.work {
+                Work::Pages(pages @ Pages { event_bytes: Some(bytes), .. }) => {
+                    // The events are the end of the changes.
+                    let mut lines = self.changes_of(entry, pages)?;
+                    let start = SeekFrom::End(bytes.cast_signed().saturating_neg());
+                    lines.seek(start).map_err(|error| Fault::unreadable(&error))?;
+                    events::split(moment, &mut lines, push)
+                        .map_err(|error| Fault::unwritable(&error))?;
+                    self.lacks_events = false;
+                }
+                Work::Pages(Pages { has_changes: true, .. })
+                | Work::Batch(_)
+                | Work::Script { .. }
+                    if !self.lacks_events =>
+                {
+                    log::warn!("entry {index}: {NOT_CAPTURED}");
+                    let notice = events::notice(moment, NOT_CAPTURED);
+                    push(0, notice).map_err(|error| Fault::unwritable(&error))?;
+                    self.lacks_events = true;
+                }
+                Work::Load { .. } if self.announces_loads => {
+                    push(0, events::notice(moment, LOADED))
+                        .map_err(|error| Fault::unwritable(&error))?;
+                }
+                _ => {}
+            }
+            outbox.pass(index);
+        }
+        Ok(())
+    }
+
+    /// Makes the outbox durable. Call it before the mark advances, because a restart applies only
+    /// the entries after the mark.
+    pub(super) fn save_outbox(&self) -> Result<(), Fault> {
+        let saved = self.outbox.as_ref().map_or(Ok(()), |outbox| outbox.save());
+        saved.map_err(|error| Fault::unwritable(&error))
     }
 }
 

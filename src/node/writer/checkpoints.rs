@@ -8,18 +8,20 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Writer;
-use super::idle::SMALL_BYTES;
+use super::disk_space::SMALL_BYTES;
 use crate::db::Goal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};
 use crate::node::board::RaftView;
-use crate::os;
 use crate::raft::EntryId;
 use crate::stats::{self, Stat};
+use crate::{memory, os};
 
-/// WAL size that triggers an immediate checkpoint. Twice this makes checkpoints noticeably slow,
-/// and half of it makes them too frequent under load.
-const WAL_BYTES_AT_ONCE: u64 = 64 << 20;
+/// The least WAL size that triggers an immediate checkpoint. Less makes them too frequent under load.
+const WAL_BYTES_DUE_MIN: u64 = 64 << 20;
+
+/// The most. A change of the schema waits until this much is flushed.
+const WAL_BYTES_DUE_MAX: u64 = 256 << 20;
 
 /// Log growth that triggers an immediate checkpoint, to bound the replay after a restart.
 const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
@@ -31,12 +33,12 @@ const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
 /// serves only what a checkpoint covers. A shorter time would wear flash memory more.
 const UNCOVERED_MAX: Duration = Duration::from_secs(20);
 
-/// Size above which a checkpoint truncates the WAL file. Steady writes reuse a smaller one,
+/// A checkpoint truncates a WAL file of more times its due size. Steady writes reuse a smaller one,
 /// unless it is larger than the free space.
-const WAL_FILE_BYTES_MAX: u64 = 2 * WAL_BYTES_AT_ONCE;
+const DUES_IN_WAL_FILE_MAX: u64 = 2;
 
 /// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
-const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_AT_ONCE;
+const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_DUE_MIN;
 
 /// How long a checkpoint waits for readers. Writes are blocked meanwhile.
 const PATIENCE: Duration = Duration::from_millis(20);
@@ -139,11 +141,18 @@ fn is_recent(tried_at: Option<Instant>) -> bool {
 }
 
 impl Writer {
+    /// The WAL size that triggers a checkpoint. Random writes to a large database meet the same page
+    /// again only in a large cache, so it grows with the database as far as memory allows.
+    pub(super) fn wal_bytes_due(&self) -> u64 {
+        let in_memory = memory::shares().cache_bytes() as u64 / 2;
+        self.machine.database_bytes().min(in_memory).clamp(WAL_BYTES_DUE_MIN, WAL_BYTES_DUE_MAX)
+    }
+
     /// The size that the disk allows the cache. 0 turns it off.
     pub(super) fn cache_bytes_max(&self) -> u64 {
         let room = self.board.writer.room();
         let has_room = room.free_bytes >= room.free_bytes_min.saturating_mul(FREE_MINS_FOR_CACHE);
-        if has_room { WAL_BYTES_AT_ONCE.min(room.free_bytes / FREE_PER_CACHED) } else { 0 }
+        if has_room { self.wal_bytes_due().min(room.free_bytes / FREE_PER_CACHED) } else { 0 }
     }
 
     /// Does the next slice of a flush or a checkpoint, and records its end.
@@ -249,11 +258,15 @@ impl Writer {
         }
     }
 
+    fn has_paused(&mut self) -> bool {
+        self.idle.time(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
+    }
+
     fn flush_if_due(&mut self) {
         if self.machine.cached_bytes() == 0 {
             self.checkpoints.flushed_at = os::now();
         } else if self.machine.is_cache_full()
-            || self.idle.time(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
+            || self.has_paused()
             || os::since(self.checkpoints.flushed_at) >= FLUSH_EVERY
         {
             self.begin_flush();
@@ -292,6 +305,8 @@ impl Writer {
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
         let is_unreadable = self.saver().log.reader().unreadable().is_some();
         let is_overdue = self.has_old_uncovered_change() || is_unreadable;
+        // A pause flushes the cache, and pages in the WAL are slow to read.
+        let due = if self.has_paused() { WAL_BYTES_DUE_MIN } else { self.wal_bytes_due() };
         let log_bytes = self.saver().bytes();
         let state = &mut self.checkpoints;
         let entries = self.machine.applied().index - state.last.index;
@@ -302,12 +317,12 @@ impl Writer {
         let is_blocked = !self.machine.is_whole() && self.machine.has_old_readers();
         if entries == 0 {
             // A reader has made the last checkpoint partial.
-            return to_copy > WAL_BYTES_AT_ONCE && !is_blocked;
+            return to_copy > due && !is_blocked;
         }
         let log_bytes = log_bytes.saturating_sub(state.log_bytes);
         // On a small disk, the WAL and the log would otherwise take the room for new writes.
         let share = (self.board.writer.room().free_bytes / 4).max(SMALL_BYTES);
-        let is_large = to_copy > WAL_BYTES_AT_ONCE.min(share) || self.machine.is_cache_full();
+        let is_large = to_copy > due.min(share) || self.machine.is_cache_full();
         if (is_large && !is_blocked)
             || log_bytes > LOG_BYTES_AT_ONCE.min(share)
             || state.applying > APPLYING_AT_ONCE
@@ -384,7 +399,9 @@ impl Writer {
         stats::set_duration(Stat::SnapshotDuration, os::since(began));
         self.troubles = 0;
         let free_bytes = self.board.writer.room().free_bytes.max(2 * SMALL_BYTES);
-        if self.machine.wal_file_bytes() > WAL_FILE_BYTES_MAX.min(free_bytes) {
+        if self.machine.wal_file_bytes()
+            > (DUES_IN_WAL_FILE_MAX * self.wal_bytes_due()).min(free_bytes)
+        {
             self.machine.shrink_wal()?;
         }
         Ok(checkpoint.complete)
@@ -398,6 +415,8 @@ impl Writer {
     /// Records a checkpoint and compacts the log, keeping the last `trailing` applied entries.
     pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
         self.checkpoints.last = checkpoint;
+        // The interval begins now, or long checkpoints would follow each other without a break.
+        self.checkpoints.policy_checked_at = os::now();
         self.checkpoints.applying = Duration::ZERO;
         self.checkpoints.uncovered_at = None;
         let last = self.machine.applied().index.saturating_sub(trailing);

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
-use super::Writer;
-use crate::node::loads::{HAND_OVER_STILL_MAX, Staged};
+use super::saving::Saver;
+use crate::node::loads::{HAND_OVER_STILL_MAX, Staged, stalled};
 use crate::node::messages::Event;
 use crate::node::proposals::Made;
 use crate::node::requests::ProposeError;
@@ -23,8 +23,8 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// An entry whose changes are being sent to the peers.
 pub(super) struct Detaching {
-    made: Made,
-    staged: Arc<Staged>,
+    pub(super) made: Made,
+    pub(super) staged: Arc<Staged>,
     held: Receiver<()>,
     /// Body bytes sent to the peers, as of `moved_at`.
     taken: u64,
@@ -33,66 +33,47 @@ pub(super) struct Detaching {
     peers: Option<Receiver<Vec<PeerStatus>>>,
 }
 
-impl Writer {
+impl Detaching {
     /// Starts sending an entry's changes. The entry is proposed once a majority holds them.
-    pub(super) fn detach(&mut self, made: Made, staged: Staged) {
+    pub(super) fn start(made: Made, staged: Staged, saver: &Saver) -> Self {
         let (reply, held) = bounded(1);
-        let sha256 = staged.sha256().to_owned();
-        self.saver().tell(Event::HandBody { sha256, reply });
+        saver.tell(Event::HandBody { sha256: staged.sha256().to_owned(), reply });
         let (staged, now) = (Arc::new(staged), os::now());
-        let (taken, peers) = (0, None);
-        let detaching =
-            Detaching { made, staged, held, taken, moved_at: now, asked_at: now, peers };
-        self.detaching = Some(detaching);
+        Self { made, staged, held, taken: 0, moved_at: now, asked_at: now, peers: None }
     }
 
-    /// Proposes or fails the entry if its transfer has ended. Returns true while it still runs.
-    pub(super) fn is_detaching(&mut self) -> bool {
-        let Some(mut detaching) = self.detaching.take() else { return false };
-        let error = match detaching.held.try_recv() {
-            Ok(()) => {
-                self.place(detaching.made, Some(detaching.staged));
-                return false;
-            }
-            Err(TryRecvError::Disconnected) => ProposeError::NotLeader,
-            Err(TryRecvError::Empty) if !self.is_still(&mut detaching) => {
-                self.detaching = Some(detaching);
-                return true;
-            }
+    /// Returns whether a majority holds the changes. An error ends the transfer.
+    pub(super) fn is_held(&mut self, saver: &Saver) -> Result<bool, ProposeError> {
+        match self.held.try_recv() {
+            Ok(()) => Ok(true),
+            Err(TryRecvError::Disconnected) => Err(ProposeError::NotLeader),
+            Err(TryRecvError::Empty) if !self.is_still(saver) => Ok(false),
             Err(TryRecvError::Empty) => {
-                let sha256 = detaching.staged.sha256().to_owned();
-                self.saver().tell(Event::KeepBody { sha256 });
-                ProposeError::Refused(format!(
-                    "no majority of the nodes has received the changes, and the transfer has \
-                     stalled for {} s (is a disk full?); nothing was changed",
-                    HAND_OVER_STILL_MAX.as_secs()
-                ))
+                saver.tell(Event::KeepBody { sha256: self.staged.sha256().to_owned() });
+                Err(stalled("received the changes"))
             }
-        };
-        self.machine.drop_draft();
-        self.refuse(detaching.made, &error);
-        false
+        }
     }
 
     /// Whether the transfer has made no progress for too long.
-    fn is_still(&self, detaching: &mut Detaching) -> bool {
-        if let Some(peers) = detaching.peers.take() {
+    fn is_still(&mut self, saver: &Saver) -> bool {
+        if let Some(peers) = self.peers.take() {
             match peers.try_recv() {
                 Ok(peers) => {
                     let taken = peers.iter().map(|peer| peer.link.body_bytes).sum();
-                    if taken > detaching.taken {
-                        (detaching.taken, detaching.moved_at) = (taken, os::now());
+                    if taken > self.taken {
+                        (self.taken, self.moved_at) = (taken, os::now());
                     }
                 }
-                Err(TryRecvError::Empty) => detaching.peers = Some(peers),
+                Err(TryRecvError::Empty) => self.peers = Some(peers),
                 Err(TryRecvError::Disconnected) => {}
             }
-        } else if os::since(detaching.asked_at) >= ASK_EVERY {
-            detaching.asked_at = os::now();
+        } else if os::since(self.asked_at) >= ASK_EVERY {
+            self.asked_at = os::now();
             let (reply, peers) = bounded(1);
-            self.saver().tell(Event::Peers { reply });
-            detaching.peers = Some(peers);
+            saver.tell(Event::Peers { reply });
+            self.peers = Some(peers);
         }
-        os::since(detaching.moved_at) >= HAND_OVER_STILL_MAX
+        os::since(self.moved_at) >= HAND_OVER_STILL_MAX
     }
 }

@@ -13,24 +13,18 @@
 //!    `transactions`);
 //! 5. attend: carry out other orders (`upkeep`), and do a slice of a checkpoint (`checkpoints`).
 
-mod answers;
 mod applying;
 mod checkpoints;
 mod detaching;
 mod disk_space;
-mod holder;
-mod holding;
-mod idle;
 mod named_bodies;
 mod overdue;
 mod pace;
 mod pending;
 mod pinning;
-mod publishing;
+mod replacing;
 mod running;
 mod saving;
-mod superseding;
-mod tail;
 mod transactions;
 mod upkeep;
 
@@ -38,30 +32,27 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use self::named_bodies::NamedBodies;
-use super::directory::Directory;
-use super::settings::Settings;
-use crate::stats::{self, Stat};
-use crate::storage::lock::DirectoryLock;
 use crossbeam_channel::Receiver;
 
-use self::answers::Answers;
 use self::checkpoints::{Checkpoints, Policy};
 use self::detaching::Detaching;
-use self::disk_space::DiskSpace;
-use self::holder::Holder;
-use self::idle::Idle;
+use self::disk_space::{DiskSpace, Idle};
+use self::named_bodies::NamedBodies;
 use self::saving::Saver;
+use self::transactions::OpenTransaction;
 use self::upkeep::Upkeep;
 use super::board::Board;
-use super::bodies::discard;
 use super::consensus::Turns;
-use super::messages::{Hold, Install, Order, PinAt, Wires};
+use super::directory::Directory;
+use super::messages::{Hold, Order, PinAt, Wires};
+use super::proposals::Answers;
 use super::sessions::table::Sessions;
+use super::settings::Settings;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
 use crate::os;
 use crate::raft::Index;
+use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::Outbox;
 
 pub(super) struct Writer {
@@ -97,7 +88,7 @@ pub(super) struct Writer {
     /// An entry whose changes are being sent to the peers ahead of it.
     detaching: Option<Detaching>,
     /// Set while a transaction is open in the draft.
-    holder: Option<Holder>,
+    transaction: Option<OpenTransaction>,
     sessions: Arc<Sessions>,
     /// Set with change data capture.
     outbox: Option<Arc<Outbox>>,
@@ -122,12 +113,17 @@ impl Writer {
         let bodies = NamedBodies::new(claims, named_bodies, wires.tasks.clone());
         let outputs = (consensus.sender(&wires.events), Arc::clone(&wires.board));
         let saver = Saver::new(log, applied.index, bodies, orders, outputs);
+        let policy = Policy {
+            entries_max: settings.checkpoint_entries,
+            wal_bytes_max: settings.checkpoint_wal_bytes,
+            interval: settings.checkpoint_interval,
+        };
         let writer = Self {
             saver: Arc::new(Mutex::new(saver)),
             board: Arc::clone(&wires.board),
             answers: Answers::start(),
             upkeep: Upkeep::new(settings.checkpoint_interval, applied, wires.tasks.clone()),
-            checkpoints: Checkpoints::new(policy(settings), applied),
+            checkpoints: Checkpoints::new(policy, applied),
             room: DiskSpace::new(&settings.directory, reserve, settings.disk),
             idle: Idle::new(settings.checkpoint_interval),
             troubles: 0,
@@ -142,7 +138,7 @@ impl Writer {
             seed: os::random_u64(),
             consensus,
             detaching: None,
-            holder: None,
+            transaction: None,
             sessions: Arc::clone(&wires.sessions),
             one_by_one: 0,
             outbox,
@@ -154,7 +150,7 @@ impl Writer {
 
     /// Runs until told to stop.
     pub(super) fn run(mut self) {
-        self.board.writer.set_writer_thread(os::thread_id());
+        self.board.writer.thread.set(os::thread_id());
         let saver = Arc::clone(&self.saver);
         do_meanwhile(move || {
             if let Ok(mut saver) = saver.try_lock() {
@@ -163,20 +159,15 @@ impl Writer {
         });
         self.begin();
         while !self.turn(self.idle_max()) {}
-        self.end();
+        self.apply_committed();
+        self.last_checkpoint();
+        self.machine.save_sums();
     }
 
     /// Publishes the initial state before the first turn.
     pub(super) fn begin(&mut self) {
         self.publish_state();
         self.check_room();
-    }
-
-    /// Makes a checkpoint and saves the page checksums after the last turn.
-    fn end(&mut self) {
-        self.apply_committed();
-        self.last_checkpoint();
-        self.machine.save_sums();
     }
 
     fn saver(&self) -> MutexGuard<'_, Saver> {
@@ -195,7 +186,7 @@ impl Writer {
         self.saver().take_orders();
         self.run_requests();
         loop {
-            let visit = self.saver().next_visit();
+            let visit = self.saver().visits.pop_front();
             let Some(visit) = visit else { break };
             self.attend(visit);
         }
@@ -210,8 +201,8 @@ impl Writer {
         if self.detaching.is_some() {
             return detaching::POLL_EVERY;
         }
-        if self.is_holder_awaited() {
-            return holder::POLL_EVERY;
+        if self.is_transaction_awaited() {
+            return transactions::POLL_EVERY;
         }
         let upkeep = self.upkeep.idle_max();
         let until = |at: Instant| at.saturating_duration_since(os::now());
@@ -225,55 +216,27 @@ impl Writer {
             let Some(install) = install else { break };
             self.install(install);
         }
-        let shortage = self.saver().take_shortage();
+        let shortage = std::mem::take(&mut self.saver().shortage);
         self.note_shortage(shortage);
-    }
-
-    /// Installs the leader's database and restarts the log after it. The mark is written first and
-    /// records the log's new start, in case of a crash between the two steps.
-    fn install(&mut self, install: Install) {
-        let last = install.standing.applied;
-        let Install { file, standing } = install;
-        // Hold the lock, because later appends must not reach the log before it is reset.
-        let mut saver = os::lock(&self.saver);
-        if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
-        {
-            os::die_of_disk(&format!(
-                "the leader's copy of the database cannot take the place of this one: {fault}; \
-                 the next start asks for it again"
-            ));
-        }
-        saver.begin_behind(last);
-        drop(saver);
-        self.machine.note_log_begun();
-        discard(&file);
-        stats::add(Stat::NumRestores, 1);
-        log::info!("took over the leader's database as of entry {}", last.index);
-        self.after_install(last);
-        self.end_hold(Ok(last));
-    }
-}
-
-fn policy(settings: &Settings) -> Policy {
-    Policy {
-        entries_max: settings.checkpoint_entries,
-        wal_bytes_max: settings.checkpoint_wal_bytes,
-        interval: settings.checkpoint_interval,
     }
 }
 
 /// The simulation's view of the writer.
 #[cfg(test)]
-impl Writer {
-    pub(super) fn applied(&self) -> Index {
-        self.machine.applied().index
-    }
+mod simulated {
+    use super::{Index, Writer};
 
-    pub(super) fn save_meanwhile(&self) {
-        self.saver().save_meanwhile();
-    }
+    impl Writer {
+        pub(in crate::node) fn applied(&self) -> Index {
+            self.machine.applied().index
+        }
 
-    pub(super) fn has_orders(&self) -> bool {
-        self.saver().has_orders()
+        pub(in crate::node) fn save_meanwhile(&self) {
+            self.saver().save_meanwhile();
+        }
+
+        pub(in crate::node) fn has_orders(&self) -> bool {
+            !self.saver().orders.is_empty()
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps the detached bodies that log entries refer to, because a restart may need them again.
 
 use std::collections::VecDeque;
+use std::fs;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use crossbeam_channel::Sender;
 use crate::db::fault::Fault;
 use crate::flaw::{Flaw, planted};
 use crate::node::bodies::Claims;
+use crate::node::clocks::is_due;
 use crate::node::messages::Task;
 use crate::os;
 use crate::raft::Index;
@@ -21,7 +23,7 @@ const WANT_EVERY: Duration = Duration::from_secs(5);
 
 /// The writer's view of the bodies.
 pub(super) struct NamedBodies {
-    claims: Arc<Claims>,
+    pub(super) claims: Arc<Claims>,
     /// Entry indexes, their bodies and the bodies' sizes. Each holds a claim.
     named: VecDeque<(Index, String, u64)>,
     /// Asks the scrub thread to fetch missing bodies.
@@ -60,18 +62,9 @@ impl NamedBodies {
         bodies
     }
 
-    pub(super) fn claims(&self) -> &Arc<Claims> {
-        &self.claims
-    }
-
     /// Claims a body for an entry about to be appended. Returns false if the body is missing.
     pub(super) fn claim(&self, sha256: &str) -> bool {
         self.consumed.as_deref() != Some(sha256) && self.claims.claim(sha256)
-    }
-
-    /// Releases the claim of an entry that was not appended.
-    pub(super) fn release(&self, sha256: &str) {
-        self.claims.release(sha256);
     }
 
     /// Records the already claimed bodies of newly appended entries.
@@ -106,11 +99,6 @@ impl NamedBodies {
         }
     }
 
-    /// Releases received bodies whose entry did not arrive in time.
-    pub(super) fn end_visits(&self) {
-        self.claims.end_visits();
-    }
-
     /// Returns a body's path. A node that holds an entry must hold its body, so a missing or
     /// corrupt one is requested from the peers.
     pub(super) fn path(&mut self, sha256: &str) -> Result<PathBuf, Fault> {
@@ -118,8 +106,7 @@ impl NamedBodies {
         if let Some(path) = path.map_err(|error| Fault::unreadable(&error))? {
             return Ok(path);
         }
-        if self.wanted_at.is_none_or(|at| os::since(at) >= WANT_EVERY) {
-            self.wanted_at = Some(os::now());
+        if is_due(&mut self.wanted_at, WANT_EVERY) {
             // If the queue is full, a later attempt asks again.
             self.tasks.try_send(Task::FetchBody(sha256.to_owned())).ok();
         }
@@ -133,7 +120,10 @@ impl NamedBodies {
             self.consumed = Some(sha256.to_owned());
             return Ok(UsedUp::Body(path));
         }
-        Claims::copy(&path).map(UsedUp::Copy).map_err(|error| Fault::unwritable(&error))
+        // The next start removes a copy that is left over.
+        let copy = durable::temporary_path(&path);
+        fs::copy(path, &copy).map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
+        Ok(UsedUp::Copy(copy))
     }
 
     /// Cleans up after `use_up`. `has_become` says whether the file is now the database.

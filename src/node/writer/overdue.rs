@@ -32,10 +32,9 @@ impl Saver {
         }
         let Some(first) = self.overdue_at() else { return };
         let now = os::now();
-        if first > now {
-            return;
+        if first <= now {
+            self.drop_all(|terms| terms.begin_by.is_some_and(|by| by <= now));
         }
-        self.drop_all(|terms| terms.begin_by.is_some_and(|by| by <= now));
     }
 
     pub(super) fn drop_old_looks(&mut self) {

@@ -11,7 +11,7 @@ const HALF_LIFE: Duration = Duration::from_mins(1);
 /// A decaying maximum of sync durations.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    longest: Duration,
+    pub(super) longest: Duration,
     /// When `longest` was last set or halved.
     since: Option<Instant>,
 }
@@ -28,10 +28,6 @@ impl Pace {
             self.since = Some(now);
         }
     }
-
-    pub(super) fn longest(&self) -> Duration {
-        self.longest
-    }
 }
 
 #[cfg(test)]
@@ -45,10 +41,10 @@ mod tests {
         pace.note(second / 100, begin);
         pace.note(8 * second, begin + second);
         pace.note(second / 100, begin + 30 * second);
-        assert_eq!(pace.longest(), 8 * second);
+        assert_eq!(pace.longest, 8 * second);
         pace.note(second / 100, begin + 121 * second);
-        assert_eq!(pace.longest(), 2 * second);
+        assert_eq!(pace.longest, 2 * second);
         pace.note(second / 100, begin + 100_000 * second);
-        assert_eq!(pace.longest(), second / 100);
+        assert_eq!(pace.longest, second / 100);
     }
 }

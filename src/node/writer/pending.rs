@@ -70,10 +70,6 @@ impl Pending {
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<NewEntry> {
-        self.pop_up_to(Index::MAX)
-    }
-
     /// Takes the first entry if its index is at most `last`.
     pub(super) fn pop_up_to(&mut self, last: Index) -> Option<NewEntry> {
         let new = self.entries.pop_front_if(|new| new.entry.id.index <= last)?;
@@ -132,7 +128,11 @@ mod tests {
         pending.put_back(vec![entry(1, 1), entry(2, 1)]);
         assert!(!pending.lacks(1));
         assert_eq!(run(&mut pending, 1), [1, 2], "not 8, which does not follow");
-        assert!(pending.pop().is_some() && pending.pop().is_some() && pending.lacks(3));
+        assert!(
+            pending.pop_up_to(Index::MAX).is_some()
+                && pending.pop_up_to(Index::MAX).is_some()
+                && pending.lacks(3)
+        );
         pending.put_back((3..=9).map(|index| entry(index, 1)).collect());
         assert_eq!(run(&mut pending, 3), [3, 4, 5, 6, 7, 8, 9], "each once");
         let limited = pending.take_run(3, 5, 2);

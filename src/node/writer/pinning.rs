@@ -6,15 +6,12 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Sender;
-
 use super::Writer;
 use super::saving::Saver;
-use crate::db::fault::Fault;
-use crate::db::snapshot::Unpinned;
 use crate::db::state_machine::StateMachine;
-use crate::node::messages::{Order, Pinned};
+use crate::node::messages::{Order, PinAt};
 use crate::os;
+use crate::raft::Index;
 
 /// A cache up to this size is flushed at once. That takes about two milliseconds.
 const FLUSHED_AT_ONCE_BYTES: u64 = 1 << 20;
@@ -45,8 +42,23 @@ impl Writer {
         }
     }
 
-    pub(super) fn pin(&mut self, connection: Unpinned, reply: &Sender<Result<Pinned, Fault>>) {
-        pin(&mut self.machine, connection, reply);
+    /// Serves the pin requests whose index or deadline has been reached.
+    pub(super) fn pin_due(&mut self) {
+        if self.pins_at.is_empty() {
+            return;
+        }
+        let (applied, now) = (self.machine.applied().index, os::now());
+        let is_due = |pin: &mut PinAt| pin.index <= applied || pin.until <= now;
+        for PinAt { connection, reply, .. } in self.pins_at.extract_if(.., is_due) {
+            carry_out(&mut self.machine, Order::Pin { connection, reply });
+        }
+    }
+
+    /// Returns how many entries may be applied before the next requested pin.
+    pub(super) fn entries_before_pin(&self) -> usize {
+        let applied = self.machine.applied().index;
+        let left = |index: Index| usize::try_from(index.saturating_sub(applied)).unwrap_or(1);
+        self.pins_at.iter().map(|pin| left(pin.index).max(1)).min().unwrap_or(usize::MAX)
     }
 }
 
@@ -77,16 +89,10 @@ pub(super) fn meanwhile(
 
 fn carry_out(machine: &mut StateMachine, order: Order) {
     match order {
-        Order::Pin { connection, reply } => pin(machine, connection, &reply),
+        Order::Pin { connection, reply } => drop(reply.try_send(machine.pin(connection))),
         Order::PinSlice { connection, reply } => {
             drop(reply.try_send(machine.pin_slice(connection)));
         }
         _ => unreachable!("only pins wait here"),
     }
-}
-
-fn pin(machine: &mut StateMachine, connection: Unpinned, reply: &Sender<Result<Pinned, Fault>>) {
-    let standing = machine.standing().clone();
-    let pinned = machine.pin(connection);
-    drop(reply.try_send(pinned.map(|snapshot| Pinned { snapshot, standing })));
 }

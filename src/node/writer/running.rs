@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use super::detaching::Detaching;
 use super::{Writer, pinning};
 use crate::command::history::CUT;
-use crate::command::{Asked, Command, PagesEntry, Stamp};
+use crate::command::{Asked, Command, PagesEntry};
 use crate::db::apply::{self, Applied, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
@@ -23,15 +24,14 @@ use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::redact;
 use crate::db::trail::Trail;
 use crate::flaw::{Flaw, planted};
-use crate::memory;
 use crate::node::legacy::{self, Route};
 use crate::node::loads::Staged;
 use crate::node::messages::Event;
 use crate::node::proposals::{Job, Made, Proposal, Ran, Reply, Request, Runs};
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::errand::Errand;
-use crate::os;
 use crate::raft::EntryId;
+use crate::{memory, os};
 
 /// Requests per entry. Trades the cost of an entry against the first request's latency.
 const REQUESTS_PER_ENTRY: usize = 512;
@@ -82,7 +82,7 @@ impl Writer {
         if !self.board.consensus.is_leading() {
             self.machine.drop_draft();
             self.board.set_like_majority(false);
-            self.watch_holder();
+            self.watch_transaction();
             let mut requests = std::mem::take(&mut self.saver().requests);
             requests.append(&mut self.saver().continuing);
             for request in requests {
@@ -90,7 +90,7 @@ impl Writer {
             }
             return;
         }
-        if self.serve_holder() || self.detaching.is_some() {
+        if self.serve_transaction() || self.detaching.is_some() {
             return;
         }
         let has_requests = !self.saver().requests.is_empty();
@@ -123,7 +123,7 @@ impl Writer {
             };
             requests.insert(0, first);
             is_cut_short = self.run_together(requests);
-            if self.detaching.is_some() || self.serve_holder() {
+            if self.detaching.is_some() || self.serve_transaction() {
                 return;
             }
         }
@@ -191,17 +191,10 @@ impl Writer {
         }
     }
 
-    /// The time and the seed for the next request.
-    fn stamp(&mut self) -> Stamp {
-        let stamp = self.board.next_stamp(self.seed);
-        self.seed = stamp.seed;
-        stamp
-    }
-
     /// Runs requests and proposes their entry. Returns whether it had no place for some of them.
     pub(super) fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
         for request in &mut requests {
-            request.stamp = self.stamp();
+            request.stamp = self.board.next_stamp(&mut self.seed);
         }
         let began = os::now();
         let drafted = self.draft(&requests).and_then(|(parts, count)| {
@@ -258,7 +251,9 @@ impl Writer {
         }
         match kept {
             Kept::Here(_) => self.place(made, None),
-            Kept::InBody(staged) => self.detach(made, staged),
+            Kept::InBody(staged) => {
+                self.detaching = Some(Detaching::start(made, staged, &os::lock(&self.saver)));
+            }
         }
     }
 
@@ -278,7 +273,7 @@ impl Writer {
 
     fn keep(&self, drafted: &Drafted) -> io::Result<Kept> {
         if drafted.bytes()? > changes_in_entry_max() {
-            let claims = Arc::clone(self.saver().bodies.claims());
+            let claims = Arc::clone(&self.saver().bodies.claims);
             return Staged::of_changes(&claims, &mut drafted.changes()).map(Kept::InBody);
         }
         drafted.all_changes().map(Kept::Here)
@@ -313,10 +308,10 @@ impl Writer {
     }
 
     /// Proposes an entry.
-    pub(super) fn place(&mut self, made: Made, staged: Option<Arc<Staged>>) {
+    fn place(&mut self, made: Made, staged: Option<Arc<Staged>>) {
         let Made { mut command, body, ran } = made;
         // Nobody has seen these changes yet, so the state of an earlier time must not have them.
-        command.stamp.unix_milliseconds = self.stamp().unix_milliseconds;
+        command.stamp.unix_milliseconds = self.board.next_stamp(&mut self.seed).unix_milliseconds;
         for Ran { request, .. } in &ran {
             self.board.remove_in_flight(request.bytes);
         }
@@ -330,11 +325,21 @@ impl Writer {
         self.consensus.place(proposal);
     }
 
-    /// Fails all requests of an entry that was never proposed.
-    pub(super) fn refuse(&self, made: Made, error: &ProposeError) {
-        for Ran { request, .. } in made.ran {
-            request.refuse(&self.board, error.clone());
+    /// Proposes or fails an entry whose transfer has ended. Returns true while one still runs.
+    fn is_detaching(&mut self) -> bool {
+        let Some(mut detaching) = self.detaching.take() else { return false };
+        let is_held = detaching.is_held(&self.saver());
+        match is_held {
+            Ok(false) => self.detaching = Some(detaching),
+            Ok(true) => self.place(detaching.made, Some(detaching.staged)),
+            Err(error) => {
+                self.machine.drop_draft();
+                for Ran { request, .. } in detaching.made.ran {
+                    request.refuse(&self.board, error.clone());
+                }
+            }
         }
+        self.detaching.is_some()
     }
 
     /// Requeues requests whose entry had no effect.

@@ -14,16 +14,15 @@ use super::named_bodies::NamedBodies;
 use super::pace::Pace;
 use super::pending::Pending;
 use crate::command::Command;
-use crate::memory;
 use crate::node::board::Board;
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
-use crate::node::messages::{Append, Event, Install, Order};
+use crate::node::messages::{Append, Copy, Event, Order};
 use crate::node::proposals::{NewEntry, Request};
-use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Log, LogError};
+use crate::{memory, os};
 
 /// Orders taken at one go; the consensus thread already gathers proposals into few of them.
 const ORDERS_PER_TURN: usize = 64;
@@ -45,7 +44,7 @@ pub(super) struct Saver {
     pub(super) bodies: NamedBodies,
     /// Bytes appended since free space was last measured.
     pub(super) unseen_bytes: u64,
-    orders: Receiver<Order>,
+    pub(super) orders: Receiver<Order>,
     eager: os::Eager,
     unsaved: VecDeque<Append>,
     /// Orders that need the database.
@@ -65,13 +64,13 @@ pub(super) struct Saver {
     saved_at: Instant,
     /// No more orders will arrive.
     is_over: bool,
-    shortage: Shortage,
+    pub(super) shortage: Shortage,
     pace: Pace,
     events: EventSender,
     pub(super) board: Arc<Board>,
 }
 
-/// Disk space failures since the last `take_shortage`.
+/// Disk space failures that the writer has not dealt with.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
     /// The error from a log write that hit a full disk.
@@ -81,6 +80,7 @@ pub(super) struct Shortage {
 }
 
 /// The content of one log write.
+#[derive(Default)]
 struct Batch {
     number: u64,
     /// The commit index once the batch is durable.
@@ -176,20 +176,6 @@ impl Saver {
         if request.continues() { &mut self.continuing } else { &mut self.requests }
     }
 
-    #[cfg(test)]
-    pub(super) fn has_orders(&self) -> bool {
-        !self.orders.is_empty()
-    }
-
-    /// The next order that needs the database.
-    pub(super) fn next_visit(&mut self) -> Option<Order> {
-        self.visits.pop_front()
-    }
-
-    pub(super) fn has_visits(&self) -> bool {
-        !self.visits.is_empty()
-    }
-
     /// Whether all orders are done and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
         self.is_over && self.unsaved.is_empty() && self.visits.is_empty()
@@ -206,7 +192,7 @@ impl Saver {
 
     /// Saves the queued appends with one write and one sync. Stops at an append that installs a
     /// database, and returns that database if `can_install`.
-    pub(super) fn save(&mut self, can_install: bool) -> Option<Install> {
+    pub(super) fn save(&mut self, can_install: bool) -> Option<Copy> {
         let mut batch = self.begin();
         if let Some((append, bodies)) = self.installed.take() {
             batch.follows_install = true;
@@ -259,10 +245,8 @@ impl Saver {
 
     /// Restarts the log after `last`, once the leader's database is installed.
     pub(super) fn begin_behind(&mut self, last: EntryId) {
-        if let Err(error) = self.log.reset(last) {
-            os::die_of_disk(&error.to_string());
-        }
-        while let Some(new) = self.pending.pop() {
+        or_die(self.log.reset(last));
+        while let Some(new) = self.pending.pop_up_to(Index::MAX) {
             let why = "this node fell too far behind the leader to see what became of it";
             new.give_up(&self.board, why);
         }
@@ -277,7 +261,7 @@ impl Saver {
     }
 
     pub(super) fn finish_removing(&mut self) {
-        self.log.finish_removing().unwrap_or_else(|error| os::die_of_disk(&error.to_string()));
+        or_die(self.log.finish_removing());
     }
 
     /// Like `compact`, but does not wait until the segments are removed.
@@ -285,9 +269,7 @@ impl Saver {
         let start = self.log.start();
         let index = last.max(start.index);
         let term = self.log.term_at(index).unwrap_or(start.term);
-        if let Err(error) = self.log.compact_aside(EntryId { term, index }) {
-            os::die_of_disk(&error.to_string());
-        }
+        or_die(self.log.compact_aside(EntryId { term, index }));
         let start = self.log.start();
         self.tell(Event::Compacted { start });
         self.bodies.forget_up_to(start.index);
@@ -298,20 +280,8 @@ impl Saver {
         self.log.bytes_on_disk() + self.bodies.bytes_in(..)
     }
 
-    pub(super) fn take_shortage(&mut self) -> Shortage {
-        std::mem::take(&mut self.shortage)
-    }
-
     fn begin(&mut self) -> Batch {
-        Batch {
-            number: 0,
-            commit: self.commit,
-            common: self.log.last().index,
-            entries: Vec::new(),
-            bodies: Vec::new(),
-            follows_install: false,
-            matters: false,
-        }
+        Batch { commit: self.commit, common: self.log.last().index, ..Batch::default() }
     }
 
     fn finish(&mut self, batch: Batch) {
@@ -358,7 +328,7 @@ impl Saver {
         }
         self.bodies.forget_from(index);
         for (_, sha256) in batch.bodies.extract_if(.., |(named_by, _)| *named_by >= index) {
-            self.bodies.release(&sha256);
+            self.bodies.claims.release(&sha256);
         }
     }
 
@@ -376,13 +346,12 @@ impl Saver {
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
         board.writer.set_syncing(false);
-        board.writer.set_sync_time(pace.longest());
+        board.writer.set_sync_time(pace.longest);
         synced
     }
 
     fn sync(&mut self, batch: Batch) {
-        let synced = self.timed_sync();
-        match synced {
+        match self.timed_sync() {
             Ok(()) => {
                 stats::add(Stat::LogSyncs, 1);
                 stats::add(Stat::LogEntries, batch.entries.len() as u64);
@@ -410,7 +379,7 @@ impl Saver {
                     new.refuse(&self.board, &text);
                 }
                 for (_, sha256) in batch.bodies {
-                    self.bodies.release(&sha256);
+                    self.bodies.claims.release(&sha256);
                 }
                 let index = batch.common;
                 let term = self.log.term_at(index).unwrap_or_default();
@@ -424,9 +393,7 @@ impl Saver {
     /// Takes at least one committed entry from `next` on, reading the log if it is not cached.
     pub(super) fn take_run(&mut self, next: Index, entries_max: usize) -> VecDeque<NewEntry> {
         if self.pending.lacks(next) {
-            let found = self.log.entries(next, memory::scaled(REPLAY_BYTES));
-            let found = found.unwrap_or_else(|error| os::die_of_disk(&error.to_string()));
-            self.pending.put_back(found);
+            self.pending.put_back(or_die(self.log.entries(next, memory::scaled(REPLAY_BYTES))));
         }
         let run = self.pending.take_run(next, self.commit, entries_max);
         if run.is_empty() {
@@ -468,7 +435,7 @@ impl Saver {
             });
             let Some(sha256) = named else { continue };
             if !self.bodies.claim(&sha256) {
-                claimed.iter().for_each(|(_, sha256)| self.bodies.release(sha256));
+                claimed.iter().for_each(|(_, sha256)| self.bodies.claims.release(sha256));
                 return None;
             }
             claimed.push((id.index, sha256));
@@ -497,4 +464,9 @@ impl Saver {
     pub(super) fn tell(&self, event: Event) {
         self.events.send(event);
     }
+}
+
+/// After a failure of the log, only a restart can tell what the disk holds.
+pub(super) fn or_die<T>(result: Result<T, impl ToString>) -> T {
+    result.unwrap_or_else(|error| os::die_of_disk(&error.to_string()))
 }

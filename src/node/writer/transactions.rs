@@ -3,10 +3,10 @@
 //! The draft alone knows whether a transaction is open. Whatever drops the draft, such as a restore
 //! or another leader's entry, so rolls the transaction back.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::Writer;
-use super::holder::Holder;
 use crate::command::Asked;
 use crate::db::calls::{Called, End};
 use crate::db::session::{Done, Failure};
@@ -14,9 +14,10 @@ use crate::flaw::{Flaw, planted};
 use crate::node::board::Holding;
 use crate::node::proposals::Request;
 use crate::node::requests::ProposeError;
-use crate::node::sessions::errand::{Errand, LOST, lost};
+use crate::node::sessions::errand::{Errand, LOST, Ticket, lost};
 use crate::node::sessions::tenure::{Next, Tenure};
 use crate::os;
+use crate::raft::Term;
 
 /// The waiting writes that `/status` names.
 const WAITERS_SHOWN: usize = 16;
@@ -26,19 +27,39 @@ const DROPPED: &str = "the database was restored, the leader has changed, or the
 const STALE: &str = "database is locked: another write has committed since this transaction began \
                      to read; roll back and run it again, or use BEGIN IMMEDIATE";
 
+/// How often the writer looks at an open transaction while somebody waits.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// The transaction that has the right to write.
+pub(super) struct OpenTransaction {
+    ticket: Weak<Ticket>,
+    term: Term,
+    tenure: Tenure,
+    /// Its first call. That has read entries in flight, so its answer waits until they are applied.
+    unanswered: Option<Request>,
+    /// The number of waiting writes on the board.
+    shown: usize,
+}
+
+impl OpenTransaction {
+    fn is(&self, ticket: &Arc<Ticket>) -> bool {
+        self.ticket.as_ptr() == Arc::as_ptr(ticket)
+    }
+}
+
 impl Writer {
     /// Runs the calls of the open transaction. Returns whether one is still open.
-    pub(super) fn serve_holder(&mut self) -> bool {
+    pub(super) fn serve_transaction(&mut self) -> bool {
         loop {
-            self.watch_holder();
+            self.watch_transaction();
             let next = self.saver().continuing.pop_front();
             let Some(request) = next else {
                 // No write has begun behind an open transaction, so a read need not wait for it.
-                self.holder.as_ref().inspect(|_| self.saver().drop_old_looks());
+                self.transaction.as_ref().inspect(|_| self.saver().drop_old_looks());
                 break;
             };
             let ticket = &request.errand().expect("only sessions continue").ticket;
-            if !self.holder.as_ref().is_some_and(|holder| holder.is(ticket)) {
+            if !self.transaction.as_ref().is_some_and(|open| open.is(ticket)) {
                 request.refuse(&self.board, ProposeError::Refused(DROPPED.to_owned()));
             } else if self.shows_only_committed() {
                 self.run_together(vec![request]);
@@ -47,7 +68,7 @@ impl Writer {
                 break;
             }
         }
-        self.holder.is_some()
+        self.transaction.is_some()
     }
 
     fn shows_only_committed(&self) -> bool {
@@ -58,43 +79,44 @@ impl Writer {
     pub(super) fn note_unlogged(&mut self, request: Request) {
         let errand = request.errand().expect("only a session's call stays out of the entry");
         let now = os::now();
-        if let Some(holder) = self.holder.as_mut().filter(|_| errand.call.continues) {
-            holder.tenure.note_answer(now);
+        if let Some(open) = self.transaction.as_mut().filter(|_| errand.call.continues) {
+            open.tenure.note_answer(now);
             return request.answer_without_entry();
         }
         let ticket = Arc::downgrade(&errand.ticket);
         let (sender, since) = (errand.ticket.sender.clone(), os::wall_clock());
         let holding = Holding { sender, since, waiting: 0, waiters: Vec::new() };
-        self.board.writer.update_holding(|shown| *shown = Some(holding));
+        self.board.writer.holding.set(Some(holding));
         let shows_nothing = errand.call.rest().iter().all(|step| step.class().is_control());
         let (term, tenure) = (self.board.consensus.with_raft(|view| view.term), Tenure::new(now));
-        let mut holder = Holder { ticket, term, tenure, unanswered: Some(request), shown: 0 };
-        if let Some(request) = holder.unanswered.take_if(|_| shows_nothing) {
+        let mut open =
+            OpenTransaction { ticket, term, tenure, unanswered: Some(request), shown: 0 };
+        if let Some(request) = open.unanswered.take_if(|_| shows_nothing) {
             request.answer_without_entry();
         }
-        self.holder = Some(holder);
+        self.transaction = Some(open);
     }
 
-    /// Answers, ends or forgets the holder as its state asks.
-    pub(super) fn watch_holder(&mut self) {
-        let Some(mut holder) = self.holder.take() else { return };
+    /// Answers, ends or forgets the transaction as its state asks.
+    pub(super) fn watch_transaction(&mut self) {
+        let Some(mut open) = self.transaction.take() else { return };
         self.drop_draft_if_orphaned();
-        let is_own_term = self.board.consensus.with_raft(|view| view.term) == holder.term;
-        let ticket = holder.ticket.upgrade();
+        let is_own_term = self.board.consensus.with_raft(|view| view.term) == open.term;
+        let ticket = open.ticket.upgrade();
         let loss = if self.machine.is_in_transaction() && is_own_term && ticket.is_some() {
-            self.time(&mut holder)
+            self.time(&mut open)
         } else {
             Some(lost(LOST, DROPPED))
         };
         let Some(loss) = loss else {
-            self.holder = Some(holder);
+            self.transaction = Some(open);
             return;
         };
         if self.machine.is_in_transaction() {
             self.machine.drop_draft();
         }
-        self.board.writer.update_holding(|shown| *shown = None);
-        if let Some(request) = holder.unanswered {
+        self.board.writer.holding.set(None);
+        if let Some(request) = open.unanswered {
             // Its client has seen nothing, so it can simply run again.
             self.put_back(vec![request]);
         } else if let Some(ticket) = ticket.filter(|_| loss.code != LOST) {
@@ -103,32 +125,29 @@ impl Writer {
         }
     }
 
-    /// Returns the loss of a holder that has exceeded a limit.
-    fn time(&self, holder: &mut Holder) -> Option<Failure> {
+    /// Returns the loss of a transaction that has exceeded a limit.
+    fn time(&self, open: &mut OpenTransaction) -> Option<Failure> {
         let now = os::now();
-        if let Some(request) = holder.unanswered.take_if(|_| self.shows_only_committed()) {
-            holder.tenure.note_answer(now);
+        if let Some(request) = open.unanswered.take_if(|_| self.shows_only_committed()) {
+            open.tenure.note_answer(now);
             request.answer_without_entry();
         }
         let saver = self.saver();
-        holder.tenure.note_waiters(!saver.requests.is_empty(), now);
-        if std::mem::replace(&mut holder.shown, saver.requests.len()) != holder.shown {
+        open.tenure.note_waiters(!saver.requests.is_empty(), now);
+        if std::mem::replace(&mut open.shown, saver.requests.len()) != open.shown {
             let waiters = saver.requests.iter().take(WAITERS_SHOWN).map(Request::user).collect();
-            self.board.writer.update_holding(|shown| {
-                if let Some(shown) = shown {
-                    (shown.waiting, shown.waiters) = (holder.shown, waiters);
-                }
-            });
+            if let Some(shown) = &mut *self.board.writer.holding.edit() {
+                (shown.waiting, shown.waiters) = (open.shown, waiters);
+            }
         }
         let mut calls = saver.continuing.iter().filter_map(Request::errand);
-        let next = match calls.find(|errand| holder.is(&errand.ticket)).map(|it| &it.call.rest()[0])
-        {
-            _ if holder.unanswered.is_some() => return None,
+        let next = match calls.find(|errand| open.is(&errand.ticket)).map(|it| &it.call.rest()[0]) {
+            _ if open.unanswered.is_some() => return None,
             None => Next::Nothing,
             Some(step) if step.class().is_end() => Next::End,
             Some(_) => Next::Statement,
         };
-        let overrun = holder.tenure.overrun(&self.sessions.limits(), next, now)?;
+        let overrun = open.tenure.overrun(&self.sessions.limits.get(), next, now)?;
         Some(lost("TRANSACTION_TIMEOUT", &overrun.to_string()))
     }
 
@@ -140,9 +159,9 @@ impl Writer {
     }
 
     /// Whether somebody waits for what becomes of the open transaction.
-    pub(super) fn is_holder_awaited(&self) -> bool {
-        self.holder.as_ref().is_some_and(|holder| {
-            holder.shown > 0 || holder.unanswered.is_some() || !self.saver().continuing.is_empty()
+    pub(super) fn is_transaction_awaited(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|open| {
+            open.shown > 0 || open.unanswered.is_some() || !self.saver().continuing.is_empty()
         })
     }
 

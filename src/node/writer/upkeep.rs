@@ -11,6 +11,7 @@ use super::Writer;
 use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::db::snapshot;
 use crate::node::bodies::discard;
+use crate::node::clocks::is_due;
 use crate::node::messages::{Order, Task};
 use crate::os;
 use crate::raft::{EntryId, Index};
@@ -21,8 +22,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Longest sleep of an idle writer.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// WAL size at which reads that block a checkpoint are cancelled.
-const WAL_BYTES_BEFORE_READS_END: u64 = 512 << 20;
+/// Reads that block a checkpoint are cancelled once the WAL has this many times its due size.
+const DUES_BEFORE_READS_END: u64 = 8;
 
 /// Free memory goes back to the OS this often during writes. That takes a few milliseconds.
 const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(2);
@@ -69,8 +70,7 @@ impl Upkeep {
     }
 
     pub(super) fn ask_for_comparison(&mut self) {
-        if self.compared_at.is_none_or(|at| os::since(at) >= COMPARE_EVERY) {
-            self.compared_at = Some(os::now());
+        if is_due(&mut self.compared_at, COMPARE_EVERY) {
             self.tasks.try_send(Task::Compare).ok();
         }
     }
@@ -84,8 +84,7 @@ impl Upkeep {
 
     /// Asks for `task`, which may replace the database.
     pub(super) fn ask_for_repair(&mut self, task: Task) {
-        if self.repaired_at.is_none_or(|at| os::since(at) >= REPAIR_EVERY) {
-            self.repaired_at = Some(os::now());
+        if is_due(&mut self.repaired_at, REPAIR_EVERY) {
             // If the queue is full, a later call asks again.
             self.tasks.try_send(task).ok();
         }
@@ -105,7 +104,11 @@ impl Writer {
                 self.pins_at.push(pin);
                 self.pin_due();
             }
-            Order::Hold(hold) => self.hold = Some(hold.begun(self.machine.applied())),
+            Order::Hold(hold) => {
+                // If the caller is gone, the hold ends soon.
+                hold.begun.try_send(self.machine.applied()).ok();
+                self.hold = Some(hold);
+            }
             Order::Repair(copy) => {
                 self.take_copy(copy);
                 self.apply_committed();
@@ -125,7 +128,7 @@ impl Writer {
             }
             Order::GiveUp => self.saver().give_up_waiting(),
             Order::Discard(file) => {
-                self.board.copying().end_incoming();
+                self.board.copying.end_incoming();
                 discard(&file);
             }
             Order::Pulse { reply } => drop(reply.try_send(())),
@@ -143,8 +146,8 @@ impl Writer {
         self.upkeep.checked_at = os::now();
         self.pin_due();
         self.return_memory();
-        self.board.unarchived().expire(self.board.consensus.is_leading());
-        self.saver().bodies.end_visits();
+        self.board.unarchived.expire(self.board.consensus.is_leading());
+        self.saver().bodies.claims.end_visits();
         if self.machine.take_alarm() {
             self.board.note_healed(self.machine.readers().healer().healed());
             self.upkeep.tasks.try_send(Task::Alarm).ok();
@@ -152,7 +155,7 @@ impl Writer {
         self.check_room();
         if self.board.writer.room().is_short {
             // Writes matter more than an archive without a gap.
-            self.board.unarchived().give_up(Index::MAX);
+            self.board.unarchived.give_up(Index::MAX);
         }
         self.write_back_if_due();
         self.end_costly_readers();
@@ -172,7 +175,9 @@ impl Writer {
         self.machine.end_costly_backups(bytes);
         let bytes = bytes + self.machine.spilled_bytes();
         // Cancelling reads is pointless while a copy for a member also pins the WAL.
-        if bytes > WAL_BYTES_BEFORE_READS_END && !self.machine.pins().has_member_copy() {
+        if bytes > DUES_BEFORE_READS_END * self.wal_bytes_due()
+            && !self.machine.pins().has_member_copy()
+        {
             self.machine.readers().expel(READ_AGE_MIN);
         }
     }
@@ -198,11 +203,11 @@ impl Writer {
 
     /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
     pub(super) fn after_load(&mut self, id: EntryId) {
-        let (unarchived, log) = (self.board.unarchived(), self.saver().log.reader());
+        let (unarchived, log) = (&self.board.unarchived, self.saver().log.reader());
         // Half of the room stays for the writes that follow.
         let room =
             self.board.writer.room().free_bytes.saturating_sub(self.room.free_bytes_min()) / 2;
-        unarchived.save(&log, id.index, &self.saver().bodies.claims().folder(), room);
+        unarchived.save(&log, id.index, &self.saver().bodies.claims.bodies, room);
         if unarchived.archived().is_some() && self.board.consensus.is_leading() {
             for archive in unarchived.archives() {
                 let connection = snapshot::connect(&self.machine.readers().path());
@@ -216,26 +221,6 @@ impl Writer {
         }
         self.compact(id, 0);
         self.saver().finish_removing();
-    }
-
-    /// Updates the state after the leader's database as of `last` replaced both database and log.
-    pub(super) fn after_install(&mut self, last: EntryId) {
-        self.note_skipped_events();
-        self.board.copying().end_incoming();
-        self.board.set_damage(None);
-        self.checkpoints.last = last;
-        self.note_log_size();
-        self.board.catch_up(last.index);
-    }
-
-    /// Updates the state after a repair replaced the database as of `last` and kept the log.
-    pub(super) fn after_exchange(&mut self, last: EntryId) {
-        self.note_skipped_events();
-        self.board.copying().end_incoming();
-        self.board.set_damage(None);
-        self.checkpoints.last = last;
-        self.publish_state();
-        self.board.catch_up(last.index);
     }
 
     /// Publishes the state of the database and the log on the board.
@@ -253,7 +238,6 @@ impl Writer {
             disk.checkpoint = self.checkpoints.last;
             disk.log_start = log_start;
             disk.log_bytes = log_bytes;
-            disk.foreign_keys = standing.settings.foreign_keys;
         });
     }
 }

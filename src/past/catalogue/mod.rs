@@ -28,7 +28,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::index::{Base, stored_start};
@@ -59,10 +59,10 @@ pub(crate) struct Entry {
     /// One more than the highest earlier sequence number.
     pub(crate) sequence: u64,
     /// Whether the upload has completed.
-    #[serde(rename = "state", default, with = "state")]
+    #[serde(rename = "state", default, deserialize_with = "read_state", serialize_with = "state")]
     pub(crate) is_taken: bool,
     /// Wall-clock time in milliseconds since 1970.
-    #[serde(default, with = "rfc3339")]
+    #[serde(default, deserialize_with = "read_time", serialize_with = "time")]
     pub(crate) taken_at: i64,
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) index: u64,
@@ -133,10 +133,8 @@ impl Entry {
     /// Its timeline and its entry in the index of that, if an archive continues it.
     pub(crate) fn base(&self) -> Option<(String, Base)> {
         let Log { timeline, start } = self.log.clone()?;
-        Some((
-            timeline,
-            Base::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start),
-        ))
+        let base = Base::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start);
+        Some((timeline, base))
     }
 
     /// The rows of all tables, if they were counted.
@@ -196,6 +194,12 @@ impl Catalogue {
         Ok(Self { place, ..Self::of(sequence, copies) })
     }
 
+    fn of(sequence: u64, mut entries: Vec<Entry>) -> Self {
+        crate::sorting::by_key(&mut entries, |entry| entry.sequence);
+        let highest = entries.last().map_or(0, |entry| entry.sequence);
+        Self { sequence: sequence.max(highest), entries, ..Self::default() }
+    }
+
     /// One entry for each file that may exist. Begun copies are included: a file gets its name
     /// only when it is complete, and a crash may have prevented the catalogue update.
     pub(crate) fn files(&self) -> Vec<Entry> {
@@ -210,12 +214,6 @@ impl Catalogue {
         files.into_values().collect()
     }
 
-    fn of(sequence: u64, mut entries: Vec<Entry>) -> Self {
-        entries.sort_by_key(|entry| entry.sequence);
-        let highest = entries.last().map_or(0, |entry| entry.sequence);
-        Self { sequence: sequence.max(highest), entries, ..Self::default() }
-    }
-
     /// Moves to `others` the entries that the state `own` does not descend from.
     pub(crate) fn of_history(mut self, own: &Position) -> Self {
         for entry in self.entries.iter_mut().filter(|entry| entry.cluster() == own.cluster) {
@@ -228,7 +226,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.entries[..], &self.others].concat();
-        copies.sort_by_key(|entry| entry.sequence);
+        crate::sorting::by_key(&mut copies, |entry| entry.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(Stored { version: VERSION, sequence, copies, place });
         // Only a copy of an archive has this key.
@@ -242,9 +240,7 @@ impl Catalogue {
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let mut text = format!("{:#}", self.to_json());
-        text.push('\n');
-        text.into_bytes()
+        format!("{:#}\n", self.to_json()).into_bytes()
     }
 
     /// The copies whose upload has completed.
@@ -334,37 +330,25 @@ impl Catalogue {
 }
 
 /// Leaves out a table whose count is no number.
-fn row_counts<'de, D: serde::Deserializer<'de>>(
-    field: D,
-) -> Result<BTreeMap<String, u64>, D::Error> {
+fn row_counts<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, u64>, D::Error> {
     let tables: BTreeMap<String, Value> = lenient(field)?;
     Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect())
 }
 
-mod state {
-    use serde::{Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(if *is_taken { "taken" } else { "begun" })
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
-        crate::fields::lenient(field).map(|state: String| state == "taken")
-    }
+fn state<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(if *is_taken { "taken" } else { "begun" })
 }
 
-mod rfc3339 {
-    use jiff::Timestamp;
-    use serde::{Deserializer, Serializer};
+fn read_state<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
+    lenient(field).map(|state: String| state == "taken")
+}
 
-    pub(crate) fn serialize<S: Serializer>(time: &i64, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&crate::past::catalogue::moment(*time))
-    }
+fn time<S: Serializer>(time: &i64, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(&moment(*time))
+}
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<i64, D::Error> {
-        crate::fields::lenient(field)
-            .map(|text: String| text.parse().map_or(0, Timestamp::as_millisecond))
-    }
+fn read_time<'de, D: Deserializer<'de>>(field: D) -> Result<i64, D::Error> {
+    lenient(field).map(|text: String| text.parse().map_or(0, Timestamp::as_millisecond))
 }
 
 /// Formats a time as RFC 3339.

@@ -82,14 +82,8 @@ impl Position {
 
 impl Stored {
     pub(crate) fn of(target: usize, copy: Entry) -> Self {
-        Self {
-            target,
-            position: copy.position(),
-            copy,
-            is_log: false,
-            is_missing: false,
-            is_spent: false,
-        }
+        let position = copy.position();
+        Self { target, position, copy, is_log: false, is_missing: false, is_spent: false }
     }
 
     /// The timeline whose log it ends, or whose log continues it.
@@ -165,11 +159,9 @@ impl<'s> History<'s> {
     /// Groups states into histories.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s Stored>) -> Vec<Self> {
         let mut states: Vec<&Stored> = states.into_iter().collect();
-        states.sort_by_key(
-            |Stored { position: Position { changed, .. }, copy, target, .. }| {
-                Reverse((*changed, copy.index, Reverse(*target), copy.sequence))
-            },
-        );
+        crate::sorting::by_key(&mut states, |Stored { position, copy, target, .. }| {
+            Reverse((position.changed, copy.index, Reverse(*target), copy.sequence))
+        });
         let mut all: Vec<Self> = Vec::new();
         for state in states {
             match all.iter_mut().find(|history| history.leads_back_to(state)) {
@@ -177,7 +169,7 @@ impl<'s> History<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        all.sort_by_key(|history| Reverse(history.head().copy.taken_at));
+        crate::sorting::by_key(&mut all, |history| Reverse(history.head().copy.taken_at));
         all
     }
 

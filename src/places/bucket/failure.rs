@@ -2,6 +2,7 @@
 //!
 //! The protocols need finer classes than the users of a place, who get a [`PlaceError`].
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use crate::duration;
@@ -42,8 +43,17 @@ pub(in crate::places) struct Failure {
 }
 
 impl Failure {
-    pub(in crate::places) fn of_ours(text: impl Into<String>) -> Self {
-        Self { kind: Kind::Final, code: String::new(), text: text.into() }
+    pub(in crate::places) fn new(kind: Kind, text: String) -> Self {
+        Self { kind, code: String::new(), text }
+    }
+
+    pub(in crate::places) fn of_ours(text: impl Display) -> Self {
+        Self::new(Kind::Final, text.to_string())
+    }
+
+    /// Says why what was `asked` has failed for good.
+    pub(in crate::places) fn of(asked: &str, why: impl Display) -> Self {
+        Self::new(Kind::Final, format!("{asked}: {why}"))
     }
 
     /// A connection error or timeout.
@@ -64,7 +74,7 @@ impl Failure {
     }
 
     pub(in crate::places) fn transient(text: String) -> Self {
-        Self { kind: Kind::Transient, code: String::new(), text }
+        Self::new(Kind::Transient, text)
     }
 
     /// An error response, quoted in the service's own words.
@@ -94,11 +104,6 @@ impl Failure {
 
     pub(in crate::places) fn is_transient(&self) -> bool {
         self.kind == Kind::Transient
-    }
-
-    /// Whether the service itself sent the error. After a proxy's error it may still be working.
-    pub(in crate::places) fn is_of_service(&self) -> bool {
-        !self.code.is_empty()
     }
 
     /// Adds the number of attempts and their total time to the message.

@@ -14,7 +14,7 @@ use crate::fields::ConfigError;
 use crate::os::{self, Worker};
 use crate::places::Purpose;
 use crate::stop::Stop;
-use crate::{outbound, proxy, tls};
+use crate::{outbound, proxy, streams, tls};
 
 /// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ pub(in crate::places) struct Wire {
     silence_max: Duration,
     /// Whether a catalogue that was cut short is asked for again. A restore fails instead.
     pub(super) rereads: bool,
-    stop: Stop,
+    pub(in crate::places) stop: Stop,
 }
 
 /// A request that is ready to be sent.
@@ -94,10 +94,6 @@ impl Wire {
         Ok(Self { agent, silence_max, rereads, stop: stop.clone() })
     }
 
-    pub(in crate::places) fn is_stopping(&self) -> bool {
-        self.stop.is_set()
-    }
-
     /// Runs `attempt`, retrying transient failures with backoff. Returns the last result.
     pub(in crate::places) fn retry<T>(
         &self,
@@ -121,9 +117,7 @@ impl Wire {
     pub(in crate::places) fn pause(&self, earlier: u32) -> Result<(), Failure> {
         let until = Instant::now() + os::backoff(PAUSE, PAUSE_MAX, earlier);
         while Instant::now() < until {
-            if self.stop.is_set() {
-                return Err(Failure::of_ours("the node is stopping"));
-            }
+            self.stop.check().map_err(Failure::of_ours)?;
             std::thread::sleep(STOP_POLL_EVERY);
         }
         Ok(())
@@ -131,34 +125,29 @@ impl Wire {
 
     /// Sends a request once, and returns the response whatever its status.
     pub(in crate::places) fn send(&self, call: &Request<'_>) -> Result<Answer, Failure> {
-        let url: http::Uri = call.url.parse().map_err(|_| {
-            Failure::of_ours(format!("{}: endpoint and key do not form a valid URL", call.asked))
-        })?;
+        let invalid = |_| Failure::of(call.asked, "endpoint and key do not form a valid URL");
+        let url: http::Uri = call.url.parse().map_err(invalid)?;
         let mut request = http::Request::builder().method(call.method).uri(&url);
         for (name, value) in call.headers {
             request = request.header(*name, *value);
         }
-        if matches!(call.method, "PUT" | "POST") {
-            request = request.header("content-length", call.body.len());
-            let mut body = Stoppable { left: call.body, stop: &self.stop };
-            self.run(call, &url, request, SendBody::from_reader(&mut body))
-        } else {
-            self.run(call, &url, request, SendBody::none())
+        if !matches!(call.method, "PUT" | "POST") {
+            return self.run(call, &url, request.body(SendBody::none()));
         }
+        let mut body = Stoppable { left: call.body, stop: &self.stop };
+        let request = request.header("content-length", call.body.len());
+        self.run(call, &url, request.body(SendBody::from_reader(&mut body)))
     }
 
     fn run(
         &self,
         call: &Request<'_>,
         url: &http::Uri,
-        request: http::request::Builder,
-        body: SendBody<'_>,
+        request: http::Result<http::Request<SendBody<'_>>>,
     ) -> Result<Answer, Failure> {
         let bytes = u64::try_from(call.body.len()).unwrap_or(u64::MAX);
         let silence_max = call.patience.max(self.silence_max);
-        let request = request
-            .body(body)
-            .map_err(|error| Failure::of_ours(format!("{}: {error}", call.asked)))?;
+        let request = request.map_err(|error| Failure::of(call.asked, error))?;
         let request = self
             .agent
             .configure_request(request)
@@ -171,9 +160,7 @@ impl Wire {
             .timeout_recv_body((call.method != "GET").then_some(JOIN_MAX))
             .build();
         let answer = self.agent.run(request);
-        if self.stop.is_set() {
-            return Err(Failure::of_ours("the node is stopping"));
-        }
+        self.stop.check().map_err(Failure::of_ours)?;
         let host = url.authority().map(ToString::to_string).unwrap_or_default();
         let answer = answer.map_err(|error| Failure::of_connection(call.asked, &host, &error))?;
         let (head, body) = answer.into_parts();
@@ -190,10 +177,8 @@ impl Wire {
                 }
             }
         });
-        if let Err(error) = &watch {
-            log::debug!("shutdown will have to wait for the object store: {error}");
-        }
-        watch.ok()
+        let tell = |error| log::debug!("shutdown will have to wait for the object store: {error}");
+        watch.map_err(tell).ok()
     }
 }
 
@@ -219,9 +204,7 @@ impl Answer {
 
     /// Reads the body, truncated to `bytes_max`.
     pub(in crate::places) fn bytes(self, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        self.body.into_reader().take(bytes_max).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        streams::start(self.body.into_reader(), bytes_max)
     }
 
     /// Reads the body as text, truncated to `ANSWER_BYTES_MAX`.
@@ -244,9 +227,7 @@ struct Stoppable<'a> {
 
 impl Read for Stoppable<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.stop.is_set() {
-            return Err(io::Error::other("the node is stopping"));
-        }
+        self.stop.check()?;
         self.left.read(buffer)
     }
 }

@@ -5,15 +5,11 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `program` | starting a command; its errors |
-//! | `input`, `output`, `stderr` | its three streams |
-//! | `shell` | the shell for a command that is one string |
+//! | `program` | starting a command; its errors; the shell for a command that is one string |
+//! | `pipes` | its three streams |
 
-mod input;
-mod output;
+mod pipes;
 mod program;
-mod shell;
-mod stderr;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -21,14 +17,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-pub(crate) use self::program::CommandError;
 use self::program::{Cause, Program, Variables};
-use super::error::{PlaceError, optional};
 use super::place::{
-    Content, Guarded, LOG, Listed, Metadata, Place, PlaceKind, Purpose, Put, Reader, VERSIONS,
+    Content, Guarded, LOG, Listed, Metadata, Place, PlaceError, PlaceKind, Purpose, Put, Reader,
+    VERSIONS, optional,
 };
-use crate::fields::{ConfigError, Fields};
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::stop::Stop;
+
+pub(crate) use self::program::CommandError;
 
 /// The default name of copies.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
@@ -72,12 +69,11 @@ impl Commands {
         if !prints_copy {
             remove = parse("remove", sub.take("remove"))?;
             timeout = sub.duration("timeout")?.unwrap_or(timeout);
-            name = sub.text("name")?.filter(|name| !name.is_empty());
+            name = sub.filled("name")?;
         }
         sub.finish()?;
-        if command.is_none() && (prints_copy || matches!(purpose, Purpose::Backup(_))) {
-            return Err(ConfigError::rule(NO_COMMAND));
-        }
+        let needs_command = prints_copy || matches!(purpose, Purpose::Backup(_));
+        forbid(needs_command && command.is_none(), NO_COMMAND)?;
         let [command, fetch, remove, list] = [command, fetch, remove, list]
             .map(|words| words.map(|words| Program { words, timeout, stop: stop.clone() }));
         let name = name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
@@ -147,10 +143,10 @@ impl Place for Commands {
 
     fn get(&self, name: &str) -> Result<Reader, PlaceError> {
         if let Some(program) = self.printing() {
-            return read_from(program, &[]);
+            return program.output(&[]);
         }
         let fetch = self.fetch.as_ref().ok_or_else(|| PlaceError::Final(NO_FETCH.to_owned()))?;
-        let mut output = BufReader::new(read_from(fetch, &[self.variable(name)])?);
+        let mut output = BufReader::new(fetch.output(&[self.variable(name)])?);
         match output.fill_buf() {
             Ok([]) => Err(PlaceError::Missing(format!("fetch prints nothing for {name}"))),
             Ok(_) => Ok(Box::new(output)),
@@ -167,7 +163,7 @@ impl Place for Commands {
             return Ok(None);
         };
         let mut output = Vec::new();
-        let read = read_from(list, &[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
+        let read = list.output(&[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
         read.map_err(|error| PlaceError::Temporary(format!("cannot list the files: {error}")))?;
         if output.len() as u64 == LIST_BYTES_MAX {
             let text = format!("{} prints too much: let it list only one folder", list.name());
@@ -193,13 +189,13 @@ impl Place for Commands {
             variables.extend(copy.bytes.map(|bytes| ("QUORLITE_BACKUP_BYTES", bytes.to_string())));
             variables.extend(copy.sha256.clone().map(|sha256| ("QUORLITE_BACKUP_SHA256", sha256)));
         }
-        write_to(store, &variables, &mut Guarded { source, may_replace })
+        store.run_on(&variables, &mut Guarded { source, may_replace })
     }
 
     /// Stores the file once more. Commands that ignore the name would overwrite it while it is read.
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
         match (&self.command, optional(self.get(kept_as))?) {
-            (Some(store), None) => write_to(store, &[self.variable(kept_as)], &mut self.get(name)?),
+            (Some(store), None) => store.run_on(&[self.variable(kept_as)], &mut self.get(name)?),
             _ => Err(PlaceError::Final("the commands ignore $QUORLITE_BACKUP_NAME".to_owned())),
         }
     }
@@ -208,7 +204,7 @@ impl Place for Commands {
     /// large, so it is looked for only after a failure.
     fn remove(&self, name: &str) -> Result<(), PlaceError> {
         let Some(remove) = &self.remove else { return Ok(()) };
-        let run = || write_to(remove, &[self.variable(name)], &mut io::empty());
+        let run = || remove.run_on(&[self.variable(name)], &mut io::empty());
         if self.purpose == Purpose::Archive {
             return optional(self.stat(name))?.map_or(Ok(()), |_| run());
         }
@@ -219,21 +215,19 @@ impl Place for Commands {
     }
 }
 
-fn read_from(program: &Program, variables: Variables<'_>) -> Result<Reader, PlaceError> {
-    let started = output::start(program, variables);
-    Ok(Box::new(started.map_err(|error| failed(program, &Cause::NotStarted(error).into()))?))
-}
+impl Program {
+    fn output(&self, variables: Variables<'_>) -> Result<Reader, PlaceError> {
+        let started = pipes::start(self, variables);
+        Ok(Box::new(started.map_err(|error| self.failed(&Cause::NotStarted(error).into()))?))
+    }
 
-fn write_to(
-    program: &Program,
-    variables: Variables<'_>,
-    source: &mut dyn Read,
-) -> Result<(), PlaceError> {
-    input::feed(program, variables, source).map_err(|error| failed(program, &error))
-}
+    fn run_on(&self, variables: Variables<'_>, source: &mut dyn Read) -> Result<(), PlaceError> {
+        pipes::feed(self, variables, source).map_err(|error| self.failed(&error))
+    }
 
-fn failed(program: &Program, error: &CommandError) -> PlaceError {
-    PlaceError::Temporary(format!("{} {error}", program.name()))
+    fn failed(&self, error: &CommandError) -> PlaceError {
+        PlaceError::Temporary(format!("{} {error}", self.name()))
+    }
 }
 
 /// Parses a command into its argv. The value is an array, or a string for the shell.
@@ -241,17 +235,10 @@ pub(crate) fn parse(name: &str, value: Option<Value>) -> Result<Option<Vec<Strin
     let wrong = || ConfigError::wrong(name, "in sub", "a non-empty string or array of strings");
     let words: Vec<String> = match value {
         None => return Ok(None),
-        Some(Value::String(text)) if !text.trim().is_empty() => shell::words(&text),
-        Some(Value::Array(words)) => {
-            let words = words.iter().map(|word| word.as_str().map(str::to_owned));
-            words.collect::<Option<_>>().ok_or_else(wrong)?
-        }
-        Some(_) => return Err(wrong()),
+        Some(Value::String(text)) if !text.trim().is_empty() => program::shell_words(&text),
+        Some(words) => serde_json::from_value(words).map_err(|_| wrong())?,
     };
-    match words.first() {
-        Some(program) if !program.is_empty() => Ok(Some(words)),
-        Some(_) | None => Err(wrong()),
-    }
+    if words.first().is_none_or(String::is_empty) { Err(wrong()) } else { Ok(Some(words)) }
 }
 
 /// Runs a command on `input`. It must read all of it and exit with status 0.
@@ -261,7 +248,7 @@ pub(crate) fn feed(
     timeout: Duration,
     stop: &Stop,
 ) -> Result<(), CommandError> {
-    input::feed(&Program { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
+    pipes::feed(&Program { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
 }
 
 #[cfg(test)]

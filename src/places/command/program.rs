@@ -1,14 +1,30 @@
 //! Starts an operator's command, and says why it has failed.
+//!
+//! Without `pipefail`, a shell reports only the status of a pipeline's last command, so a copy
+//! truncated earlier in the pipeline would count as good.
 
-use std::io;
+use std::io::{self, PipeWriter, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, bounded};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::stderr::Stderr;
+use crate::os;
 use crate::stop::Stop;
+
+/// Shells that may support `pipefail`, the most portable first.
+const SHELLS: [&str; 2] = ["sh", "bash"];
+
+const OPTIONS: [&str; 3] = ["-o", "pipefail", "-c"];
+
+/// Length of the tail.
+const BYTES_MAX: usize = 500;
+
+/// How long to wait for EOF after the command exits. Its children may keep stderr open.
+const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Variables for a command's environment.
 pub(super) type Variables<'a> = &'a [(&'a str, String)];
@@ -94,5 +110,110 @@ fn describe(status: ExitStatus) -> String {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
         (None, None) => status.to_string(),
+    }
+}
+
+/// Returns the argv that runs `text` in a shell.
+pub(super) fn shell_words(text: &str) -> Vec<String> {
+    let shell = strict();
+    if shell.is_none() && text.replace("||", "").contains('|') {
+        log::warn!(
+            "no shell here has \"pipefail\": when a command in the middle of a pipeline fails, a \
+             backup still counts as successful; install bash"
+        );
+    }
+    let words = match shell {
+        Some(shell) => [&[shell], &OPTIONS[..], &[text]].concat(),
+        None => vec!["sh", "-c", text],
+    };
+    words.into_iter().map(str::to_owned).collect()
+}
+
+/// The first shell that supports `pipefail`. The result is cached.
+fn strict() -> Option<&'static str> {
+    static FOUND: OnceLock<Option<&str>> = OnceLock::new();
+    *FOUND.get_or_init(|| {
+        SHELLS.into_iter().find(|shell| {
+            let mut command = Command::new(shell);
+            command.args(OPTIONS).arg(":").stdin(Stdio::null());
+            let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
+            status.is_ok_and(|status| status.success())
+        })
+    })
+}
+
+/// The tail of a command's stderr, collected by a background thread.
+pub(super) struct Stderr {
+    tail: Arc<Mutex<Vec<u8>>>,
+    ended: Receiver<()>,
+}
+
+impl Stderr {
+    /// Starts collecting. Pass the returned pipe to the command as its stderr.
+    pub(super) fn collect() -> io::Result<(Self, PipeWriter)> {
+        let (mut pipe, stderr) = io::pipe()?;
+        let tail = Arc::new(Mutex::new(Vec::new()));
+        let (open, ended) = bounded::<()>(0);
+        let shared = Arc::clone(&tail);
+        os::spawn("command-stderr", move || {
+            let _open = open;
+            let mut buffer = [0; BYTES_MAX];
+            while let Ok(count @ 1..) = pipe.read(&mut buffer) {
+                let mut tail = os::lock(&shared);
+                tail.extend_from_slice(&buffer[..count]);
+                let too_many = tail.len().saturating_sub(BYTES_MAX);
+                drop(tail.drain(..too_many));
+            }
+        })?;
+        Ok((Self { tail, ended }, stderr))
+    }
+
+    /// Returns the tail as a one-line suffix for an error message, or "". Call it after the exit.
+    pub(super) fn tail(&self) -> String {
+        self.ended.recv_timeout(WAIT_MAX).ok();
+        let text = String::from_utf8_lossy(&os::lock(&self.tail)).into_owned();
+        // Strip control characters, so that the command cannot inject terminal escapes into the
+        // log.
+        let words = text.split(|letter: char| letter.is_whitespace() || letter.is_control());
+        match words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ") {
+            words if words.is_empty() => words,
+            words => format!("; it said: {words}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn a_pipeline_fails_with_any_of_its_commands() {
+        let run = |text: &str| {
+            let words = shell_words(text);
+            Command::new(&words[0]).args(&words[1..]).status().unwrap().success()
+        };
+        assert!(run("true | true"));
+        assert!(!run("true | false"));
+        assert!(strict().is_none() || !run("false | true"));
+    }
+
+    #[test]
+    fn words_that_come_late_are_waited_for() {
+        let heard = |said: &'static [u8]| {
+            let (words, mut stderr) = Stderr::collect().unwrap();
+            let speaks = os::spawn("test-speaks", move || {
+                std::thread::sleep(Duration::from_millis(50));
+                stderr.write_all(said).unwrap();
+            })
+            .unwrap();
+            let last = words.tail();
+            speaks.join().unwrap();
+            last
+        };
+        assert_eq!(heard(b"no  space\non it\n"), "; it said: no space on it");
+        assert_eq!(heard(b"\x1b]0;title\x07full"), "; it said: ]0;title full");
+        assert_eq!(heard(b""), "");
     }
 }

@@ -52,7 +52,7 @@ impl Disk {
             return Err(PlaceError::Temporary(format!(
                 "{place} was on another disk before: mount it; if copies are to go to this disk \
                  from now on, remove {} and start again",
-                self.memory.file().display()
+                self.memory.file.display()
             )));
         }
         self.memory.note(Fact::Mount, &mount_of(&self.folder)?.to_string_lossy());

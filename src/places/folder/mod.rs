@@ -23,13 +23,12 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use self::disk::Disk;
-use super::error::{PlaceError, optional};
 use super::place::{
-    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceKind, Purpose, Put, Reader, Seen,
-    VERSIONS,
+    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceError, PlaceKind, Purpose, Put,
+    Reader, Seen, VERSIONS, optional,
 };
 use super::{Listed, throttle};
-use crate::fields::{ConfigError, Fields};
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -102,8 +101,14 @@ impl Folder {
 
     /// Removes the abandoned temporary files whose final name matches `is_it`.
     fn discard_where(&self, is_it: impl Fn(&str) -> bool) -> Result<(), PlaceError> {
-        let found = self.all_unfinished(is_it);
-        for path in found.map_err(|error| durable::at(&self.folder, &error))? {
+        let entries: io::Result<Vec<_>> = fs::read_dir(&self.folder).and_then(Iterator::collect);
+        let is_meant = |entry: &&fs::DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let token_and_name = name.strip_prefix(UNFINISHED).and_then(|it| it.split_once('-'));
+            token_and_name.is_some_and(|(_, of)| is_it(of))
+        };
+        let entries = entries.map_err(|error| durable::at(&self.folder, &error))?;
+        for path in entries.iter().filter(is_meant).map(fs::DirEntry::path) {
             match lock(&path) {
                 Ok(_lock) => copies::remove(&path)?,
                 Err(why) => log::debug!("skipping an upload that is still running: {why}"),
@@ -112,32 +117,16 @@ impl Folder {
         Ok(())
     }
 
-    /// Lists the temporary files of all processes whose final name matches `is_it`.
-    fn all_unfinished(&self, is_it: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.folder)? {
-            let entry = entry?;
-            let file_name = entry.file_name().to_string_lossy().into_owned();
-            let token_and_name = file_name.strip_prefix(UNFINISHED).and_then(|n| n.split_once('-'));
-            if token_and_name.is_some_and(|(_, of)| is_it(of)) {
-                found.push(entry.path());
-            }
-        }
-        Ok(found)
-    }
-
     /// Replaces a file atomically, through the temporary file `unfinished`.
     fn replace(&self, unfinished: PathBuf, put: Put<'_>) -> Result<(), PlaceError> {
         let Put { name, content, source, may_replace } = put;
         let unfinished = Temporary::new(unfinished);
         let _lock = self.write(&unfinished, source)?;
         may_replace()?;
-        let seen = match content {
-            Content::Copy(_, seen) => self.check_alone(name).map(|()| seen)?,
-            Content::Appended => &Seen::Absent,
-            Content::Catalogue | Content::Log => &Seen::Unknown,
-        };
-        naming::rename_over(seen, &unfinished, &self.path(name))?;
+        if let Content::Copy(..) = content {
+            self.check_alone(name)?;
+        }
+        naming::rename_over(content.seen(), &unfinished, &self.path(name))?;
         unfinished.keep();
         Ok(())
     }
@@ -276,11 +265,10 @@ impl Place for Folder {
     fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
         let path = self.path(name);
         match fs::symlink_metadata(&path) {
-            Ok(found) => Ok(Metadata {
-                bytes: Some(found.len()),
-                version: Some(naming::version_of(&found)),
-                crc32c: None,
-            }),
+            Ok(found) => {
+                let version = Some(naming::version_of(&found));
+                Ok(Metadata { bytes: Some(found.len()), version, crc32c: None })
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(PlaceError::Missing(self.unreadable(name, &error)))
             }
@@ -313,10 +301,8 @@ impl Place for Folder {
 
     /// Takes no lock, because retention removes only copies.
     fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
-        let mut bytes = Vec::new();
-        let read = self.open_file(name)?.read_to_end(&mut bytes);
-        read.map_err(|error| PlaceError::Temporary(self.unreadable(name, &error)))?;
-        Ok(bytes)
+        let read = crate::streams::start(self.open_file(name)?, u64::MAX);
+        read.map_err(|error| PlaceError::Temporary(self.unreadable(name, &error)))
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
@@ -386,12 +372,10 @@ impl Place for Folder {
 fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
     let (folder, name) = (sub.needed_text("dir")?, sub.needed_text("name")?);
     sub.finish()?;
-    if !Path::new(&folder).is_absolute() {
-        return Err(ConfigError::Rule(format!("dir in sub must be an absolute path: {folder}")));
-    }
-    if name.contains('/') || name == "." || name == ".." {
-        return Err(ConfigError::Rule(format!("name in sub must be a plain file name: {name}")));
-    }
+    let is_relative = Path::new(&folder).is_relative();
+    forbid(is_relative, &format!("dir in sub must be an absolute path: {folder}"))?;
+    let is_path = name.contains('/') || name == "." || name == "..";
+    forbid(is_path, &format!("name in sub must be a plain file name: {name}"))?;
     Ok((folder.into(), name))
 }
 
@@ -403,9 +387,7 @@ fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
         _ => return Err(ConfigError::rule("dir and name must both be given in sub, or path")),
     };
     sub.finish()?;
-    if !path.is_absolute() {
-        return Err(ConfigError::rule("the path in sub must be absolute"));
-    }
+    forbid(!path.is_absolute(), "the path in sub must be absolute")?;
     Ok(path)
 }
 
@@ -418,11 +400,7 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Locks a file before its removal, so that no reader starts on it.
 fn lock(path: &Path) -> Result<Option<File>, PlaceError> {
-    let file = match open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(durable::at(path, &error).into()),
-    };
+    let Some(file) = durable::optional(path, open(path))? else { return Ok(None) };
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => {
             Err(PlaceError::Temporary(format!("{} is being read", path.display())))

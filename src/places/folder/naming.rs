@@ -21,11 +21,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The file's modification time; `None` if it does not exist.
 pub(super) fn version(path: &Path) -> io::Result<Option<String>> {
-    match fs::symlink_metadata(path) {
-        Ok(found) => Ok(Some(version_of(&found))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(durable::at(path, &error)),
-    }
+    Ok(durable::optional(path, fs::symlink_metadata(path))?.as_ref().map(version_of))
 }
 
 pub(super) fn version_of(file: &fs::Metadata) -> String {
@@ -45,13 +41,11 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Pla
     if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
         return Err(taken());
     }
-    match seen {
-        Seen::Absent => copies::rename_new(from, to),
-        _ => copies::rename(from, to),
+    let rename = if *seen == Seen::Absent { copies::rename_new } else { copies::rename };
+    match rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(taken()),
+        renamed => Ok(renamed?),
     }
-    .map_err(
-        |error| if error.kind() == io::ErrorKind::AlreadyExists { taken() } else { error.into() },
-    )
 }
 
 /// Locks a folder; `None` if that is not possible.

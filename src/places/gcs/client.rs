@@ -1,19 +1,26 @@
 //! Sends requests with an access token, and renews the token.
+//!
+//! The key file of a service account signs the request for a token (RFC 7523).
+//! No message quotes the file, because it holds the private key.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use serde_json::Value;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
 
-use super::account::{Account, LIFE_SECONDS};
 use super::failure;
-use super::settings::Settings;
+use super::settings::{Settings, encode, is_url};
 use crate::fields::{ConfigError, Fields};
-use crate::os;
 use crate::places::Purpose;
 use crate::places::bucket::{Answer, Failure, Request, Wire};
 use crate::stop::Stop;
+use crate::tls::{CannotSign, RsaKey};
+use crate::{os, text};
 
 /// A token is renewed this long before it expires, so that it outlasts a slow request.
 const RENEW_BEFORE: Duration = Duration::from_secs(600);
@@ -23,6 +30,20 @@ pub(super) const INCOMPLETE: u16 = 308;
 
 /// The headers of a request with a JSON body.
 pub(super) const JSON: &[(&str, &str)] = &[("content-type", "application/json; charset=UTF-8")];
+
+/// The default `token_uri`. It is the audience of every JWT, even of one sent through a relay.
+const TOKEN_URI: &str = "https://oauth2.googleapis.com/token";
+
+/// Allows work on objects and creating a bucket, but no change of permissions.
+const SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_write";
+
+const GRANT: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
+
+/// The longest life that Google allows a JWT, and the usual life of a token.
+const LIFE_SECONDS: u64 = 3600;
+
+/// A key file has a few kilobytes. The limit keeps a wrong path from filling the memory.
+const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// An HTTP client for one bucket.
 #[derive(Clone)]
@@ -99,7 +120,7 @@ impl Client {
 
     /// Reads the key file each time, so that a new key needs no restart.
     fn fetch_token(&self, asked: &str) -> Result<Token, Failure> {
-        let ours = |why| Failure::of_ours(format!("{asked}: {why}"));
+        let ours = |why| Failure::of(asked, why);
         let account = Account::read(&self.settings.credentials).map_err(ours)?;
         let (began, now) = (Instant::now(), os::wall_clock().as_secs());
         let form = account.form(now).map_err(ours)?;
@@ -113,9 +134,8 @@ impl Client {
             return Err(failure::of_token(&asked, status, &body, clock.as_deref()));
         }
         let granted = json(&asked, answer)?;
-        let token = granted["access_token"].as_str().ok_or_else(|| {
-            Failure::of_ours(format!("{asked}: the answer has no access_token; check token_uri"))
-        })?;
+        let missing = || Failure::of(&asked, "the answer has no access_token; check token_uri");
+        let token = granted["access_token"].as_str().ok_or_else(missing)?;
         let life = granted["expires_in"].as_u64().unwrap_or(LIFE_SECONDS).min(LIFE_SECONDS);
         let renew_at = began + Duration::from_secs(life).saturating_sub(RENEW_BEFORE);
         Ok(Token { header: format!("Bearer {token}"), renew_at })
@@ -124,7 +144,73 @@ impl Client {
 
 /// Reads the body of a successful response.
 pub(super) fn json(asked: &str, answer: Answer) -> Result<Value, Failure> {
-    serde_json::from_str(&answer.whole_text(asked)?).map_err(|_| {
-        Failure::of_ours(format!("{asked}: the answer is not JSON; check endpoint and token_uri"))
-    })
+    serde_json::from_str(&answer.whole_text(asked)?)
+        .map_err(|_| Failure::of(asked, "the answer is not JSON; check endpoint and token_uri"))
+}
+
+/// A service account with its key.
+pub(super) struct Account {
+    pub(super) email: String,
+    pub(super) token_uri: String,
+    pub(super) project: Option<String>,
+    key_id: Option<String>,
+    key: RsaKey,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum KeyError {
+    #[error("cannot read credentials_path {}: {}", .0.display(), .1)]
+    Unreadable(PathBuf, io::Error),
+    #[error(
+        "credentials_path {} must be the JSON key of a service account, but {}", .0.display(), .1
+    )]
+    Invalid(PathBuf, &'static str),
+    #[error(transparent)]
+    Signing(#[from] CannotSign),
+}
+
+impl Account {
+    pub(super) fn read(path: &Path) -> Result<Self, KeyError> {
+        let unreadable = |error| KeyError::Unreadable(path.to_owned(), error);
+        let file = fs::metadata(path).map_err(unreadable)?;
+        let account = if file.is_file() && file.len() <= FILE_BYTES_MAX {
+            Self::parse(&text::read(path).map_err(unreadable)?)
+        } else {
+            Err("it is not a small file")
+        };
+        account.map_err(|why| KeyError::Invalid(path.to_owned(), why))
+    }
+
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let file: Value = serde_json::from_str(text).map_err(|_| "it is not JSON")?;
+        let field = |name: &str| file[name].as_str().filter(|text| !text.is_empty());
+        if field("type").is_some_and(|kind| kind != "service_account") {
+            return Err("its type is not service_account");
+        }
+        let email = field("client_email").ok_or("it has no client_email")?.to_owned();
+        let key = RsaKey::parse(field("private_key").ok_or("it has no private_key")?);
+        let key = key.ok_or("its private_key is not an RSA key of 2048 to 4096 bits in PEM")?;
+        let token_uri = field("token_uri").unwrap_or(TOKEN_URI).to_owned();
+        if !is_url(&token_uri) {
+            return Err("its token_uri is not like https://HOST/PATH");
+        }
+        let project = field("project_id").map(str::to_owned);
+        let key_id = field("private_key_id").map(str::to_owned);
+        Ok(Self { email, token_uri, project, key_id, key })
+    }
+
+    /// The form that asks for a token. `now` is in seconds since 1970.
+    pub(super) fn form(&self, now: u64) -> Result<String, KeyError> {
+        let mut header = json!({"alg": "RS256", "typ": "JWT"});
+        if let Some(id) = &self.key_id {
+            header["kid"] = json!(id);
+        }
+        let claims = json!({
+            "iss": self.email, "scope": SCOPE, "aud": TOKEN_URI,
+            "iat": now, "exp": now + LIFE_SECONDS,
+        });
+        let signed = [header, claims].map(|it| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
+        let signature = URL_SAFE_NO_PAD.encode(self.key.sign(signed.as_bytes())?);
+        Ok(format!("grant_type={}&assertion={signed}.{signature}", encode(GRANT)))
+    }
 }

@@ -6,13 +6,11 @@
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration and the URLs |
-//! | `account` | the key file; signing the request for a token |
-//! | `client` | sending a request with a valid token |
+//! | `client` | sending a request with a valid token; the key file; signing the request for a token |
 //! | `service` | the operations on objects |
 //! | `upload` | uploading one object |
 //! | `failure` | error responses |
 
-mod account;
 mod client;
 pub(super) mod failure;
 mod service;

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
-use ureq::http::Uri;
 
-use crate::fields::{ConfigError, Fields};
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::places::bucket::Keys;
 
 /// The default endpoint.
@@ -32,30 +31,19 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
-        let mut optional = |name| sub.text(name).map(|text| text.filter(|text| !text.is_empty()));
-        let endpoint = optional("endpoint")?;
-        let project = optional("project_id")?;
-        let authorities = optional("ca_cert")?.map(PathBuf::from);
+        let endpoint = sub.filled("endpoint")?;
+        let project = sub.filled("project_id")?;
+        let authorities = sub.filled("ca_cert")?.map(PathBuf::from);
         let bucket = sub.needed_text("bucket")?;
         let path = sub.needed_text("name")?;
         let credentials = sub.needed_text("credentials_path")?.into();
         sub.finish()?;
         let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
-        if !is_url(&endpoint) {
-            return Err(ConfigError::rule(
-                "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]",
-            ));
-        }
-        if bucket.contains('/') {
-            return Err(ConfigError::rule(
-                "bucket must be a plain name: omit gs://, and put folders in name",
-            ));
-        }
-        if path.ends_with('/') {
-            return Err(ConfigError::rule(
-                "name must end with the name of the copy, not with a slash",
-            ));
-        }
+        let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";
+        forbid(!is_url(&endpoint), rule)?;
+        let rule = "bucket must be a plain name: omit gs://, and put folders in name";
+        forbid(bucket.contains('/'), rule)?;
+        forbid(path.ends_with('/'), "name must end with the name of the copy, not with a slash")?;
         let keys = Keys { bucket: format!("gs://{bucket}"), path };
         Ok(Self { endpoint, project, bucket, keys, credentials, authorities })
     }
@@ -95,6 +83,5 @@ pub(super) fn encode(text: &str) -> PercentEncode<'_> {
 
 /// Whether `text` is an HTTP URL without a query. A password in it would show in messages.
 pub(super) fn is_url(text: &str) -> bool {
-    let is_http = |url: Uri| matches!(url.scheme_str(), Some("http" | "https"));
-    text.parse().is_ok_and(is_http) && !text.contains(['@', '?', '#'])
+    crate::outbound::web_url(text).is_some() && !text.contains(['@', '?', '#'])
 }

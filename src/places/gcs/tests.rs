@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::Client;
 use crate::fields::Fields;
-use crate::places::bucket::script::Script;
+use crate::places::bucket::tests::Script;
 use crate::places::{Content, Listed, Place as _, PlaceError, Purpose, Put};
 use crate::stop::Stop;
 

@@ -13,10 +13,7 @@ use super::client::{self, Client, INCOMPLETE, JSON};
 use super::settings::encode;
 use crate::fields::whole;
 use crate::os;
-use crate::places::bucket::{Failure, Kind, Request, check_total, fill, reserve};
-
-/// The bytes that are held in memory. Google demands a multiple of 256 KiB and recommends 8 MiB.
-pub(super) const CHUNK_BYTES: u64 = 8 << 20;
+use crate::places::bucket::{Failure, Kind, PART_BYTES, Request, check_total, fill, reserve};
 
 /// The generation of a name that holds no object.
 pub(super) const ABSENT: &str = "0";
@@ -30,7 +27,8 @@ pub(super) struct Upload<'a> {
     key: &'a str,
     /// Prefix of error messages, such as "cannot store gs://bucket/key".
     asked: &'a str,
-    content_type: &'a str,
+    /// The type of its content.
+    mime: &'a str,
     /// The object's description in the JSON API.
     pub(super) resource: Value,
     /// The only generation that may be replaced.
@@ -59,15 +57,10 @@ enum Progress {
 }
 
 impl<'a> Upload<'a> {
-    pub(super) fn new(
-        client: &'a Client,
-        key: &'a str,
-        asked: &'a str,
-        content_type: &'a str,
-    ) -> Self {
+    pub(super) fn new(client: &'a Client, key: &'a str, asked: &'a str, mime: &'a str) -> Self {
         let metadata = json!({TOKEN_FIELD: os::random_name()});
-        let resource = json!({"name": key, "contentType": content_type, "metadata": metadata});
-        Self { client, key, asked, content_type, resource, generation: None, bytes: None }
+        let resource = json!({"name": key, "contentType": mime, "metadata": metadata});
+        Self { client, key, asked, mime, resource, generation: None, bytes: None }
     }
 
     /// Uploads all of `source`.
@@ -78,18 +71,17 @@ impl<'a> Upload<'a> {
         if failure.kind != Kind::Changed && !may_be_taken {
             return Err(failure);
         }
+        let token = &self.resource["metadata"][TOKEN_FIELD];
         match self.client.resource(self.asked, self.key) {
             // An earlier attempt has succeeded although its response was lost.
-            Ok(it) if it["metadata"][TOKEN_FIELD] == self.resource["metadata"][TOKEN_FIELD] => {
-                Ok(())
-            }
+            Ok(it) if it["metadata"][TOKEN_FIELD] == *token => Ok(()),
             Ok(_) => Err(Failure { kind: Kind::Changed, ..failure }),
             Err(_) => Err(failure),
         }
     }
 
     fn send(&self, source: &mut dyn Read) -> Result<(), Failure> {
-        let _memory = reserve(CHUNK_BYTES)?;
+        let _memory = reserve(PART_BYTES)?;
         let mut chunk = Chunk::default();
         self.refill(&mut chunk, source)?;
         if chunk.is_last {
@@ -97,7 +89,7 @@ impl<'a> Upload<'a> {
         }
         let session = self.begin()?;
         let sent = self.send_chunks(&session, chunk, source);
-        if sent.is_err() && !self.client.wire.is_stopping() {
+        if sent.is_err() && !self.client.wire.stop.is_set() {
             // Even success has an error status, 499.
             drop(self.client.send_once(&Request::new(self.asked, "DELETE", &session)));
         }
@@ -106,7 +98,7 @@ impl<'a> Upload<'a> {
 
     fn refill(&self, chunk: &mut Chunk, source: &mut dyn Read) -> Result<(), Failure> {
         let held = chunk.bytes.len();
-        chunk.is_last = chunk.is_last || fill(&mut chunk.bytes, source, CHUNK_BYTES)?;
+        chunk.is_last = chunk.is_last || fill(&mut chunk.bytes, source, PART_BYTES)?;
         chunk.crc32c = crc32c::crc32c_append(chunk.crc32c, &chunk.bytes[held..]);
         if chunk.is_last { check_total(self.asked, self.bytes, chunk.end()) } else { Ok(()) }
     }
@@ -118,7 +110,7 @@ impl<'a> Upload<'a> {
         // The boundary is random, so that no row of the database can contain it.
         let boundary = os::random_name();
         let part = |kind: &str| format!("--{boundary}\r\nContent-Type: {kind}\r\n\r\n");
-        let head = format!("{}{resource}\r\n{}", part("application/json"), part(self.content_type));
+        let head = format!("{}{resource}\r\n{}", part("application/json"), part(self.mime));
         let mut body = chunk.bytes;
         body.splice(..0, head.bytes());
         body.extend(format!("\r\n--{boundary}--\r\n").bytes());
@@ -184,13 +176,8 @@ impl<'a> Upload<'a> {
         })
     }
 
-    fn put(
-        &self,
-        session: &str,
-        headers: &[(&str, &str)],
-        body: &[u8],
-    ) -> Result<Progress, Failure> {
-        let request = Request { headers, body, ..Request::new(self.asked, "PUT", session) };
+    fn put(&self, url: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<Progress, Failure> {
+        let request = Request { headers, body, ..Request::new(self.asked, "PUT", url) };
         let answer = self.client.send_once(&request)?;
         if answer.status != INCOMPLETE {
             return client::json(self.asked, answer).map(Progress::Done);
@@ -218,7 +205,7 @@ impl<'a> Upload<'a> {
     }
 
     fn failure(&self, why: &str) -> Failure {
-        Failure::of_ours(format!("{}: {why}", self.asked))
+        Failure::of(self.asked, why)
     }
 }
 

@@ -3,6 +3,9 @@
 //! Requests are signed in the query string (AWS signature version 4, "presigned"), which every
 //! compatible service accepts. Bodies are held in memory and have their MD5 in a signed header, so
 //! that the service detects corruption.
+//!
+//! An error names the operation, bucket and key, and quotes the service. It never shows the URL,
+//! which contains the access key ID and a signature.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -11,20 +14,22 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
 use rusty_s3::{Method, signing};
+use ureq::http::HeaderMap;
 
-use super::copy::SOURCE_HEADER;
-use super::credentials::Credentials;
-use super::failure;
 use super::settings::Settings;
+use super::upload::SOURCE_HEADER;
 use super::xml::Element;
 use crate::fields::{ConfigError, Fields};
 use crate::os;
 use crate::places::Purpose;
-use crate::places::bucket::{Answer, Failure, JOIN_MAX, Request, Wire};
+use crate::places::bucket::{Answer, Failure, JOIN_MAX, Kind, Request, Wire, printable};
 use crate::stop::Stop;
 
 /// How long a signature is valid. A request is sent as soon as it is signed.
 const SIGNATURE_SECONDS: u64 = 900;
+
+/// The code for a conditional write that has met another write.
+pub(super) const CONFLICT: &str = "ConditionalRequestConflict";
 
 /// A request.
 #[derive(Clone)]
@@ -92,6 +97,11 @@ impl Client {
         self.send(&Call::new(&self.settings.keys.asked("look at", key), Method::Head, Some(key)))
     }
 
+    /// Like [`Self::ask_once`], but retries transient failures.
+    pub(super) fn ask(&self, call: &Call<'_>) -> Result<Element, Failure> {
+        self.wire.retry(|| self.ask_once(call))
+    }
+
     /// Sends a request once and reads its XML. A late error arrives in the body of a 200 response.
     pub(super) fn ask_once(&self, call: &Call<'_>) -> Result<Element, Failure> {
         let answer = self.send_once(call)?;
@@ -100,7 +110,7 @@ impl Client {
         let text = answer.whole_text(call.asked)?;
         match Element::parse(text.trim()) {
             Some(root) if root.name() == "Error" => {
-                Err(failure::of_answer(call.asked, status, &headers, &text))
+                Err(of_answer(call.asked, status, &headers, &text))
             }
             Some(root) => Ok(root),
             None => Err(Failure::transient(format!("{}: its answer was cut short", call.asked))),
@@ -109,7 +119,6 @@ impl Client {
 
     /// Sends a request once. An unsuccessful status is an error.
     pub(super) fn send_once(&self, call: &Call<'_>) -> Result<Answer, Failure> {
-        let credentials = self.settings.credentials()?;
         let digest = STANDARD.encode(Md5::digest(call.body));
         let mut headers = call.headers.to_vec();
         // A bucket with object lock demands the digest of an empty object too.
@@ -118,33 +127,24 @@ impl Client {
             let at = headers.partition_point(|(name, _)| *name < "content-md5");
             headers.insert(at, ("content-md5", &digest));
         }
-        let url = self.signed(call, &headers, &credentials)?;
+        let url = &self.signed(call, &headers)?;
         let Call { asked, body, patience, .. } = *call;
-        let request = Request {
-            asked,
-            method: call.method.to_str(),
-            url: &url,
-            headers: &headers,
-            body,
-            patience,
-        };
+        let method = call.method.to_str();
+        let request = Request { asked, method, url, headers: &headers, body, patience };
         let watch = (!patience.is_zero()).then(|| self.wire.end_with_node());
         let answer = self.wire.send(&request)?;
         drop(watch);
-        judge(call, answer)
+        if matches!(answer.status, 200 | 204 | 206) {
+            return Ok(answer);
+        }
+        let (status, headers) = (answer.status, answer.headers.clone());
+        // If the body is unreadable, the status is enough.
+        Err(of_answer(asked, status, &headers, &answer.text().unwrap_or_default()))
     }
 
-    fn signed(
-        &self,
-        call: &Call<'_>,
-        headers: &[(&str, &str)],
-        credentials: &Credentials,
-    ) -> Result<String, Failure> {
-        let bucket = &self.settings.bucket;
-        let url = match call.key {
-            Some(key) => bucket.object_url(key),
-            None => bucket.base_url().clone(),
-        };
+    fn signed(&self, call: &Call<'_>, headers: &[(&str, &str)]) -> Result<String, Failure> {
+        let (bucket, credentials) = (&self.settings.bucket, self.settings.credentials()?);
+        let url = call.key.map_or_else(|| bucket.base_url().clone(), |key| bucket.object_url(key));
         let now = i64::try_from(os::wall_clock().as_secs()).unwrap_or(i64::MAX);
         let now = jiff::Timestamp::from_second(now)
             .map_err(|_| Failure::of_ours("the clock of this machine is wrong: set it"))?;
@@ -164,13 +164,119 @@ impl Client {
     }
 }
 
-/// Turns an unsuccessful response into a `Failure`.
-fn judge(call: &Call<'_>, answer: Answer) -> Result<Answer, Failure> {
-    if matches!(answer.status, 200 | 204 | 206) {
-        return Ok(answer);
+/// An error response, read from its status, headers and XML body.
+pub(super) fn of_answer(asked: &str, status: u16, headers: &HeaderMap, body: &str) -> Failure {
+    let error = Element::parse(body).filter(|root| root.name() == "Error");
+    let value = |name: &str| error.as_ref().and_then(|error| error.value(name));
+    let code = value("Code").unwrap_or_default().to_owned();
+    let message = printable(value("Message").unwrap_or_default());
+    let header = |name: &str| headers.get(name)?.to_str().ok();
+    let region = value("Region").or_else(|| header("x-amz-bucket-region"));
+    let hint = hint(status, &code, region, value("Endpoint"));
+    Failure::of_service(asked, kind(status, &code, &message), status, &code, &message)
+        .advise(hint.as_deref())
+}
+
+fn kind(status: u16, code: &str, message: &str) -> Kind {
+    match (status, code) {
+        (_, "RequestTimeout" | "SlowDown" | "InternalError" | "ServiceUnavailable") => {
+            Kind::Transient
+        }
+        (_, CONFLICT | "OperationAborted") => Kind::Transient,
+        // Retrying cannot help, even though the status is 5xx.
+        (501, _) | (_, "NotImplemented" | "NotSupported" | "UnsupportedHeader") => {
+            Kind::Unsupported
+        }
+        (400, _) if disowns_conditions(message) => Kind::Unsupported,
+        (408 | 429 | 500..=599, _) => Kind::Transient,
+        (403, "") | (_, "AccessDenied") => Kind::Denied,
+        (404, "NoSuchBucket") => Kind::NoBucket,
+        (404, _) => Kind::Missing,
+        (412, _) | (_, "PreconditionFailed") => Kind::Changed,
+        _ => Kind::Final,
     }
-    let (status, headers) = (answer.status, answer.headers.clone());
-    // If the body is unreadable, the status is enough.
-    let text = answer.text().unwrap_or_default();
-    Err(failure::of_answer(call.asked, status, &headers, &text))
+}
+
+/// Whether a message says that conditions are unsupported. Not every service has a code for that.
+fn disowns_conditions(message: &str) -> bool {
+    let message = message.to_ascii_lowercase();
+    let has_any = |words: [&str; 3]| words.iter().any(|word| message.contains(word));
+    has_any(["if-match", "if-none-match", "conditional"])
+        && has_any(["unsupported", "not support", "not implemented"])
+}
+
+/// Advice for the operator about a known error.
+fn hint(status: u16, code: &str, region: Option<&str>, endpoint: Option<&str>) -> Option<String> {
+    let text = match code {
+        "RequestTimeTooSkewed" | "RequestExpired" => {
+            "the clock of this machine is wrong: set it (with NTP, for example)"
+        }
+        "SignatureDoesNotMatch" => {
+            "secret_access_key does not belong to access_key_id, or was altered by expansion \
+             ($NAME in the file stands for an environment variable)"
+        }
+        "InvalidAccessKeyId" => "access_key_id is unknown at this endpoint",
+        "NoSuchBucket" => "make the bucket first, or correct its name or the region",
+        "AccessDenied" => "the keys have no right to this",
+        "ExpiredToken" | "InvalidToken" => "the session token is expired or invalid: get new keys",
+        "BadDigest" => "the data was corrupted in transit",
+        "EntityTooLarge" => "the object is too large for this service",
+        "PermanentRedirect"
+        | "TemporaryRedirect"
+        | "AuthorizationHeaderMalformed"
+        | "AuthorizationQueryParametersError"
+        | "IllegalLocationConstraintException" => {
+            return match (region, endpoint) {
+                (Some(region), _) => Some(format!("set region to {region}")),
+                (None, Some(endpoint)) => Some(format!("the bucket is at {endpoint}")),
+                (None, None) => Some("the bucket is in another region".to_owned()),
+            };
+        }
+        _ => match (status, region) {
+            (300..=399, Some(region)) => return Some(format!("set region to {region}")),
+            (300..=399, None) => {
+                "the service sent a redirect, which is not followed: correct \
+                                  the endpoint or the region"
+            }
+            (403, _) => "the keys are wrong, or have no right to this",
+            _ => return None,
+        },
+    };
+    Some(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(status: u16, code: &str, more: &str) -> Failure {
+        let body = format!("<Error><Code>{code}</Code><Message>Why.</Message>{more}</Error>");
+        of_answer("cannot store s3://b/k", status, &HeaderMap::new(), &body)
+    }
+
+    #[test]
+    fn services_words_become_sentences_with_a_hint() {
+        let region = "<Region>eu-west-1</Region>";
+        for (status, code, more, kind, word) in [
+            (403, "RequestTimeTooSkewed", "", Kind::Final, "clock"),
+            (403, "SignatureDoesNotMatch", "", Kind::Final, "secret_access_key"),
+            (403, "AccessDenied", "", Kind::Denied, "no right"),
+            (404, "NoSuchBucket", "", Kind::NoBucket, "make the bucket"),
+            (301, "PermanentRedirect", "<Endpoint>x.y</Endpoint>", Kind::Final, "is at x.y"),
+            (400, "AuthorizationHeaderMalformed", region, Kind::Final, "region to eu-west-1"),
+            (400, "RequestTimeout", "", Kind::Transient, "(400)"),
+            (503, "SlowDown", "", Kind::Transient, "Why"),
+            (501, "NotImplemented", "", Kind::Unsupported, "Why"),
+            (409, CONFLICT, "", Kind::Transient, "Why"),
+            (200, "PreconditionFailed", "", Kind::Changed, "Why"),
+            (412, "PreconditionFailed", "", Kind::Changed, "Why"),
+        ] {
+            let failure = of(status, code, more);
+            assert_eq!(failure.kind, kind, "{code}");
+            assert!(failure.text.contains(word), "{}", failure.text);
+            assert!(failure.text.starts_with("cannot store s3://b/k: "), "{}", failure.text);
+        }
+        let bare = of_answer("a", 502, &HeaderMap::new(), "<html>");
+        assert_eq!((bare.kind, bare.text.as_str()), (Kind::Transient, "a: it answered 502"));
+    }
 }

@@ -2,7 +2,7 @@
 
 use ureq::http::HeaderMap;
 
-use super::failure::of_answer;
+use super::client::of_answer;
 use super::xml::Element;
 
 pub(crate) fn answer(data: &[u8]) {

@@ -5,22 +5,15 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `settings`, `credentials` | the configuration; finding keys outside it |
+//! | `settings` | the configuration; finding keys outside it |
 //! | `service` | the operations on objects |
-//! | `upload`, `parts` | uploading one copy; part sizes |
-//! | `condition` | not replacing another writer's object |
-//! | `copy` | copying inside the bucket |
-//! | `client` | signing and sending a request |
-//! | `failure`, `xml` | error responses; XML parsing |
+//! | `upload` | uploading one copy; part sizes; not replacing another writer's object; copying inside the bucket |
+//! | `client` | signing and sending a request; error responses |
+//! | `xml` | XML parsing |
 
 mod client;
-mod condition;
-mod copy;
-mod credentials;
-mod failure;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
-mod parts;
 mod service;
 mod settings;
 #[cfg(test)]

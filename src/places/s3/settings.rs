@@ -1,13 +1,18 @@
 //! Parses the S3 configuration: rqlite's fields, plus `ca_cert` for self-hosted services.
+//!
+//! Credentials come from the configuration, the environment or a file, in this order. They are
+//! re-read for each request, so keys can be rotated while the node runs.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::{Bucket, UrlStyle};
 
-use super::credentials::{Credentials, Surroundings};
-use crate::fields::{ConfigError, Fields};
+use crate::fields::expand::Lookup;
+use crate::fields::{ConfigError, Fields, forbid};
 use crate::places::bucket::{Failure, Keys};
+use crate::text;
 
 /// The percent-encoding of a key, as in a URL path.
 const PLAIN: &AsciiSet =
@@ -30,29 +35,22 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
-        let id = sub.text("access_key_id")?.unwrap_or_default();
-        let secret = sub.text("secret_access_key")?.unwrap_or_default();
+        let id = sub.filled("access_key_id")?;
+        let secret = sub.filled("secret_access_key")?;
         let endpoint = sub.text("endpoint")?.unwrap_or_default();
-        let region = sub.text("region")?.filter(|text| !text.is_empty());
+        let region = sub.filled("region")?;
         let name = sub.needed_text("bucket")?;
         let path = sub.needed_text("path")?;
         let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
-        let authorities = sub.text("ca_cert")?.filter(|path| !path.is_empty()).map(PathBuf::from);
+        let authorities = sub.filled("ca_cert")?.map(PathBuf::from);
         sub.finish()?;
-        let credentials = match (id.is_empty(), secret.is_empty()) {
-            (true, true) => None,
-            (false, false) => Some(Credentials { id, secret, token: None }),
-            _ => {
-                let text = "access_key_id and secret_access_key must both be given, or neither";
-                return Err(ConfigError::rule(text));
-            }
-        };
+        let rule = "access_key_id and secret_access_key must both be given, or neither";
+        forbid(id.is_some() != secret.is_some(), rule)?;
+        let credentials =
+            id.zip(secret).map(|(id, secret)| Credentials { id, secret, token: None });
         let path = path.trim_start_matches('/').to_owned();
-        if path.is_empty() || path.ends_with('/') {
-            return Err(ConfigError::rule(
-                "path must end with the name of the copy, not with a slash",
-            ));
-        }
+        let rule = "path must end with the name of the copy, not with a slash";
+        forbid(path.is_empty() || path.ends_with('/'), rule)?;
         let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
         let region = region
             .or_else(|| variable("AWS_REGION"))
@@ -67,7 +65,7 @@ impl Settings {
     pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
         match &self.credentials {
             Some(credentials) => Ok(credentials.clone()),
-            None => Surroundings { variable: &|name| std::env::var(name).ok() }.credentials(),
+            None => find_credentials(&|name| std::env::var(name).ok()),
         }
     }
 
@@ -96,11 +94,8 @@ fn bucket(
     let is_local = host == "localhost";
     // Virtual-host style needs a single DNS label; otherwise no certificate would match.
     let is_label = name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
-    let style = if wants_path_style || is_address || is_local || !is_label {
-        UrlStyle::Path
-    } else {
-        UrlStyle::VirtualHost
-    };
+    let is_in_path = wants_path_style || is_address || is_local || !is_label;
+    let style = if is_in_path { UrlStyle::Path } else { UrlStyle::VirtualHost };
     let parsed = url
         .parse()
         .map_err(|error| ConfigError::Rule(format!("endpoint is not a valid URL: {error}")))?;
@@ -111,8 +106,69 @@ fn bucket(
     })
 }
 
+/// S3 access keys.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Credentials {
+    /// The access key ID.
+    pub(super) id: String,
+    pub(super) secret: String,
+    /// The session token of temporary credentials.
+    pub(super) token: Option<String>,
+}
+
+/// Hides all fields to keep them out of logs.
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credentials")
+    }
+}
+
+/// Reads the standard AWS variables, then the credentials file. The error lists both.
+fn find_credentials(variable: Lookup<'_>) -> Result<Credentials, Failure> {
+    let set = |name: &str| variable(name).filter(|text| !text.is_empty());
+    if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
+        return Ok(Credentials { id, secret, token: set("AWS_SESSION_TOKEN") });
+    }
+    let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    let file = set("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
+    let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
+    let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
+                  configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
+    let asked = "instance and container roles are not supported";
+    let none = |why: &str| Failure::of_ours(format!("{looked}, and {why}; {asked}"));
+    let file = file.ok_or_else(|| none("HOME is not set to locate a credentials file"))?;
+    let shown = file.display();
+    let text = text::read(&file).map_err(|why| none(&format!("{shown} cannot be read ({why})")))?;
+    of_profile(&text, &profile)
+        .ok_or_else(|| none(&format!("{shown} has none for profile {profile}")))
+}
+
+/// Parses the keys in the section `[profile]`.
+fn of_profile(text: &str, profile: &str) -> Option<Credentials> {
+    let (mut is_inside, mut id, mut secret, mut token) = (false, None, None, None);
+    for line in text.split(['\n', '\r']).map(str::trim) {
+        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+            is_inside = name.trim() == profile;
+        } else if is_inside
+            && !line.starts_with(['#', ';'])
+            && let Some((name, value)) = line.split_once('=')
+        {
+            let value = Some(value.trim().to_owned()).filter(|value| !value.is_empty());
+            match name.trim() {
+                "aws_access_key_id" => id = value,
+                "aws_secret_access_key" => secret = value,
+                "aws_session_token" => token = value,
+                _ => {}
+            }
+        }
+    }
+    Some(Credentials { id: id?, secret: secret?, token })
+}
+
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn url(endpoint: &str, region: &str, name: &str, forced: bool) -> String {
@@ -139,5 +195,36 @@ mod tests {
         for endpoint in ["ftp://a", "http://", "http://a b"] {
             assert!(bucket(endpoint, String::new(), "b".to_owned(), true).is_err(), "{endpoint}");
         }
+    }
+
+    #[test]
+    fn the_environment_comes_before_the_file_and_the_sentence_names_both() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("keys");
+        let path = file.to_str().unwrap().to_owned();
+        let found = |more: &[(&str, &str)]| {
+            let variable = |name: &str| {
+                let known = more.iter().find(|(known, _)| *known == name);
+                let file = (name == "AWS_SHARED_CREDENTIALS_FILE").then(|| path.clone());
+                known.map(|(_, value)| (*value).to_owned()).or(file)
+            };
+            find_credentials(&variable)
+        };
+        let error = found(&[("AWS_ACCESS_KEY_ID", "only")]).unwrap_err().text;
+        assert!(error.contains("AWS_SECRET_ACCESS_KEY") && error.contains(&path), "{error}");
+        let text = "[default]\naws_access_key_id = one\n# aws_secret_access_key = no\n\
+                    aws_secret_access_key=a=b\n[ other ]\naws_access_key_id=two\n\
+                    aws_secret_access_key=c\naws_session_token=t\n[half]\naws_access_key_id=x\n";
+        fs::write(&file, text).unwrap();
+        let keys = |id: &str, secret: &str, token: Option<&str>| Credentials {
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+            token: token.map(str::to_owned),
+        };
+        assert_eq!(found(&[]), Ok(keys("one", "a=b", None)));
+        assert_eq!(found(&[("AWS_PROFILE", "other")]), Ok(keys("two", "c", Some("t"))));
+        assert!(found(&[("AWS_PROFILE", "half")]).unwrap_err().text.contains("profile half"));
+        let set = [("AWS_ACCESS_KEY_ID", "e"), ("AWS_SECRET_ACCESS_KEY", "f")];
+        assert_eq!(found(&set), Ok(keys("e", "f", None)));
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::client::Client;
-use super::upload::{Object, Upload};
+use super::upload::Upload;
 use crate::fields::Fields;
 use crate::os;
-use crate::places::bucket::script::{Script, TOKEN};
+use crate::places::bucket::tests::{Script, TOKEN};
 use crate::places::bucket::{Failure, Kind};
 use crate::places::{Content, Listed, Place as _, PlaceError, Purpose, Put, Seen};
 use crate::stop::Stop;
@@ -47,7 +47,7 @@ fn ours() -> String {
 
 fn put(script: &Script, seen: &Seen) -> Result<(), Kind> {
     let client = client(script, &Stop::default());
-    let upload = Upload::new(&client, Object { key: "db", headers: &[], seen }, "cannot store");
+    let upload = Upload { seen, ..Upload::new(&client, "db", "cannot store") };
     upload.run(&mut &b"copy"[..]).map(drop).map_err(|failure| failure.kind)
 }
 
@@ -58,7 +58,7 @@ fn begun<'a>(rest: &[Answer<'a>]) -> Vec<Answer<'a>> {
 
 fn join(script: &Script, seen: &Seen, stop: &Stop) -> Result<(), Kind> {
     let client = client(script, stop);
-    let upload = Upload::new(&client, Object { key: "db", headers: &[], seen }, "cannot store");
+    let upload = Upload { seen, ..Upload::new(&client, "db", "cannot store") };
     upload.in_parts(|_| Ok(vec!["tag".to_owned()])).map_err(|failure| failure.kind)
 }
 

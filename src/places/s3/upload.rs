@@ -1,7 +1,16 @@
-//! Uploads a copy with a single PUT or as a multipart upload.
+//! Creates an object with a single PUT or in parts, from a stream or from another object.
 //!
 //! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
 //! before the next multipart upload, if the credentials allow it.
+//!
+//! One part at a time is buffered for retries. Services accept 10,000 parts of 5 MiB to 5 GiB, and
+//! some (Cloudflare R2) require all but the last to be equal. If the length is known, parts are
+//! equal and as small as possible. Otherwise, as with compression, they grow after the first 39
+//! GiB.
+//!
+//! An upload must not replace an object of another writer. Services differ. Ceph and DigitalOcean
+//! Spaces match an ETag only without its quotes. Others refuse conditions, or ignore them when they
+//! join parts. So the client also looks by itself.
 
 use std::io::Read;
 use std::time::Instant;
@@ -9,30 +18,47 @@ use std::time::Instant;
 use quick_xml::escape::escape;
 use rusty_s3::Method;
 
-use super::client::{Call, Client};
-use super::condition::{Condition, Found};
-use super::failure::CONFLICT;
-use super::parts::{PART_BYTES_MIN, part_bytes};
+use super::client::{CONFLICT, Call, Client};
 use super::xml::Element;
 use crate::os;
 use crate::places::Seen;
-use crate::places::bucket::{ATTEMPTS_MAX, Failure, JOIN_MAX, Kind, check_total, fill, reserve};
+use crate::places::bucket::{
+    ATTEMPTS_MAX, Answer, Failure, JOIN_MAX, Kind, check_total, fill, reserve,
+};
 
 /// The metadata that tells the object of one upload from all others.
-pub(super) const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
+const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
 
-/// Describes the object to create.
-pub(super) struct Object<'a> {
+/// The smallest part size. A smaller copy is sent in a single PUT.
+const PART_BYTES_MIN: u64 = crate::places::PART_BYTES;
+
+/// The largest part that services accept.
+const PART_BYTES_MAX: u64 = 5 << 30;
+
+/// Maximum number of parts in an upload.
+const PARTS_MAX: u64 = 10_000;
+
+/// The largest object of most services.
+const OBJECT_BYTES_MAX: u64 = 5 << 40;
+
+/// Number of equal parts at the start of an upload of unknown length.
+const EQUAL_PARTS: u64 = 5_000;
+
+/// Number of later parts between doublings of the size. This fits 6 TiB into `PARTS_MAX` parts.
+const PARTS_A_SIZE: u64 = 500;
+
+pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
+
+/// The most bytes that one request copies. Amazon allows 5 GB, but a request is silent meanwhile.
+pub(super) const COPY_BYTES_MAX: u64 = 1 << 30;
+
+pub(super) struct Upload<'a> {
+    pub(super) client: &'a Client,
     pub(super) key: &'a str,
     /// Lower case.
     pub(super) headers: &'a [(&'a str, &'a str)],
     /// The upload fails if the key no longer holds this.
     pub(super) seen: &'a Seen,
-}
-
-pub(super) struct Upload<'a> {
-    pub(super) client: &'a Client,
-    pub(super) object: Object<'a>,
     /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) asked: &'a str,
     /// The value of [`TOKEN_HEADER`].
@@ -42,15 +68,22 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    pub(super) fn new(client: &'a Client, object: Object<'a>, asked: &'a str) -> Self {
-        Self { client, object, asked, token: os::random_name(), bytes: None }
+    pub(super) fn new(client: &'a Client, key: &'a str, asked: &'a str) -> Self {
+        let token = os::random_name();
+        Self { client, key, headers: &[], seen: &Seen::Unknown, asked, token, bytes: None }
     }
 
     /// Uploads all of `source` and returns the number of bytes.
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<u64, Failure> {
         let _memory = reserve(self.bytes.unwrap_or(u64::MAX).min(PART_BYTES_MIN))?;
         let mut part = Vec::new();
-        let is_last = self.fill(&mut part, source, 1)?;
+        let mut read_part = |part: &mut Vec<u8>, number| {
+            let bytes =
+                part_bytes(number, self.bytes).map_err(|why| Failure::of(self.asked, why))?;
+            debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
+            fill(part, source, bytes)
+        };
+        let mut is_last = read_part(&mut part, 1)?;
         let mut sent = part.len() as u64;
         if is_last {
             check_total(self.asked, self.bytes, sent)?;
@@ -58,8 +91,14 @@ impl<'a> Upload<'a> {
             return Ok(sent);
         }
         self.in_parts(|id| {
-            let tags;
-            (sent, tags) = self.send_parts(id, part, source)?;
+            let (mut part, mut tags) = (part, Vec::new());
+            while !part.is_empty() {
+                let number = tags.len() as u64 + 1;
+                tags.push(self.send_part(id, number, &part)?);
+                part.clear();
+                is_last = is_last || read_part(&mut part, number + 1)?;
+                sent += part.len() as u64;
+            }
             check_total(self.asked, self.bytes, sent).map(|()| tags)
         })?;
         Ok(sent)
@@ -78,19 +117,24 @@ impl<'a> Upload<'a> {
         });
         match &joined {
             Err(failure) if failure.kind == Kind::Unknown => self.client.leave_joining(&id),
-            Err(_) => self.abort(self.object.key, &id),
+            Err(_) => self.abort(&id),
             Ok(()) => {}
         }
         joined
     }
 
+    /// A request about the object.
+    fn call<'c>(&'c self, method: Method, query: &'c [(&str, &str)], body: &'c [u8]) -> Call<'c> {
+        Call { query, body, ..Call::new(self.asked, method, Some(self.key)) }
+    }
+
     fn put(&self, body: &[u8], condition: Condition<'_>) -> Result<(), Failure> {
-        let call = Call::new(self.asked, Method::Put, Some(self.object.key));
-        self.client.send(&Call { headers: &self.headers(condition), body, ..call }).map(drop)
+        let call = Call { headers: &self.headers(condition), ..self.call(Method::Put, &[], body) };
+        self.client.send(&call).map(drop)
     }
 
     fn headers<'b>(&'b self, condition: Condition<'b>) -> Vec<(&'b str, &'b str)> {
-        let mut headers = self.object.headers.to_vec();
+        let mut headers = self.headers.to_vec();
         headers.push((TOKEN_HEADER, &self.token));
         headers.extend(condition);
         headers.sort_unstable();
@@ -98,42 +142,17 @@ impl<'a> Upload<'a> {
     }
 
     fn begin(&self) -> Result<String, Failure> {
-        let call = Call::new(self.asked, Method::Post, Some(self.object.key));
-        let call = Call { query: &[("uploads", "")], headers: &self.headers(None), ..call };
-        let answer = self.client.send(&call)?;
-        let id = answer.whole_text(self.asked)?;
-        let id = Element::parse(&id);
-        let id = id.as_ref().and_then(|root| root.value("UploadId"));
-        id.map(str::to_owned)
-            .ok_or_else(|| Failure::of_ours(format!("{}: no UploadId in the response", self.asked)))
-    }
-
-    /// Sends the buffered first part and all others. Returns the total bytes and the ETags.
-    fn send_parts(
-        &self,
-        id: &str,
-        mut part: Vec<u8>,
-        source: &mut dyn Read,
-    ) -> Result<(u64, Vec<String>), Failure> {
-        let (mut sent, mut tags) = (0, Vec::new());
-        let mut is_last = false;
-        while !part.is_empty() {
-            let number = tags.len() as u64 + 1;
-            tags.push(self.send_part(id, number, &part)?);
-            sent += part.len() as u64;
-            part.clear();
-            if !is_last {
-                is_last = self.fill(&mut part, source, number + 1)?;
-            }
-        }
-        Ok((sent, tags))
+        let call = self.call(Method::Post, &[("uploads", "")], &[]);
+        let answer = self.client.send(&Call { headers: &self.headers(None), ..call })?;
+        let root = Element::parse(&answer.whole_text(self.asked)?);
+        let id = root.and_then(|root| root.value("UploadId").map(str::to_owned));
+        id.ok_or_else(|| Failure::of(self.asked, "no UploadId in the response"))
     }
 
     fn send_part(&self, id: &str, number: u64, body: &[u8]) -> Result<String, Failure> {
         let number = number.to_string();
         let query = [("partNumber", number.as_str()), ("uploadId", id)];
-        let call = Call::new(self.asked, Method::Put, Some(self.object.key));
-        let answer = self.client.send(&Call { query: &query, body, ..call })?;
+        let answer = self.client.send(&self.call(Method::Put, &query, body))?;
         let tag = answer.header("etag").map(str::to_owned);
         tag.ok_or_else(|| Failure::of_ours(format!("{}: no ETag for part {number}", self.asked)))
     }
@@ -144,24 +163,23 @@ impl<'a> Upload<'a> {
     /// times out. In that case, checks for the object and repeats the idempotent request for up to
     /// [`JOIN_MAX`]. Fails with [`Kind::Unknown`] if the service may still be working.
     fn join(&self, id: &str, tags: &[String], condition: Condition<'_>) -> Result<(), Failure> {
-        let parts = tags.iter().enumerate().map(|(at, tag)| {
-            let number = at + 1;
+        let parts = (1_u64..).zip(tags).map(|(number, tag)| {
             let tag = escape(tag.as_str());
             format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
         });
         let parts: String = parts.collect();
         let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
         let query = [("uploadId", id)];
-        let call = Call::new(self.asked, Method::Post, Some(self.object.key));
-        let call = Call { query: &query, body: body.as_bytes(), patience: JOIN_MAX, ..call };
-        let call = Call { headers: condition.as_slice(), ..call };
+        let call = self.call(Method::Post, &query, body.as_bytes());
+        let call = Call { headers: condition.as_slice(), patience: JOIN_MAX, ..call };
         let (began, mut may_go_on) = (Instant::now(), false);
         for count in 1.. {
             let Err(failure) = self.client.ask_once(&call) else { return Ok(()) };
-            if self.client.wire.is_stopping() {
+            if self.client.wire.stop.is_set() {
                 return Err(Failure { kind: Kind::Unknown, ..failure });
             }
-            may_go_on |= failure.is_transient() && !failure.is_of_service();
+            // An error without a code is a proxy's, so the service may still be working.
+            may_go_on |= failure.is_transient() && failure.code.is_empty();
             // An earlier attempt may have succeeded although its response was lost.
             if (may_go_on || count > 1) && self.look() == Found::Ours {
                 return Ok(());
@@ -184,17 +202,16 @@ impl<'a> Upload<'a> {
 
     /// Whether the object's length and metadata match this upload. Fails if the HEAD request does.
     pub(super) fn is_there(&self, bytes: u64) -> Result<bool, Failure> {
-        let answer = self.client.head(self.object.key)?;
-        let mut notes =
-            self.object.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
+        let answer = self.client.head(self.key)?;
+        let mut notes = self.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
         let is_this = notes.all(|(name, value)| answer.header(name).is_none_or(|is| is == *value));
         Ok(is_this && answer.length().is_none_or(|length| length == bytes))
     }
 
     /// Aborts a multipart upload. If that fails, the next upload tries again.
-    fn abort(&self, key: &str, id: &str) {
+    fn abort(&self, id: &str) {
         let query = [("uploadId", id)];
-        let call = Call::new("cannot end an upload", Method::Delete, Some(key));
+        let call = Call::new("cannot end an upload", Method::Delete, Some(self.key));
         if let Err(failure) = self.client.send_once(&Call { query: &query, ..call }) {
             log::debug!("parts of an upload are left at the service: {}", failure.text);
         }
@@ -204,7 +221,7 @@ impl<'a> Upload<'a> {
     /// listing. Without permission, leaves them to the bucket's lifecycle rules. Uploads of other
     /// keys may belong to another cluster and are left alone.
     pub(super) fn remove_leftovers(&self) {
-        let query = [("prefix", self.object.key), ("uploads", "")];
+        let query = [("prefix", self.key), ("uploads", "")];
         let call = Call::new("cannot list uploads", Method::Get, None);
         let listed = self.client.send_once(&Call { query: &query, ..call });
         let listed = listed.and_then(|answer| answer.whole_text("cannot list uploads"));
@@ -213,26 +230,166 @@ impl<'a> Upload<'a> {
             Err(failure) => return log::debug!("{}", failure.text),
         };
         for upload in root.iter().flat_map(|root| root.all("Upload")) {
-            let (Some(key), Some(id)) = (upload.exact("Key"), upload.value("UploadId")) else {
-                continue;
-            };
-            if key == self.object.key && !self.client.may_be_joining(id) {
-                log::info!("aborting an unfinished upload of {key}");
-                self.abort(key, id);
+            let id = upload.value("UploadId").filter(|_| upload.exact("Key") == Some(self.key));
+            if let Some(id) = id.filter(|id| !self.client.may_be_joining(id)) {
+                log::info!("aborting an unfinished upload of {}", self.key);
+                self.abort(id);
             }
         }
     }
 
-    /// Reads part `number` into the buffer. Returns whether the source has ended.
-    fn fill(
+    /// Calls `send`, which makes the object appear, with a condition that the service understands.
+    pub(super) fn commit(
         &self,
-        part: &mut Vec<u8>,
-        source: &mut dyn Read,
-        number: u64,
-    ) -> Result<bool, Failure> {
-        let bytes = part_bytes(number, self.bytes)
-            .map_err(|why| Failure::of_ours(format!("{}: {why}", self.asked)))?;
-        debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
-        fill(part, source, bytes)
+        send: impl Fn(Condition<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut condition = match self.seen {
+            Seen::Unknown => None,
+            Seen::Absent => Some(("if-none-match", "*")),
+            Seen::Marked(tag) => Some(("if-match", tag.as_str())),
+        };
+        loop {
+            let Err(failure) = send(condition) else { return Ok(()) };
+            // Keys that may not overwrite get a 403. `If-Match` gets a 404 if the object is gone.
+            let may_be_taken = matches!(
+                failure.kind,
+                Kind::Changed | Kind::Denied | Kind::Missing | Kind::Unsupported
+            );
+            let Some((name, value)) = condition.filter(|_| may_be_taken) else {
+                return Err(failure);
+            };
+            condition = match (self.look(), failure.kind) {
+                (Found::Ours, _) => return Ok(()),
+                (Found::Other, _) => return Err(Failure { kind: Kind::Changed, ..failure }),
+                // Only after a look, because a strict service might ignore a bare ETag.
+                (Found::Same, Kind::Changed) if value.starts_with('"') => {
+                    Some((name, value.trim_matches('"')))
+                }
+                (Found::Same | Found::Unknown, Kind::Unsupported) => None,
+                (Found::Same | Found::Unknown, _) => return Err(failure),
+            };
+            log::debug!("{}; trying with the condition {condition:?}", failure.text);
+        }
+    }
+
+    /// Fails if the name is known to hold something else than what was seen.
+    fn check_unchanged(&self) -> Result<(), Failure> {
+        if *self.seen == Seen::Unknown || self.look() != Found::Other {
+            return Ok(());
+        }
+        let text = format!("{}: another writer has changed it meanwhile", self.asked);
+        Err(Failure::new(Kind::Changed, text))
+    }
+
+    pub(super) fn look(&self) -> Found {
+        let now = match self.client.head(self.key) {
+            Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => return Found::Ours,
+            Ok(answer) => Seen::Marked(answer.header("etag").unwrap_or_default().to_owned()),
+            Err(failure) if failure.kind == Kind::Missing => Seen::Absent,
+            Err(_) => return Found::Unknown,
+        };
+        if now == *self.seen { Found::Same } else { Found::Other }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a copy of more than 5 TiB cannot be one object")]
+pub(super) struct TooLarge;
+
+/// The size of part `number`, counted from 1. Fails if the copy is too large for one object.
+pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, TooLarge> {
+    match total {
+        Some(total) if total > OBJECT_BYTES_MAX => Err(TooLarge),
+        Some(total) => Ok(PART_BYTES_MIN.max(total.div_ceil(PARTS_MAX))),
+        None if number > PARTS_MAX => Err(TooLarge),
+        None if number <= EQUAL_PARTS => Ok(PART_BYTES_MIN),
+        None => {
+            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
+            Ok((PART_BYTES_MIN << doubled).min(PART_BYTES_MAX))
+        }
+    }
+}
+
+/// A precondition header.
+pub(super) type Condition<'a> = Option<(&'a str, &'a str)>;
+
+/// What the name of an upload holds now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// The object of this upload. An attempt has succeeded although its response was lost.
+    Ours,
+    /// What was seen before the upload.
+    Same,
+    Other,
+    Unknown,
+}
+
+impl Client {
+    /// Copies the object `from` to `to`, in parts if it has more than `bytes_max`.
+    pub(super) fn copy(&self, from: &str, to: &str, bytes_max: u64) -> Result<(), Failure> {
+        let asked = &self.settings.keys.asked("keep a copy of", from);
+        let source = &self.settings.copy_source(from);
+        let call = Call { patience: JOIN_MAX, ..Call::new(asked, Method::Put, Some(to)) };
+        let original = self.head(from)?;
+        let Some(bytes) = original.length().filter(|&bytes| bytes > bytes_max) else {
+            let call = Call { headers: &[(SOURCE_HEADER, source)], ..call };
+            return self.ask(&call).map(drop);
+        };
+        let upload = Upload { headers: &notes(&original), ..Upload::new(self, to, asked) };
+        let step = bytes_max.max(bytes.div_ceil(PARTS_MAX));
+        upload.in_parts(|id| {
+            let tags = (0..bytes.div_ceil(step)).map(|at| {
+                let range = format!("bytes={}-{}", at * step, bytes.min((at + 1) * step) - 1);
+                let number = (at + 1).to_string();
+                let query = &[("partNumber", number.as_str()), ("uploadId", id)];
+                let headers = &[(SOURCE_HEADER, &**source), ("x-amz-copy-source-range", &range)];
+                let done = self.ask(&Call { query, headers, ..call.clone() })?;
+                let tag = done.value("ETag").map(str::to_owned);
+                tag.ok_or_else(|| Failure::of_ours(format!("{asked}: no ETag for part {number}")))
+            });
+            let tags = tags.collect::<Result<_, _>>()?;
+            // The parts must be of one object, and not every service takes a condition for them.
+            if self.head(from)?.header("etag") != original.header("etag") {
+                let text = format!("{asked}: another writer has changed it meanwhile");
+                return Err(Failure::new(Kind::Changed, text));
+            }
+            Ok(tags)
+        })
+    }
+}
+
+/// The type and metadata of an object. A copy in parts does not inherit them.
+fn notes(object: &Answer) -> Vec<(&str, &str)> {
+    let names = object.headers.keys().map(ureq::http::HeaderName::as_str);
+    let is_note = |name: &&str| *name == "content-type" || name.starts_with("x-amz-meta-");
+    let names = names.filter(is_note).filter(|name| *name != TOKEN_HEADER);
+    names.filter_map(|name| Some((name, object.header(name)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_copy_up_to_the_largest_object_fits_into_the_parts() {
+        let whole = |total: Option<u64>| {
+            let sizes = (1..=PARTS_MAX).map(|number| part_bytes(number, total).unwrap());
+            let (mut sum, mut needed) = (0, 0);
+            for size in sizes {
+                assert!(size <= PART_BYTES_MAX, "{total:?}: {size}");
+                needed += u64::from(sum < total.unwrap_or(OBJECT_BYTES_MAX));
+                sum += size;
+            }
+            (sum, needed)
+        };
+        for total in [1, PART_BYTES_MIN, 100 << 30, OBJECT_BYTES_MAX] {
+            let (sum, needed) = whole(Some(total));
+            assert!(sum >= total && needed <= PARTS_MAX, "{total}: {sum} {needed}");
+        }
+        assert_eq!(part_bytes(1, Some(100 << 30)).unwrap(), 10_737_419);
+        assert!(whole(None).0 >= OBJECT_BYTES_MAX, "{}", whole(None).0);
+        assert_eq!(part_bytes(EQUAL_PARTS, None), Ok(PART_BYTES_MIN));
+        assert_eq!(part_bytes(EQUAL_PARTS + 1, None), Ok(2 * PART_BYTES_MIN));
+        assert!(part_bytes(1, Some(OBJECT_BYTES_MAX + 1)).is_err());
     }
 }

@@ -1,6 +1,5 @@
 //! `quorlited init` and `quorlited join`.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -12,14 +11,15 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
+use super::calls::{self, Secret, Token, digest};
 use super::contents::{self, Contents, holder};
-use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Grant};
-use super::token::{self, Secret, Token, digest};
+use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Files, Grant};
 use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
-    SECRET, SETUP, SHARED, Setup, SetupError, USERS, calls,
+    SECRET, SETUP, SHARED, Setup, SetupError, USERS,
 };
-use crate::config::{Config, Parsed, remembered};
+use crate::config::extras::Extras;
+use crate::config::{self, Config, Parsed, remembered};
 use crate::server::lan;
 use crate::server::parts::Parts;
 use crate::storage::durable;
@@ -47,11 +47,8 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Far more than the token of a hundred members. A longer file is another one.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
-/// Runs `init` or `join`. Returns the exit code and the text for standard error. It is for
-/// `quorlited` alone.
-#[doc(hidden)]
-#[must_use]
-pub fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8, String) {
+/// Runs `init` or `join`. Returns the exit code and the text for standard error.
+pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8, String) {
     let is_init = command == "init";
     let is_switch = |word: &OsString| is_init && (word == "-new-token" || word == "--new-token");
     let (switches, arguments): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_switch);
@@ -62,10 +59,8 @@ pub fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8, String) {
     };
     umask(Mode::RWXG | Mode::RWXO);
     // A token in the place of the directory must not become a name that others can read.
-    let is_directory = |word: &OsString| {
-        let text = word.to_string_lossy();
-        !text.is_empty() && !text.starts_with('-') && Token::parse(&text).is_err()
-    };
+    let is_directory =
+        |word: &OsString| config::is_path(word) && Token::parse(&word.to_string_lossy()).is_err();
     let done = match words.as_slice() {
         [directory] if is_init && is_directory(directory) => {
             init(Path::new(directory), &flags, !switches.is_empty())
@@ -164,7 +159,7 @@ fn read_token(word: &OsStr) -> Result<Token, SetupError> {
         Ok(file) => Box::new(file),
         Err(error) => {
             let text = word.to_string_lossy();
-            let is_path = text.contains('/') && !text.starts_with(token::NAME);
+            let is_path = text.contains('/') && !text.starts_with(calls::TOKEN_NAME);
             return if is_path { Err(SetupError::TokenFile(error)) } else { Token::parse(&text) };
         }
     };
@@ -182,7 +177,7 @@ fn check_start(config: &Config) -> Result<(), SetupError> {
 }
 
 /// The shared files of a new cluster.
-fn new_files() -> Result<BTreeMap<String, String>, SetupError> {
+fn new_files() -> Result<Files, SetupError> {
     let (certificate, key) = tls::new_authority()?;
     let (admin, node) = (os::random_name(), os::random_name());
     let users = format!(
@@ -250,23 +245,24 @@ impl Job {
         let is_checked = |line: &&str| !is_reserved(line) && name(line) != "-node-verify-client";
         let checked = remembered::lines(&flags).filter(is_checked);
         let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
-        match Config::from_arguments(checked.chain([directory.clone().into()])) {
-            Ok(Parsed::Start(config)) => {
-                contents::check_id(&directory, config.node_id.as_deref())?;
-                if old_flags.as_ref() != Some(&flags) {
-                    check_start(&config)?;
-                }
-                Ok(Self { directory, flags, old_flags, config: *config })
-            }
-            Ok(_) => Err(SetupError::Reserved("-help".to_owned())),
-            Err(failure) => Err(SetupError::Flags(failure)),
+        let arguments: Vec<_> = checked.chain([directory.clone().into()]).collect();
+        let (parsed, values) = config::parse(&arguments).map_err(SetupError::Flags)?;
+        let Parsed::Start(config) = parsed else {
+            return Err(SetupError::Reserved("-help".into()));
+        };
+        contents::check_id(&directory, config.node_id.as_deref())?;
+        if old_flags.as_ref() != Some(&flags) {
+            // The socket's user and folder may come later: systemd makes the folder at the start.
+            Extras::new(&values).map_err(SetupError::Flags)?;
+            check_start(&config)?;
         }
+        Ok(Self { directory, flags, old_flags, config: *config })
     }
 
     /// Creates the set-up from `shared`, or updates it.
     fn write(
         &self,
-        shared: impl FnOnce() -> Result<BTreeMap<String, String>, SetupError>,
+        shared: impl FnOnce() -> Result<Files, SetupError>,
         members: Option<&str>,
     ) -> Result<Setup, SetupError> {
         durable::create_folder(&self.directory)?;

@@ -19,7 +19,6 @@ const OTHER_DATA: [&str; 2] = ["raft.db", "restore/copy"];
 /// How often the kernel's list of locks is read. It may skip a line while other locks change.
 const LOCK_READS: usize = 5;
 
-#[derive(Default)]
 pub(super) struct Contents {
     pub(super) has_data: bool,
     /// Whether the node's cluster has other members.

@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
-use super::token::{Secret, digest};
+use super::calls::{Secret, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, Setup, SetupError};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
-use crate::server::files::Watched;
 use crate::server::nodes::text;
+use crate::server::services::Look;
 use crate::{hex, os};
 
 pub(super) const ASK_AUTHORITY: &str = "/setup/ca";
@@ -33,12 +33,15 @@ const PROOF_BYTES_MAX: u64 = 64;
 /// How long a member may take to store the secret. That includes a sync on a slow card.
 const ASK_MAX: Duration = Duration::from_secs(3);
 
+/// The texts of files by their names.
+pub(super) type Files = BTreeMap<String, String>;
+
 /// The answer to a box that has shown a secret.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Grant {
     /// The Raft and HTTP address of each member, beginning with the one that answers.
     pub(super) members: Vec<(String, String)>,
-    pub(super) files: BTreeMap<String, String>,
+    pub(super) files: Files,
 }
 
 /// Stands before the API of a node that was set up.
@@ -81,15 +84,11 @@ impl Handler for Desk {
 }
 
 impl Desk {
-    pub(in crate::server) fn of(
-        config: &Config,
-        node: Handle,
-        api: &Arc<Api>,
-    ) -> Option<Arc<Self>> {
+    pub(in crate::server) fn of(config: &Config, node: Handle, api: &Arc<Api>) -> Option<Self> {
         let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
         let (setup, api) = (Setup::of(&config.folder)?, Arc::clone(api));
         let flags = setup.read(FLAGS).unwrap_or_default();
-        Some(Arc::new(Self { setup, node, api, own, flags, storing: Mutex::default() }))
+        Some(Self { setup, node, api, own, flags, storing: Mutex::default() })
     }
 
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
@@ -162,9 +161,9 @@ impl Desk {
 
     /// Follows the membership. The list stays when the node is alone, so that it never founds a
     /// second cluster. A new member gets the secret, which may have changed since its `join`.
-    pub(in crate::server) fn watched(self: Arc<Self>) -> Watched {
+    pub(in crate::server) fn watched(self: Arc<Self>) -> Look {
         let known = Mutex::new(String::new());
-        let look = move || {
+        Box::new(move || {
             let line =
                 |member: Member| format!("{} {}\n", member.raft_address, member.http_address);
             let lines: String = self.others().into_iter().map(line).collect();
@@ -177,7 +176,6 @@ impl Desk {
             {
                 *known = lines;
             }
-        };
-        Watched { look: Box::new(look), read_again: Box::new(|| {}) }
+        })
     }
 }

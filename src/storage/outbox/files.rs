@@ -91,10 +91,7 @@ impl Files {
     /// Returns the covered position and the gaps, or `None` in a new folder.
     pub(super) fn read_state(&self) -> io::Result<Option<(Position, Vec<Gap>)>> {
         let path = self.0.join("state");
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| durable::at(&path, &error))?,
-        };
+        let Some(bytes) = durable::read(&path)? else { return Ok(None) };
         let state: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let covered = state["covered"].as_str().and_then(Position::parse);
         let gaps =
@@ -133,7 +130,7 @@ impl Files {
                 segments.push(Segment { last, bytes: file.metadata()?.len() });
             }
         }
-        segments.sort_by_key(|segment| segment.last);
+        segments.sort_unstable_by_key(|segment| segment.last);
         Ok(segments)
     }
 
@@ -150,11 +147,7 @@ impl Files {
 
     /// Returns `None` if the segment is missing or damaged. Other errors may pass.
     pub(super) fn read_segment(&self, last: Position) -> io::Result<Option<Vec<Group>>> {
-        let path = self.path_of(last);
-        let packed = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| durable::at(&path, &error))?,
-        };
+        let Some(packed) = durable::read(&self.path_of(last))? else { return Ok(None) };
         Ok(unpack(&packed).filter(|groups| groups.last().is_some_and(|group| group.0 == last)))
     }
 

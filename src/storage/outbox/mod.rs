@@ -76,14 +76,14 @@ pub struct Outbox {
     files: Files,
     free_bytes_min: u64,
     bytes_max: u64,
-    state: Mutex<State>,
+    state: Mutex<Undelivered>,
     /// The content of the file `delivered`. Its own lock keeps the writer from waiting for a sync.
     recorded: Mutex<Position>,
     news: (Sender<()>, Receiver<()>),
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Undelivered {
     delivered: Position,
     /// Every group up to here is delivered, held, or in a gap.
     covered: Position,
@@ -117,7 +117,7 @@ impl Outbox {
         while let Some(unlisted) = segments.pop_back_if(|segment| segment.last > covered) {
             durable::remove(&files.path_of(unlisted.last))?;
         }
-        let state = Mutex::new(State { covered, gaps, segments, ..State::default() });
+        let state = Mutex::new(Undelivered { covered, gaps, segments, ..Undelivered::default() });
         let outbox = Self {
             files,
             free_bytes_min,
@@ -235,7 +235,7 @@ impl Outbox {
         self.news.0.try_send(()).ok();
     }
 
-    fn write(&self, state: &mut State) -> io::Result<()> {
+    fn write(&self, state: &mut Undelivered) -> io::Result<()> {
         // On a full disk, the new segment needs the room first.
         self.shed(state)?;
         if let Some((last, _)) = state.recent.last() {
@@ -252,7 +252,7 @@ impl Outbox {
 
     /// Empties the oldest segments until the rest takes at most half of the available space. An empty
     /// file stands for its gap until the state is saved.
-    fn shed(&self, state: &mut State) -> io::Result<()> {
+    fn shed(&self, state: &mut Undelivered) -> io::Result<()> {
         let mut bytes = state.disk_bytes();
         let room = os::free_bytes(&self.files.0).unwrap_or(u64::MAX).saturating_add(bytes);
         let share = room.saturating_sub(self.free_bytes_min) / 2;
@@ -278,7 +278,7 @@ impl Outbox {
     }
 }
 
-impl State {
+impl Undelivered {
     fn disk_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }

@@ -7,12 +7,12 @@
 //! The new log has one segment. Renaming it to `mended` commits it. The old segments then move to
 //! `damaged/`, and a start after a crash finishes that.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::durable;
+use super::durable::{self, remove_folder};
 use super::log::{Log, Options};
 use super::record::{ALIGNMENT, Flaw, Header, Kind};
 use super::recovery::OpenError;
@@ -352,13 +352,6 @@ fn first_segment(folder: &Path, path: &Path) -> io::Result<PathBuf> {
     let head = Window::new(file, HEAD_BYTES, WINDOW_BYTES).head()?;
     let head = head.map_err(|flaw| io::Error::other(place(path, 0, flaw)))?;
     Ok(folder.join(segment::file_name(1, head.header.id.index + 1)))
-}
-
-fn remove_folder(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(durable::at(folder, &error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Damages a log in every place, and checks what is salvaged.
 
+use std::fs;
+
 use super::*;
 
 const CHECKPOINT: EntryId = EntryId { term: 2, index: 20 };

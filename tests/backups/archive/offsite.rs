@@ -306,3 +306,19 @@ fn the_heartbeat_follows_good_backups_only() {
     call.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
     assert!(!(status(&server).to_string() + &server.log()).contains("token"));
 }
+
+#[test]
+fn a_label_may_be_any_line_of_text() {
+    let (usb, other) = (Shelf::new(), Shelf::new());
+    let label = "K\u{fc}che / \"USB\"";
+    let config =
+        list(&usb, [usb.config(&with(&json!({ "label": label }))), other.config(&fields())]);
+    let server = archiving(&config);
+    await_target(&server, label);
+    let probe = "/readyz?backup_max_age=1h&backup_target=K%C3%BCche+%2F+%22USB%22";
+    eventually("it is recent", WAIT_MAX, || (server.get(probe).status() == 200).then_some(()));
+    let metrics = server.get("/metrics").text();
+    assert!(metrics.contains("alarm{target=\"K\u{fc}che / \\\"USB\\\"\"} 0"), "{metrics}");
+    let (_, said, warned) = client(&usb, &["verify"]);
+    assert!(said.contains(&format!("target {label}: ")), "{said}{warned}");
+}

@@ -1,6 +1,7 @@
 //! Stops, crashes and loads while the archive is behind.
 
 use std::fs;
+use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -62,6 +63,29 @@ fn a_second_signal_ends_the_wait_with_an_error_in_the_log() {
     await_waiting(&server);
     assert!(server.terminate(Signal::TERM).success());
     assert!(server.log().contains("Keep the data directory"));
+}
+
+#[test]
+fn a_node_asks_systemd_for_time_as_long_as_it_waits() {
+    let shelf = Shelf::new();
+    let socket = UnixDatagram::bind(shelf.beside("notify")).unwrap();
+    socket.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    let variables = [("NOTIFY_SOCKET".to_owned(), shelf.beside("notify").display().to_string())];
+    let mut server = Options::default()
+        .flags(&["-auto-backup", &held_back(&shelf)])
+        .environment(variables)
+        .start();
+    server.execute(&["CREATE TABLE t(a)"]);
+    server.signal(Signal::TERM);
+    let said = std::iter::repeat_with(|| {
+        let mut bytes = [0; 256];
+        let length = socket.recv(&mut bytes).unwrap();
+        String::from_utf8_lossy(&bytes[..length]).into_owned()
+    });
+    let later: Vec<String> = said.skip_while(|it| !it.contains("STOPPING")).take(3).collect();
+    assert_eq!(later[1..], ["EXTEND_TIMEOUT_USEC=90000000\n"; 2]);
+    fs::remove_file(shelf.beside("waits")).unwrap();
+    assert!(server.wait(WAIT_MAX).success());
 }
 
 #[test]

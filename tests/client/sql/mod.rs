@@ -11,12 +11,13 @@ use std::path::Path;
 use crate::client::transcript;
 
 /// Each transcript runs on its own server. Its first line describes the test.
-const TRANSCRIPTS: [&str; 12] = [
+const TRANSCRIPTS: [&str; 13] = [
     "every_format_has_its_form.txt",
     "execute_says_what_changed.txt",
     "imports_are_all_or_nothing.txt",
     "imports_ask_what_the_columns_hold.txt",
     "imports_name_titles_units_and_totals.txt",
+    "imports_take_arrays_and_loose_names.txt",
     "json_lines_are_imported.txt",
     "parameters_keep_their_type.txt",
     "schema_and_tables.txt",

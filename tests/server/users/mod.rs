@@ -58,20 +58,16 @@ fn prepared(users: &[Value], flags: &[&str]) -> (Server, PathBuf) {
     (server, path)
 }
 
-/// Replaces the users file and waits for the reload, detected by a user named after `marker`.
-fn reload(server: &Server, path: &Path, users: &[Value], marker: usize) {
-    let name = format!("marker{marker}");
+/// Replaces the users file and waits for the reload. It adds one more user for each `round`, so
+/// their number shows it. A login would not, because `*` may let everybody in.
+fn reload(server: &Server, path: &Path, users: &[Value], round: usize) {
     let mut users = users.to_vec();
-    users.push(user(&name, "m", &["ready"]));
+    users.extend((0..=round).map(|number| user(&format!("marker{number}"), "m", &["ready"])));
+    let count = || server.get("/status").json()["http"]["users"]["count"].as_u64();
+    let before = count();
     write(path, &users);
     server.signal(Signal::HUP);
-    eventually("the new users are in force", SOON, || {
-        let login = crate::support::server::basic(&name, "m");
-        let headers = [("Authorization", login.as_str())];
-        let mut client = stranger(server.http());
-        let reply = client.request("GET", "/readyz?noleader", &headers, b"").ok()?;
-        (reply.status() != 401).then_some(())
-    });
+    eventually("the new users are in force", SOON, || (count() > before).then_some(()));
 }
 
 /// Connects from a new loopback address, which has no failed logins yet.

@@ -1,7 +1,10 @@
-//! Reads column names from the header line.
+//! Reads column names from the header line, and finds the columns that people mean by them.
 
 use super::csv::Record;
 use super::options::not_utf8;
+
+/// A table has columns of these names without listing them.
+const UNLISTED: [&str; 4] = ["rowid", "_rowid_", "oid", "docid"];
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadHeader {
@@ -22,9 +25,7 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
         |(field, is_quoted): &(&[u8], bool)| *is_quoted || !field.trim_ascii().is_empty();
     let named = fields.iter().rposition(is_named).map_or(fields.len(), |last| last + 1);
     for (place, field) in fields[..named].iter().enumerate() {
-        let Ok(name) = std::str::from_utf8(field.0) else {
-            return Err(BadHeader::NotUtf8);
-        };
+        let name = std::str::from_utf8(field.0).or(Err(BadHeader::NotUtf8))?;
         if !is_named(field) {
             return Err(BadHeader::Unnamed(place + 1));
         }
@@ -36,6 +37,18 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
         names.push(name.to_owned());
     }
     Ok(names)
+}
+
+/// Returns the column of this name, or else the only one that differs just in case, blanks, `-`
+/// and `_`.
+pub(super) fn meant<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str> {
+    let is_named = |column: &&str| column.eq_ignore_ascii_case(name);
+    let is_gap = |letter: char| letter.is_whitespace() || "-_".contains(letter);
+    let bare = |name: &str| name.to_lowercase().replace(is_gap, "");
+    let mut alike = columns.iter().copied().filter(|column| bare(column) == bare(name));
+    let is_unlisted = UNLISTED.iter().any(is_named);
+    let only = || alike.next().filter(|_| alike.next().is_none() && !is_unlisted);
+    columns.iter().copied().find(is_named).or_else(only)
 }
 
 #[cfg(test)]
@@ -56,5 +69,22 @@ mod tests {
         assert_eq!(read("\"\"").unwrap(), [""]);
         assert!(read(",a,b").unwrap_err().to_string().contains("column 1 has no name"));
         assert!(read("a,b,A").unwrap_err().to_string().contains("\"A\""));
+    }
+
+    #[test]
+    fn a_name_finds_a_column_only_if_no_other_may_be_meant() {
+        let columns = ["sold_on", "\u{e4}ra", "a_b", "ab", "row_id", "price"];
+        for (name, column) in [
+            ("Sold On", Some("sold_on")),
+            ("soldOn", Some("sold_on")),
+            ("\u{c4}ra", Some("\u{e4}ra")),
+            ("AB", Some("ab")),
+            ("A B", None),
+            ("Row ID", Some("row_id")),
+            ("rowid", None),
+            ("Price %", None),
+        ] {
+            assert_eq!(meant(name, &columns), column, "{name}");
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use super::lines::Lines;
+use super::options::Lines;
 
 /// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
@@ -53,9 +53,9 @@ pub(super) struct Reader<R> {
     pub(super) line: u64,
 }
 
-/// The parser state.
+/// Where in a field the parser is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum Within {
     /// At the first byte of a field.
     Start,
     /// After leading blanks. They belong to the field unless a quote follows.
@@ -98,7 +98,7 @@ impl<R: Read> Reader<R> {
             self.line += 1;
         }
         record.line = self.line;
-        let mut state = State::Start;
+        let mut state = Within::Start;
         loop {
             let chunk = match self.source.fill_buf() {
                 Ok(chunk) => chunk,
@@ -108,26 +108,21 @@ impl<R: Read> Reader<R> {
             if chunk.is_empty() {
                 return end(record, state);
             }
-            let mut used = 0;
-            let mut is_whole = false;
-            for &read in chunk {
-                used += 1;
-                let is_end = self.form.ends_in_return && read == b'\r' && state != State::Quoted;
+            let length = chunk.len();
+            for (at, &read) in chunk.iter().enumerate() {
+                let is_end = self.form.ends_in_return && read == b'\r' && state != Within::Quoted;
                 let byte = if is_end { b'\n' } else { read };
                 self.line += u64::from(byte == b'\n');
                 state = match self.form.is_tsv {
                     true => step_tsv(record, state, byte),
                     false => step(record, state, byte, self.form.separator)?,
                 };
-                if byte == b'\n' && state == State::Start {
-                    is_whole = true;
-                    break;
+                if byte == b'\n' && state == Within::Start {
+                    self.source.consume(at + 1);
+                    return Ok(true);
                 }
             }
-            self.source.consume(used);
-            if is_whole {
-                return Ok(true);
-            }
+            self.source.consume(length);
             if record.size() > RECORD_BYTES_MAX {
                 let why = "a record takes more than 64 MiB: a quote has no end, or the file is no \
                            CSV";
@@ -138,78 +133,76 @@ impl<R: Read> Reader<R> {
 }
 
 /// Consumes one byte. `Start` after a newline means that the record is complete.
-fn step(record: &mut Record, state: State, byte: u8, separator: u8) -> Result<State, Bad> {
+fn step(record: &mut Record, state: Within, byte: u8, separator: u8) -> Result<Within, Bad> {
     let next = match (state, byte) {
-        (State::Start, b'"') => State::Quoted,
-        (State::Blank, b'"') => {
-            record.bytes.truncate(record.field_start());
-            State::Quoted
+        (Within::Start, b'"') => Within::Quoted,
+        (Within::Blank, b'"') => {
+            record.bytes.truncate(record.ends.last().map_or(0, |(end, _)| *end));
+            Within::Quoted
         }
-        (State::Quoted, b'"') => State::Quote,
-        (State::Quoted, _) => {
+        (Within::Quoted, b'"') => Within::Quote,
+        (Within::Quoted, _) | (Within::Quote, b'"') => {
             record.bytes.push(byte);
-            State::Quoted
+            Within::Quoted
         }
-        (State::Quote, b'"') => {
-            record.bytes.push(b'"');
-            State::Quoted
-        }
-        (
-            State::Return | State::Start | State::Blank | State::Bare | State::Quote | State::After,
-            b'\n',
-        ) => {
+        (_, b'\n') => {
             record.end_field(state);
-            State::Start
+            Within::Start
         }
-        (State::Start | State::Blank | State::Bare, b'\r') => State::Return,
-        (State::Start | State::Blank | State::Bare | State::Quote | State::After, _)
+        (Within::Start | Within::Blank | Within::Bare, b'\r') => Within::Return,
+        (Within::Start | Within::Blank | Within::Bare | Within::Quote | Within::After, _)
             if byte == separator =>
         {
             record.end_field(state);
             // A newline directly after the separator ends an empty field.
-            return Ok(State::Start);
+            return Ok(Within::Start);
         }
-        (State::Quote | State::After, b'\r' | b' ' | b'\t') => State::After,
-        (State::Quote | State::After, _) => {
+        (Within::Quote | Within::After, b'\r' | b' ' | b'\t') => Within::After,
+        (Within::Quote | Within::After, _) => {
             let why = "something follows the quote that ends a field; quotes inside are doubled";
             return Err(Bad::Record(record.line, why));
         }
-        (State::Return, _) => {
+        (Within::Return, _) => {
             // The carriage return was data.
             record.bytes.push(b'\r');
-            return step(record, State::Bare, byte, separator);
+            return step(record, Within::Bare, byte, separator);
         }
-        (State::Start | State::Blank, b' ' | b'\t') => {
+        (Within::Start | Within::Blank, b' ' | b'\t') => {
             record.bytes.push(byte);
-            State::Blank
+            Within::Blank
         }
-        (State::Start | State::Blank | State::Bare, _) => {
+        (Within::Start | Within::Blank | Within::Bare, _) => {
             record.bytes.push(byte);
-            State::Bare
+            Within::Bare
         }
     };
     Ok(next)
 }
 
 /// Like `step` for TSV, where fields contain no raw tabs or newlines.
-fn step_tsv(record: &mut Record, state: State, byte: u8) -> State {
+fn step_tsv(record: &mut Record, state: Within, byte: u8) -> Within {
     match byte {
         b'\t' | b'\n' => {
             record.end_field(state);
-            return State::Start;
+            return Within::Start;
         }
         // Part of a CRLF line ending.
         b'\r' => return state,
         _ => record.bytes.push(byte),
     }
-    State::Bare
+    Within::Bare
 }
 
-fn end(record: &mut Record, state: State) -> Result<bool, Bad> {
+fn end(record: &mut Record, state: Within) -> Result<bool, Bad> {
     match state {
-        State::Quoted => Err(Bad::Record(record.line, "a quote that begins here has no end")),
-        State::Start if record.ends.is_empty() => Ok(false),
-        State::Start | State::Blank | State::Bare | State::Quote | State::After | State::Return => {
+        Within::Quoted => Err(Bad::Record(record.line, "a quote that begins here has no end")),
+        Within::Start if record.ends.is_empty() => Ok(false),
+        Within::Start
+        | Within::Blank
+        | Within::Bare
+        | Within::Quote
+        | Within::After
+        | Within::Return => {
             record.end_field(state);
             Ok(true)
         }
@@ -217,13 +210,9 @@ fn end(record: &mut Record, state: State) -> Result<bool, Bad> {
 }
 
 impl Record {
-    fn end_field(&mut self, state: State) {
-        let is_quoted = matches!(state, State::Quote | State::After);
+    fn end_field(&mut self, state: Within) {
+        let is_quoted = matches!(state, Within::Quote | Within::After);
         self.ends.push((self.bytes.len(), is_quoted));
-    }
-
-    fn field_start(&self) -> usize {
-        self.ends.last().map_or(0, |(end, _)| *end)
     }
 
     /// Memory used, including the field offsets, which can outweigh short fields.

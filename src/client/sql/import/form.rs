@@ -7,13 +7,14 @@ use std::io::{Chain, Cursor, Read};
 
 use encoding_rs::UTF_8;
 
+use super::array::Array;
 use super::csv::{Bad, Form, Reader, Record};
-use super::lines::Lines;
-use super::options::Import;
-use crate::client::failure::{Failure, Status};
+use super::options::{Import, Lines};
+use crate::client::failure::Failure;
 use crate::client::sql::source::{self, Source};
 use crate::client::sql_text::ENCRYPTED;
 use crate::encrypt::is_encrypted;
+use crate::streams;
 use crate::text::Utf8;
 
 /// Bytes used for detection. More rarely help.
@@ -51,7 +52,8 @@ pub(super) struct Sample {
 /// A file whose format is known.
 pub(super) enum Opened {
     Csv(Reader<Text>, Sample),
-    JsonLines(Text),
+    /// JSON Lines, unless there is an array.
+    Json(Text, Option<Array>),
 }
 
 /// Detects the format and the dialect. Fails if the separator is ambiguous.
@@ -61,28 +63,22 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
         Some(encoding) if encoding != UTF_8 => Utf8::of(source, encoding),
         Some(_) | None => Utf8::new(source),
     };
-    let mut bytes = Vec::new();
-    let read = text.by_ref().take(SAMPLE_BYTES).read_to_end(&mut bytes);
-    read.map_err(|error| source::unreadable(&name, &error))?;
+    let read = streams::start(&mut text, SAMPLE_BYTES);
+    let mut bytes = read.map_err(|error| source::unreadable(&name, &error))?;
     let other = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
     if let Some(what) = other.or(is_encrypted(&bytes).then_some(ENCRYPTED)) {
-        return Err(Failure::new(Status::BadFile, format!("{name} is {what}")));
+        return Err(Failure::bad_file(format!("{name} is {what}")));
     }
     if import.separator.is_none() && !import.tsv {
         let signs = first_signs(&bytes, &import.skipped());
-        match &signs[..] {
-            b"{\"" | b"{}" => return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text))),
-            b"" if name.ends_with(".jsonl") => {
-                return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text)));
-            }
-            b"[{" => {
-                let way = "write JSON Lines with \"query --format jsonl --stored\" or jq -c '.[]'";
-                return Err(Failure::new(
-                    Status::BadFile,
-                    format!("{name} is a JSON array: {way}"),
-                ));
-            }
-            _ => {}
+        let is_json = match &signs[..] {
+            b"{\"" | b"{}" | b"[{" | b"[]" | b"[[" | b"[\"" => true,
+            [b'[', ..] => name.ends_with(".json"),
+            signs => signs.is_empty() && name.ends_with(".jsonl"),
+        };
+        if is_json {
+            let array = signs.starts_with(b"[").then(Array::default);
+            return Ok(Opened::Json(Cursor::new(bytes).chain(text), array));
         }
     }
     let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;
@@ -99,7 +95,7 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
         (Some(separator), _) | (None, Some((separator, _))) => separator,
         (None, None) => sample
             .separator(import.columns.len())
-            .map_err(|why| Failure::new(Status::BadFile, format!("{name}: {why}")))?,
+            .map_err(|why| Failure::bad_file(format!("{name}: {why}")))?,
     };
     let start = Cursor::new(sample.bytes.clone());
     Ok(Opened::Csv(Reader::new(start.chain(text), sample.form).without(&sample.skipped), sample))
@@ -204,24 +200,19 @@ impl Sample {
 
     /// Detects the separator. `wanted` is the expected field count, or 0 for any.
     fn separator(&self, wanted: usize) -> Result<u8, Ambiguous> {
-        // How many fields the first line has, whether all lines have as many, and how many do.
-        let measure = |separator: u8| {
-            let (records, is_right) = self.records(separator);
-            let widths = records.iter().filter(|one| !one.is_blank()).map(Record::len);
-            let widths: Vec<usize> = widths.collect();
-            let first = widths.first().copied().unwrap_or_default();
-            let same = widths.iter().filter(|width| **width == first).count();
-            (first, is_right && same == widths.len(), same)
-        };
         let mut even = Vec::new();
         // The first line alone is no evidence: a single column may hold a semicolon.
         let mut likeliest = (b',', 1);
         for (separator, name) in SEPARATORS {
-            let (width, is_even, same) = measure(separator);
-            if width > 1 && same > likeliest.1 && (wanted == 0 || width == wanted) {
+            let (mut records, is_right) = self.records(separator);
+            records.retain(|record| !record.is_blank());
+            let fits = |width: &usize| *width > 1 && (wanted == 0 || *width == wanted);
+            let Some(width) = records.first().map(Record::len).filter(fits) else { continue };
+            let same = records.iter().filter(|record| record.len() == width).count();
+            if same > likeliest.1 {
                 likeliest = (separator, same);
             }
-            if is_even && width > 1 && (wanted == 0 || width == wanted) {
+            if is_right && same == records.len() {
                 even.push((separator, name));
             }
         }

@@ -1,4 +1,5 @@
-//! Turns JSON Lines into INSERT statements: each line is an object, and its keys name columns.
+//! Turns JSON objects into INSERT statements. Their keys name columns. Each object is a line, or an
+//! element of an array.
 //!
 //! Values keep their JSON types, and strings are never converted. So what `query --format jsonl
 //! --stored` writes comes back exactly.
@@ -9,23 +10,23 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::array::{Array, BadArray};
 use super::csv::RECORD_BYTES_MAX;
 use super::form::Text;
-use super::lines::Lines;
 use super::numbers::Numbers;
-use super::options::Import;
+use super::options::{Import, Lines};
 use super::rows::{self, Input, Start};
-use super::types::Types;
-use super::types::loses_digits;
+use super::types::{Types, loses_digits};
 use crate::client::failure::Failure;
-use crate::client::output::Cell;
+use crate::client::output::{Cell, insert_head};
 use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::db::dump::literal;
 
-/// The rows of a JSON Lines file.
+/// The rows of a JSON file.
 pub(super) struct Objects {
     source: BufReader<Text>,
+    array: Option<Array>,
     /// The file name for messages.
     name: String,
     table: String,
@@ -47,17 +48,20 @@ impl Objects {
         session: &mut Session,
         name: &str,
         text: Text,
+        array: Option<Array>,
     ) -> Result<(Objects, Start), Failure> {
         if let Some(option) = import.csv_option() {
+            let what = if array.is_some() { "a JSON array" } else { "JSON Lines" };
             return Err(Failure::usage(format!(
-                "{name} is JSON Lines, and {option} is for CSV: leave it out, or read the file as \
+                "{name} is {what}, and {option} is for CSV: leave it out, or read the file as \
                  CSV with --separator"
             )));
         }
         let mut types = Types::new(Numbers::new(None, true), import.misfits);
-        rows::ask(&mut types, session, &import.table)?;
+        types.ask(session, &import.table)?;
         let mut objects = Objects {
             source: BufReader::new(text),
+            array,
             name: name.to_owned(),
             table: import.table.clone(),
             types,
@@ -79,10 +83,8 @@ impl Objects {
     fn statement(&mut self, line: &[u8]) -> Result<Vec<u8>, Failure> {
         let line = std::str::from_utf8(line)
             .map_err(|_| self.bad(super::options::not_utf8("the line is")))?;
-        let Object { keys, values } = serde_json::from_str(line.trim_end()).map_err(|error| {
-            let what = error.to_string().replace(" at line 1 column ", " at byte ");
-            self.bad(format!("{what}: each line of JSON Lines must be one whole object"))
-        })?;
+        let Object { keys, values } =
+            serde_json::from_str(line.trim_end()).map_err(|error| self.no_object(&error))?;
         if keys.is_empty() {
             let table = literal::quote_name(&self.table);
             return Ok(format!("INSERT INTO {table} DEFAULT VALUES;\n").into_bytes());
@@ -99,6 +101,18 @@ impl Objects {
         Ok(statement)
     }
 
+    fn no_object(&self, error: &serde_json::Error) -> Failure {
+        let what = error.to_string();
+        let what = what.rsplit_once(" at line ").map_or(&*what, |(what, _)| what);
+        let why = if self.array.is_some() {
+            format!("{what}: each element of the array must be one whole object")
+        } else {
+            let at = error.column();
+            format!("{what} at byte {at}: each line of JSON Lines must be one whole object")
+        };
+        rows::bad(&self.name, self.line + error.line().saturating_sub(1) as u64, why)
+    }
+
     fn choose(&mut self, keys: Vec<String>) -> Result<(), Failure> {
         for (place, key) in keys.iter().enumerate() {
             // SQLite would silently use only one of the two.
@@ -106,8 +120,7 @@ impl Objects {
                 return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
             }
         }
-        self.types.choose(&keys);
-        self.head = rows::head(&self.table, &keys);
+        self.head = insert_head(&self.table, &self.types.choose(&keys));
         self.names = keys;
         Ok(())
     }
@@ -148,6 +161,15 @@ impl Input for Objects {
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
+        }
+        if let Some(array) = &mut self.array {
+            let element = array.next(&mut self.source, &self.skipped);
+            self.line = array.line;
+            return match element {
+                Ok(text) => text.map(|text| Ok((self.statement(&text)?, self.line))).transpose(),
+                Err(BadArray::File(error)) => Err(source::unreadable(&self.name, &error)),
+                Err(why) => Err(self.bad(why)),
+            };
         }
         loop {
             let mut line = Vec::new();

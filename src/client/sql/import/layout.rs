@@ -2,10 +2,10 @@
 //!
 //! These are guesses. So no row is left out without an option that says so.
 
+use super::columns::meant;
 use super::csv::Record;
 use super::form::Sample;
-use super::lines::Lines;
-use super::options::Import;
+use super::options::{Import, Lines};
 
 /// Records that are searched for the header. Reports rarely have a longer preamble.
 const TITLE_RECORDS_MAX: usize = 30;
@@ -42,8 +42,7 @@ pub(super) fn title(import: &Import, sample: &Sample, columns: &[&str]) -> Optio
     if import.no_header || import.tsv {
         return None;
     }
-    let is_column =
-        |field: &[u8]| columns.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(field));
+    let is_column = |field: &[u8]| meant(&String::from_utf8_lossy(field), columns).is_some();
     let is_header = |record: &Record| record.filled().all(is_column);
     let mut readings = sample.readings();
     let own = readings.next()?;

@@ -1,4 +1,4 @@
-//! `import` inserts the rows of a CSV or JSON Lines file into a table atomically.
+//! `import` inserts the rows of a CSV or JSON file into a table atomically.
 //!
 //! Each row becomes an INSERT with literal values. A small file is one `/db/execute` transaction,
 //! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
@@ -13,18 +13,18 @@
 //! | types   | converts values for their column types       |
 //! | numbers | parses localised numbers                     |
 //! | layout  | recognises titles and totals                 |
-//! | lines   | parses `--skip-lines`                        |
 //! | sheet   | turns CSV records into INSERT statements     |
+//! | array   | cuts a JSON array into its objects           |
 //! | jsonl   | turns JSON objects into INSERT statements    |
 //! | rows    | gathers the statements of either format      |
 //! | stream  | streams a large file                         |
 
+mod array;
 mod columns;
 mod csv;
 mod form;
 mod jsonl;
 mod layout;
-mod lines;
 mod numbers;
 mod options;
 mod rows;
@@ -62,17 +62,16 @@ impl Import {
         }?;
         let plural = if count == 1 { "" } else { "s" };
         session.terminal.remark(format_args!("{count} row{plural} imported into {}", self.table));
-        let odd = odd.borrow();
+        let (odd, terminal) = (odd.borrow(), session.terminal);
         if odd.is_unchecked {
-            session.terminal.remark("the values were not checked: the column types cannot be read");
+            terminal.remark("the values were not checked: the column types cannot be read");
         }
         if odd.nulls > 0 {
-            session
-                .terminal
+            terminal
                 .remark(format_args!("values that were no numbers and became NULL: {}", odd.nulls));
         }
         if odd.totals > 0 {
-            session.terminal.remark(format_args!("totals that were left out: {}", odd.totals));
+            terminal.remark(format_args!("totals that were left out: {}", odd.totals));
         }
         if let Some(line) = odd.labelled {
             terminal::warn(format_args!(
@@ -81,8 +80,8 @@ impl Import {
             ));
         }
         match self.misfits {
-            _ if odd.is_empty() => {}
-            Some(Misfits::Keep) => session.terminal.remark(odd),
+            _ if odd.count == 0 => {}
+            Some(Misfits::Keep) => terminal.remark(odd),
             Some(Misfits::Null) | None => terminal::warn(odd),
         }
         Ok(())
@@ -92,7 +91,7 @@ impl Import {
     fn at_once(&self, session: &mut Session, mut rows: Rows) -> Result<u64, Failure> {
         let none = |failure: Failure| with(failure, "nothing was imported");
         let mut gathered = Gathered::default();
-        while gathered.bytes() <= REQUEST_BYTES_MAX {
+        while gathered.text.len() <= REQUEST_BYTES_MAX {
             if !rows.next(&mut gathered).map_err(none)? {
                 match send(session, &rows, &gathered) {
                     // A small node takes as a stream what it cannot hold.
@@ -111,33 +110,24 @@ impl Import {
     fn in_batches(&self, session: &mut Session, mut rows: Rows, size: u32) -> Result<u64, Failure> {
         let mut done = 0_u64;
         interrupt::note_written(format!("rows that are in {}: 0", self.table));
-        let mut gathered = Gathered::default();
         loop {
+            let mut gathered = Gathered::default();
             let so_far = |failure: Failure| with(failure, &format!("rows that are in: {done}"));
-            let mut is_over = false;
-            for _ in 0..size {
-                is_over = !rows.next(&mut gathered).map_err(so_far)?;
-                if is_over {
-                    break;
-                }
-                if gathered.bytes() > BATCH_BYTES_MAX {
+            while gathered.count() < size.into() && rows.next(&mut gathered).map_err(so_far)? {
+                if gathered.text.len() > BATCH_BYTES_MAX {
                     let limit = BATCH_BYTES_MAX >> 20;
                     let text = format!("{size} rows are more than {limit} MiB: lower --batch");
                     return Err(so_far(Failure::usage(text)));
                 }
             }
-            let count = gathered.len() as u64;
+            let all = done + gathered.count();
             done += send(session, &rows, &gathered).map_err(|failure| match failure.status {
-                Status::Unknown => {
-                    let text = format!("rows that are in: {done} or {}", done + count);
-                    said(failure, &text)
-                }
+                Status::Unknown => said(failure, &format!("rows that are in: {done} or {all}")),
                 _ => so_far(failure),
             })?;
             interrupt::note_written(format!("rows that are in {}: {done}", self.table));
-            rows.created();
-            gathered.clear();
-            if is_over {
+            rows.create = None;
+            if gathered.count() < size.into() {
                 return Ok(done);
             }
         }
@@ -147,16 +137,14 @@ impl Import {
 /// Sends rows as one transaction and returns their count.
 fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, Failure> {
     let mut batch = Batch::default();
-    let created = rows.create();
-    if let Some(create) = created {
+    if let Some(create) = &rows.create {
         batch.push(create, "", 1);
     }
     for (line, sql) in gathered.statements() {
         batch.push(sql, "", line);
     }
-    let trial = rows.trial();
-    if let Some((line, sql)) = &trial {
-        batch.push(sql, "", *line);
+    if let Some((line, sql)) = rows.trial() {
+        batch.push(&sql, "", line);
     }
     if batch.is_empty() {
         return Ok(0);
@@ -166,15 +154,12 @@ fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, 
     if let Some((place, why)) = received.results_of(batch.len())?.failure() {
         return Err(rows.at(batch.line(place), why));
     }
-    Ok(u64::try_from(gathered.len()).unwrap_or(u64::MAX))
+    Ok(gathered.count())
 }
 
 /// Appends the effect on the table to the message, unless the outcome is unknown.
 fn with(failure: Failure, what: &str) -> Failure {
-    if failure.status == Status::Unknown {
-        return failure;
-    }
-    said(failure, what)
+    if failure.status == Status::Unknown { failure } else { said(failure, what) }
 }
 
 fn said(failure: Failure, what: &str) -> Failure {

@@ -1,8 +1,10 @@
 //! The options of `import`.
 
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
 use encoding_rs::Encoding;
 
-use super::lines::Lines;
 use super::numbers::Decimal;
 use crate::client::values::BadValue;
 
@@ -21,8 +23,10 @@ Files of spreadsheets are read as they are saved, also in UTF-16, with semicolon
 decimal commas where the column holds numbers. What could be read in two ways is refused, with the
 option that decides. So is text in a column of numbers, a title above the header, and a total.
 
-A file that begins with a JSON object is JSON Lines: one object per line, whose keys name columns.
-Values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
+JSON is an array of objects, or JSON Lines with one object per line. The keys name columns, and
+values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
+
+A name finds its column in any case and with blanks, - or _: \"Sold On\" goes into sold_on.
 ";
 
 #[derive(Debug, clap::Args)]
@@ -40,7 +44,7 @@ pub(in crate::client) struct Import {
     /// The first line is data; without --columns, fields follow the table's column order
     #[arg(long)]
     pub(super) no_header: bool,
-    /// Create the table, if it does not exist; its columns are TEXT, or without a type for JSON Lines
+    /// Create the table, if it does not exist; its columns are TEXT, or without a type for JSON
     #[arg(long)]
     pub(super) create: bool,
     /// The field separator; tab or \t for a tab [default: detected, else a comma]
@@ -135,5 +139,39 @@ impl Import {
             (!self.null.is_empty(), "--null"),
         ];
         options.into_iter().find_map(|(is_given, name)| is_given.then_some(name))
+    }
+}
+
+/// Line numbers, written as in `1-3,5`. The first line is 1.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lines(Vec<RangeInclusive<u64>>);
+
+impl Lines {
+    pub(super) fn has(&self, line: u64) -> bool {
+        self.0.iter().any(|range| range.contains(&line))
+    }
+
+    /// Returns the option that leaves out `more` as well.
+    pub(super) fn option_with(&self, more: RangeInclusive<u64>) -> String {
+        let written = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
+            (first, last) if first >= last => first.to_string(),
+            (first, last) => format!("{first}-{last}"),
+        };
+        let all: Vec<String> = self.0.iter().chain([&more]).map(written).collect();
+        format!("--skip-lines {}", all.join(","))
+    }
+}
+
+impl FromStr for Lines {
+    type Err = BadValue;
+
+    fn from_str(text: &str) -> Result<Lines, BadValue> {
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
+            (*range.start() > 0 && !range.is_empty()).then_some(range)
+        };
+        let ranges: Option<_> = text.split(',').map(range).collect();
+        ranges.map(Lines).ok_or(BadValue::Not("a list of lines such as 1-3,5; the first line is 1"))
     }
 }

@@ -8,8 +8,8 @@ use super::form::{self, Opened};
 use super::jsonl::Objects;
 use super::options::Import;
 use super::sheet::Sheet;
-use super::types::{Odd, Types};
-use crate::client::failure::{Failure, Status};
+use super::types::Odd;
+use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::sql::source::Source;
 use crate::db::dump::literal;
@@ -36,10 +36,11 @@ pub(super) struct Rows {
     input: Box<dyn Input>,
     pub(super) start: Start,
     /// The file name for messages.
-    name: String,
+    pub(super) name: String,
     /// The quoted table name.
     table: String,
-    create: Option<String>,
+    /// The CREATE TABLE statement, until it has run.
+    pub(super) create: Option<String>,
     has_rows: bool,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct Rows {
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
     /// The statements, each ending in `;` and a newline.
-    text: String,
+    pub(super) text: String,
     /// The end offset and source line of each statement.
     ends: Vec<(usize, u64)>,
 }
@@ -64,19 +65,14 @@ impl Rows {
                 (Box::new(sheet), start, " TEXT")
             }
             // JSON values have types, which only a column without a type keeps.
-            Opened::JsonLines(text) => {
-                let (objects, start) = Objects::open(import, session, &name, text)?;
+            Opened::Json(text, array) => {
+                let (objects, start) = Objects::open(import, session, &name, text, array)?;
                 (Box::new(objects), start, "")
             }
         };
         let table = literal::quote_name(&import.table);
         let create = import.create.then(|| create(&table, &start.names, declared));
         Ok(Rows { input, start, name, table, create, has_rows: false })
-    }
-
-    /// Returns the pending CREATE TABLE statement, if any.
-    pub(super) fn create(&self) -> Option<&str> {
-        self.create.as_deref()
     }
 
     /// For a file without rows, returns a no-op INSERT that validates the table and column names.
@@ -90,16 +86,12 @@ impl Rows {
         Some((*line, format!("INSERT INTO {table}({}) SELECT {nulls} WHERE 0", names.join(","))))
     }
 
-    /// Records that the table was created.
-    pub(super) fn created(&mut self) {
-        self.create = None;
-    }
-
     /// Adds the next row; false at the end.
     pub(super) fn next(&mut self, gathered: &mut Gathered) -> Result<bool, Failure> {
         let Some((statement, line)) = self.input.next()? else { return Ok(false) };
         self.has_rows = true;
-        gathered.push(&String::from_utf8(statement).expect("every part of it is UTF-8"), line);
+        gathered.text.push_str(str::from_utf8(&statement).expect("every part of it is UTF-8"));
+        gathered.ends.push((gathered.text.len(), line));
         Ok(true)
     }
 
@@ -112,29 +104,11 @@ impl Rows {
     pub(super) fn at(&self, line: u64, why: &str) -> Failure {
         Failure::refused(format!("{}:{line}: {why}", self.name))
     }
-
-    /// The file name for messages.
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
 }
 
 impl Gathered {
-    fn push(&mut self, statement: &str, line: u64) {
-        self.text.push_str(statement);
-        self.ends.push((self.text.len(), line));
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.text.len()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    pub(super) fn text(&self) -> &str {
-        &self.text
+    pub(super) fn count(&self) -> u64 {
+        self.ends.len() as u64
     }
 
     /// Each statement with the line of its row.
@@ -146,47 +120,11 @@ impl Gathered {
             (line, statement.trim_end())
         })
     }
-
-    pub(super) fn clear(&mut self) {
-        self.text.clear();
-        self.ends.clear();
-    }
 }
 
 /// Returns the failure for a malformed line of the file `name`.
 pub(super) fn bad(name: &str, line: u64, why: impl fmt::Display) -> Failure {
-    Failure::new(Status::BadFile, format!("{name}:{line}: {why}"))
-}
-
-/// Fetches the column types. The inner failure is that of a user who may only write.
-pub(super) fn ask(
-    types: &mut Types,
-    session: &mut Session,
-    table: &str,
-) -> Result<Option<Failure>, Failure> {
-    match types.ask(session, table) {
-        // The import itself would wait and fail in the same way.
-        Err(failure) if matches!(failure.status, Status::Unreachable | Status::NotReady) => {
-            Err(failure)
-        }
-        Err(failure) => {
-            types.odd().borrow_mut().is_unchecked = true;
-            Ok(Some(failure))
-        }
-        Ok(()) => Ok(None),
-    }
-}
-
-/// `INSERT INTO "t"("a","b") VALUES(`
-pub(super) fn head(table: &str, columns: &[String]) -> Vec<u8> {
-    let mut head = b"INSERT INTO ".to_vec();
-    literal::push_name(&mut head, table);
-    for (place, name) in columns.iter().enumerate() {
-        head.push(if place == 0 { b'(' } else { b',' });
-        literal::push_name(&mut head, name);
-    }
-    head.extend_from_slice(if columns.is_empty() { b" VALUES(" } else { b") VALUES(" });
-    head
+    Failure::bad_file(format!("{name}:{line}: {why}"))
 }
 
 fn create(table: &str, columns: &[String], declared: &str) -> String {

@@ -1,20 +1,22 @@
 //! Turns the records of a CSV file into INSERT statements.
 
-use std::borrow::Cow;
-
 use super::columns;
 use super::csv::{Bad, Reader, Record};
 use super::form::{Sample, Text};
 use super::layout::{self, Sums};
-use super::lines::Lines;
 use super::numbers::{self, Numbers};
-use super::options::{EmptyRows, Import, TotalRows};
+use super::options::{EmptyRows, Import, Lines, TotalRows};
 use super::rows::{self, Input, Start};
 use super::types::{Types, Unfit};
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
+use crate::client::output::insert_head;
+use crate::client::screen::unescaped;
 use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::db::dump::literal;
+
+/// The escapes of `query --format tsv`.
+const TSV_ESCAPES: [(char, char); 3] = [('t', '\t'), ('n', '\n'), ('r', '\r')];
 
 /// The rows of a CSV file.
 pub(super) struct Sheet {
@@ -38,16 +40,24 @@ pub(super) struct Sheet {
     sums: Sums,
 }
 
-/// Why a record is no row.
+/// Why a record is no row. Fields are counted from 1.
+#[derive(Debug, thiserror::Error)]
 enum Fault {
-    /// It has another number of fields than this.
-    Width(usize),
-    /// The field with this number has a value and no column.
+    #[error("a row of {0} fields among rows of {1}")]
+    Width(usize, usize),
+    #[error(
+        "field {0} has a value, and its column has no name: is there a title above the header?"
+    )]
     Unnamed(usize),
+    #[error("{}", super::options::not_utf8(&format!("field {} is", .0)))]
     NotUtf8(usize),
-    /// The field with this number is `\N`.
+    #[error(
+        "field {0} is \\N, which is NULL in some files: say --tsv if \"query --format tsv\" wrote \
+         it, else --null '\\N'"
+    )]
     MaybeNull(usize),
-    Value(Unfit),
+    #[error(transparent)]
+    Value(#[from] Unfit),
 }
 
 impl Sheet {
@@ -61,7 +71,7 @@ impl Sheet {
     ) -> Result<(Sheet, Start), Failure> {
         let mut types =
             Types::new(Numbers::new(import.decimal, sample.has_points()), import.misfits);
-        let unseen = rows::ask(&mut types, session, &import.table)?;
+        let unseen = types.ask(session, &import.table)?;
         if let Some(title) = layout::title(import, sample, &types.names()) {
             return Err(rows::bad(name, title.line, title.explain(&import.skipped())));
         }
@@ -91,8 +101,8 @@ impl Sheet {
             let text = "--create needs the names of the columns: a header line, or --columns";
             return Err(Failure::usage(text));
         }
-        sheet.head = rows::head(&import.table, &sheet.names);
-        sheet.types.choose(&sheet.names);
+        sheet.names = sheet.types.choose(&sheet.names);
+        sheet.head = insert_head(&import.table, &sheet.names);
         let names = usize::from(!import.no_header);
         // A write-only user cannot read the column types. Fail only if numbers need conversion.
         let is_foreign =
@@ -117,7 +127,7 @@ impl Sheet {
         loop {
             if !self.read()? {
                 let text = format!("{} is empty: it should begin with the names", self.name);
-                return Err(Failure::new(Status::BadFile, text));
+                return Err(Failure::bad_file(text));
             }
             if !self.record.is_blank() {
                 break;
@@ -148,12 +158,12 @@ impl Sheet {
 
     /// Reads the next record that is not left out as empty; false at the end.
     fn read_row(&mut self) -> Result<bool, Failure> {
-        loop {
-            if !self.read()? {
-                return Ok(false);
-            }
+        while self.read()? {
             let is_single = self.width.is_none_or(|width| width == 1);
-            if is_empty(&self.record, is_single) && self.empty_rows.is_none() && !self.is_tsv {
+            // A blank line counts only in a one-column file, because editors often leave blank
+            // lines at the end.
+            let is_empty = |record: &Record| record.is_empty() || (is_single && record.is_blank());
+            if is_empty(&self.record) && self.empty_rows.is_none() && !self.is_tsv {
                 let text = "all fields of the row are empty: --empty-rows skip leaves such rows out, \
                             and --empty-rows keep makes them rows of NULL";
                 let line = self.record.line;
@@ -163,17 +173,20 @@ impl Sheet {
                     return Err(self.bad(line, text));
                 }
             }
-            if is_row(&self.record, is_single, self.empty_rows) {
+            let skips = self.empty_rows == Some(EmptyRows::Skip);
+            let is_left_out = if is_empty(&self.record) { skips } else { self.record.is_blank() };
+            if !is_left_out {
                 return Ok(true);
             }
         }
+        Ok(false)
     }
 
     /// The record as SQL.
     fn statement(&mut self) -> Result<Vec<u8>, Fault> {
         let width = *self.width.get_or_insert(self.record.len());
         if self.record.len() != width {
-            return Err(Fault::Width(width));
+            return Err(Fault::Width(self.record.len(), width));
         }
         let mut statement = self.head.clone();
         for (place, (field, is_quoted)) in self.record.fields().enumerate() {
@@ -198,8 +211,8 @@ impl Sheet {
             if text == "\\N" && !is_quoted && !self.is_tsv {
                 return Err(Fault::MaybeNull(number));
             }
-            let text = if self.is_tsv { unescaped(text) } else { text.into() };
-            match self.types.read(place, &text, self.record.line).map_err(Fault::Value)? {
+            let text = if self.is_tsv { unescaped(text, &TSV_ESCAPES) } else { text.into() };
+            match self.types.read(place, &text, self.record.line)? {
                 Some(read) => literal::push_text(&mut statement, read.as_bytes()),
                 None => statement.extend_from_slice(b"NULL"),
             }
@@ -230,28 +243,16 @@ impl Sheet {
 
     /// Returns the failure for a record that is no row. Its place in the file may tell the cause.
     fn explain(&mut self, fault: &Fault) -> Failure {
-        let (line, fields) = (self.record.line, self.record.len());
+        let line = self.record.line;
         let skip = self.skipped.option_with(line..=self.reader.line.saturating_sub(1));
-        let mut text = match fault {
-            Fault::Width(width) => format!("a row of {fields} fields among rows of {width}"),
-            Fault::Unnamed(number) => format!(
-                "field {number} has a value, and its column has no name: is there a title above \
-                 the header?"
-            ),
-            Fault::NotUtf8(number) => super::options::not_utf8(&format!("field {number} is")),
-            Fault::MaybeNull(number) => format!(
-                "field {number} is \\N, which is NULL in some files: say --tsv if \"query --format \
-                 tsv\" wrote it, else --null '\\N'"
-            ),
-            Fault::Value(unfit) => unfit.to_string(),
-        };
+        let mut text = fault.to_string();
         let has_digit = |text: &str| text.contains(|letter: char| letter.is_ascii_digit());
         let has_number =
             self.texts().any(|(place, text)| self.types.is_number(place) && has_digit(text));
         let is_note = self.record.filled().count() == 1 && !has_number;
         let is_name = |text: &[u8]| self.names.iter().any(|name| name.as_bytes() == text);
         match fault {
-            Fault::Width(1) => {
+            Fault::Width(_, 1) => {
                 text.push_str(": is there a title above the header, or is --separator wrong?");
             }
             Fault::Value(Unfit::NoNumber { .. }) if self.record.filled().all(is_name) => {
@@ -262,7 +263,7 @@ impl Sheet {
                     "the first row has no number: if it holds units, {skip} leaves it out; else {text}"
                 );
             }
-            Fault::Width(_) | Fault::Value(Unfit::NoNumber { .. }) if is_note => {
+            Fault::Width(..) | Fault::Value(Unfit::NoNumber { .. }) if is_note => {
                 text = format!("{text}; if the row is a note, {skip} leaves it out");
             }
             _ => {}
@@ -299,40 +300,5 @@ impl Input for Sheet {
             self.types.odd().borrow_mut().totals += 1;
         }
         Ok(None)
-    }
-}
-
-/// Reverses the escaping of `query --format tsv`.
-fn unescaped(field: &str) -> Cow<'_, str> {
-    if !field.contains('\\') {
-        return field.into();
-    }
-    let mut text = String::with_capacity(field.len());
-    let mut letters = field.chars();
-    while let Some(letter) = letters.next() {
-        text.push(match letter {
-            '\\' => match letters.next() {
-                Some('t') => '\t',
-                Some('n') => '\n',
-                Some('r') => '\r',
-                Some(other) => other,
-                None => '\\',
-            },
-            letter => letter,
-        });
-    }
-    text.into()
-}
-
-/// Whether all fields of a row are empty. A blank line counts only in a one-column file, because
-/// editors often leave blank lines at the end.
-fn is_empty(record: &Record, is_single: bool) -> bool {
-    record.is_empty() || (is_single && record.is_blank())
-}
-
-fn is_row(record: &Record, is_single: bool, empty_rows: Option<EmptyRows>) -> bool {
-    match is_empty(record, is_single) {
-        true => empty_rows != Some(EmptyRows::Skip),
-        false => !record.is_blank(),
     }
 }

@@ -4,7 +4,7 @@
 //! nothing from an incomplete body.
 
 use std::cell::RefCell;
-use std::io::{self, Read};
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::client::connection::{Body, Call, Effect, Opened, Patience};
 use crate::client::failure::Failure;
 use crate::client::results::Received;
 use crate::client::session::Session;
+use crate::db::delta::in_pieces;
 
 /// Response timeout after the last byte. The server then runs the SQL, at minutes per gigabyte.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);
@@ -24,11 +25,9 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Generates the request body.
 struct Text {
     rows: Rows,
-    /// Sends a message as the response to an open request, or else over the link.
-    made: Vec<u8>,
-    at: usize,
+    /// The first piece, until it is read.
+    start: Option<String>,
     count: u64,
-    is_begun: bool,
     is_whole: bool,
     failure: Option<Failure>,
 }
@@ -40,21 +39,18 @@ pub(super) fn send(
     rows: Rows,
     gathered: &Gathered,
 ) -> Result<u64, Failure> {
-    let text = Rc::new(RefCell::new(Text::new(rows, gathered)));
+    let create = rows.create.as_ref().map(|create| format!("{create};\n")).unwrap_or_default();
+    let (start, count) = (Some(format!("BEGIN;\n{create}{}", gathered.text)), gathered.count());
+    let text = Rc::new(RefCell::new(Text { rows, start, count, is_whole: false, failure: None }));
     let mut open = || -> io::Result<Opened> {
-        if text.borrow().is_begun {
+        if text.borrow().start.is_none() {
             return Err(io::Error::other("the file was already on its way to another node"));
         }
-        Ok((Box::new(Shared(Rc::clone(&text))), None))
+        let text = Rc::clone(&text);
+        Ok((Box::new(in_pieces(move |piece| text.borrow_mut().fill(piece))), None))
     };
-    let sent = session.client.send(Call {
-        method: "POST",
-        target: "db/load",
-        headers: &[],
-        body: Body::Stream(&mut open),
-        effect: Effect::Some,
-        patience: Patience::Moving(ANSWER_MAX),
-    });
+    let call = Call::post("db/load", Body::Stream(&mut open), Effect::Some);
+    let sent = session.client.send(call.waiting(Patience::Moving(ANSWER_MAX)));
     let none = |failure: Failure| with(failure, "nothing was imported");
     if let Some(failure) = text.borrow_mut().failure.take() {
         return Err(none(failure));
@@ -63,13 +59,12 @@ pub(super) fn send(
     if let Some((_, why)) = received.results().map_err(none)?.failure() {
         return Err(none(refused(session, import, &text.borrow().rows, why)));
     }
-    let count = text.borrow().count;
-    Ok(count)
+    Ok(text.borrow().count)
 }
 
 /// Translates the statement number in a server error to a line or row.
 fn refused(session: &mut Session, import: &Import, rows: &Rows, why: &str) -> Failure {
-    let name = rows.name();
+    let name = &rows.name;
     // Skip BEGIN and the optional CREATE TABLE.
     let before = 1 + u64::from(import.create);
     let number = why.rsplit_once(" (statement ").and_then(|(what, rest)| {
@@ -85,49 +80,22 @@ fn refused(session: &mut Session, import: &Import, rows: &Rows, why: &str) -> Fa
 }
 
 impl Text {
-    fn new(rows: Rows, gathered: &Gathered) -> Text {
-        let mut made = b"BEGIN;\n".to_vec();
-        if let Some(create) = rows.create() {
-            made.extend_from_slice(create.as_bytes());
-            made.extend_from_slice(b";\n");
+    /// Makes the next piece, which is empty at the end. Saves the failure of a bad row.
+    fn fill(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
+        if let Some(start) = self.start.take() {
+            *piece = start.into_bytes();
+            return Ok(());
         }
-        made.extend_from_slice(gathered.text().as_bytes());
-        let count = u64::try_from(gathered.len()).unwrap_or(u64::MAX);
-        Text { rows, made, at: 0, count, is_begun: false, is_whole: false, failure: None }
-    }
-
-    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, Failure> {
-        self.is_begun = true;
-        if self.at == self.made.len() && !self.is_whole {
-            self.at = 0;
-            let mut gathered = Gathered::default();
-            while gathered.bytes() < PIECE_BYTES && !self.is_whole {
-                self.is_whole = !self.rows.next(&mut gathered)?;
-            }
-            self.made = gathered.text().as_bytes().to_vec();
-            self.count += u64::try_from(gathered.len()).unwrap_or(u64::MAX);
-            if self.is_whole {
-                self.made.extend_from_slice(b"COMMIT;\n");
+        let mut gathered = Gathered::default();
+        while gathered.text.len() < PIECE_BYTES && !self.is_whole {
+            let failed = |failure| io::Error::other(self.failure.insert(failure).text.clone());
+            if !self.rows.next(&mut gathered).map_err(failed)? {
+                gathered.text.push_str("COMMIT;\n");
+                self.is_whole = true;
             }
         }
-        let rest = &self.made[self.at..];
-        let count = rest.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&rest[..count]);
-        self.at += count;
-        Ok(count)
-    }
-}
-
-/// Adapts `Text` to `Read` and saves its failure.
-struct Shared(Rc<RefCell<Text>>);
-
-impl Read for Shared {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut text = self.0.borrow_mut();
-        text.read(buffer).map_err(|failure| {
-            let error = io::Error::other(failure.text.clone());
-            text.failure = Some(failure);
-            error
-        })
+        self.count += gathered.count();
+        *piece = gathered.text.into_bytes();
+        Ok(())
     }
 }

@@ -12,10 +12,11 @@ use std::rc::Rc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::columns;
 use super::csv::Record;
 use super::numbers::{BadNumber, Numbers};
 use super::options::Misfits;
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::sql::catalog;
 
@@ -34,32 +35,16 @@ enum Kind {
 
 /// Substrings of type names. The first match wins. Any other name is numeric for SQLite
 /// (<https://sqlite.org/datatype3.html>, section 3.1).
-const KINDS: [(&str, Kind); 25] = [
-    ("POINT", Kind::Unknown),
-    ("INTERVAL", Kind::Unknown),
-    ("INT", Kind::Number),
-    ("CHAR", Kind::Text),
-    ("CLOB", Kind::Text),
-    ("TEXT", Kind::Text),
-    ("BLOB", Kind::Blob),
-    ("REAL", Kind::Number),
-    ("FLOA", Kind::Number),
-    ("DOUB", Kind::Number),
-    ("BOOL", Kind::Boolean),
-    ("DATE", Kind::Date),
-    ("TIMESTAMP", Kind::Date),
-    ("TIME", Kind::Other),
-    ("ANY", Kind::Other),
-    ("STRING", Kind::Other),
-    ("JSON", Kind::Other),
-    ("XML", Kind::Other),
-    ("UUID", Kind::Other),
-    ("GUID", Kind::Other),
-    ("NUMERIC", Kind::Number),
-    ("NUMBER", Kind::Number),
-    ("DECIMAL", Kind::Number),
-    ("MONEY", Kind::Number),
-    ("CURRENCY", Kind::Number),
+const KINDS: [(&[&str], Kind); 9] = [
+    (&["POINT", "INTERVAL"], Kind::Unknown),
+    (&["INT"], Kind::Number),
+    (&["CHAR", "CLOB", "TEXT"], Kind::Text),
+    (&["BLOB"], Kind::Blob),
+    (&["REAL", "FLOA", "DOUB"], Kind::Number),
+    (&["BOOL"], Kind::Boolean),
+    (&["DATE", "TIMESTAMP"], Kind::Date),
+    (&["TIME", "ANY", "STRING", "JSON", "XML", "UUID", "GUID"], Kind::Other),
+    (&["NUMERIC", "NUMBER", "DECIMAL", "MONEY", "CURRENCY"], Kind::Number),
 ];
 
 /// Reads the values of one file.
@@ -84,7 +69,7 @@ struct Column {
 #[derive(Debug, Default)]
 pub(super) struct Odd {
     /// Values inserted unchanged although they do not fit the column type.
-    count: u64,
+    pub(super) count: u64,
     first: String,
     line: u64,
     /// Other values that became NULL, as `--misfits null` asks.
@@ -128,11 +113,26 @@ impl Types {
         Types { table: Vec::new(), fields: Vec::new(), numbers, misfits, odd: Rc::default() }
     }
 
-    /// Fetches the columns of the table. A missing table is not an error.
-    pub(super) fn ask(&mut self, session: &mut Session, table: &str) -> Result<(), Failure> {
+    /// Fetches the columns of the table. A missing table is not an error. The inner failure is that
+    /// of a user who may only write.
+    pub(super) fn ask(
+        &mut self,
+        session: &mut Session,
+        table: &str,
+    ) -> Result<Option<Failure>, Failure> {
         let column = |(name, declared): (String, String)| Column { name, kind: kind_of(&declared) };
-        self.table = catalog::columns(session, table)?.into_iter().map(column).collect();
-        Ok(())
+        match catalog::columns(session, table) {
+            Ok(columns) => self.table = columns.into_iter().map(column).collect(),
+            // The import itself would wait and fail in the same way.
+            Err(it) if matches!(it.status, Status::Unreachable | Status::NotReady) => {
+                return Err(it);
+            }
+            Err(failure) => {
+                self.odd.borrow_mut().is_unchecked = true;
+                return Ok(Some(failure));
+            }
+        }
+        Ok(None)
     }
 
     /// The names of the table's columns.
@@ -140,8 +140,17 @@ impl Types {
         self.table.iter().map(|column| column.name.as_str()).collect()
     }
 
-    /// Assigns the fields to the named columns, or to all if `names` is empty.
-    pub(super) fn choose(&mut self, names: &[String]) {
+    /// Assigns the fields to the named columns, or to all if `names` is empty. Returns the names
+    /// as SQL needs them.
+    pub(super) fn choose(&mut self, names: &[String]) -> Vec<String> {
+        let (mut names, all) = (names.to_vec(), self.names());
+        for place in 0..names.len() {
+            // SQLite would silently use only one of two fields for a column.
+            let is_free = |column: &&str| !names.iter().any(|it| it.eq_ignore_ascii_case(column));
+            if let Some(column) = columns::meant(&names[place], &all).filter(is_free) {
+                column.clone_into(&mut names[place]);
+            }
+        }
         let column = |name: &String| {
             let found = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
             found.cloned().unwrap_or_else(|| Column { name: name.clone(), kind: Kind::Other })
@@ -151,6 +160,7 @@ impl Types {
         } else {
             names.iter().map(column).collect()
         };
+        names
     }
 
     fn kind(&self, place: usize) -> Option<Kind> {
@@ -267,12 +277,6 @@ fn shortened(text: &str) -> String {
     end.map_or_else(|| text.to_owned(), |(end, _)| format!("{}...", &text[..end]))
 }
 
-impl Odd {
-    pub(super) fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-}
-
 impl fmt::Display for Odd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Odd { count, first, line, .. } = self;
@@ -290,7 +294,7 @@ impl fmt::Display for Odd {
 
 fn kind_of(declared: &str) -> Kind {
     let declared = declared.to_ascii_uppercase();
-    let known = KINDS.iter().find(|(part, _)| declared.contains(part));
+    let known = KINDS.iter().find(|(parts, _)| parts.iter().any(|part| declared.contains(part)));
     let rest = if declared.is_empty() { Kind::Other } else { Kind::Unknown };
     known.map_or(rest, |(_, kind)| *kind)
 }
@@ -369,7 +373,7 @@ mod tests {
         ] {
             assert_eq!(types.read(place, text, line).unwrap().unwrap(), expected);
         }
-        assert!(types.odd().borrow().is_empty());
+        assert_eq!(types.odd().borrow().count, 0);
         assert!(!is_date("43952") && is_date("2458849.5"));
         for (line, place, text) in
             [(3, 0, "$2.50"), (4, 0, "NaN"), (5, 1, "yes"), (6, 2, "31.12.24")]

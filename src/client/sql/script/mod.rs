@@ -5,9 +5,7 @@
 
 mod sending;
 
-use super::complain;
-use super::levels::Levels;
-use super::once::Once;
+use super::batch::{Levels, Once};
 use super::printing::Printing;
 use super::source::{self, Shown, Source};
 use crate::client::failure::{Failure, Status};
@@ -15,6 +13,7 @@ use crate::client::output::Style;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
 use crate::client::stream::{self, Need, Nesting, Spool, Statement, Stream, Switch};
+use crate::client::terminal::complain;
 use crate::db::class::Class;
 use crate::db::splitter::Statements;
 
@@ -100,8 +99,7 @@ struct Runner<'a> {
 impl Script {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = Vec::new();
-        self.levels.add_to(&mut asked)?;
+        let mut asked = self.levels.parameters()?;
         self.printing.add_to(&style, &mut asked);
         let source = Source::open(&self.file)?;
         let progress = source.show(session.terminal, "running");

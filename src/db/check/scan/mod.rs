@@ -12,14 +12,12 @@
 //! | file   | purpose                                       |
 //! |--------|-----------------------------------------------|
 //! | plan   | what the schema says about each index         |
-//! | tree   | reads the entries of an index from its pages  |
-//! | record | decodes, compares and hashes entries          |
+//! | record | reads, compares and hashes the entries of an index |
 
 mod plan;
 mod record;
 #[cfg(test)]
 mod tests;
-mod tree;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -30,13 +28,13 @@ use std::thread;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-pub(super) use self::plan::filter_of;
 use self::plan::{Index, Role};
-use self::record::Record;
-use self::tree::Trees;
+use self::record::{Record, Trees};
 use super::error::LoadError;
-use super::watch::Watch;
+use super::untrusted::Watch;
 use crate::db::files::header::Encoding;
+
+pub(super) use self::plan::filter_of;
 
 /// A scan reads each page once, so a larger cache would only take memory.
 const SMALL_CACHE: &str = "PRAGMA cache_size=-128";
@@ -146,7 +144,8 @@ impl Scans<'_> {
 
     /// Sums the entries that an index holds, and checks that each follows the one before.
     fn held(&self, index: &Index) -> Result<Sum, Unproven> {
-        let (mut sum, mut record, mut last) = (Sum::default(), Record::new(), Record::new());
+        let (mut sum, mut record, mut last) =
+            (Sum::default(), Record::default(), Record::default());
         self.trees.walk(index.root, self.watch, &mut |bytes, is_whole| {
             record.read(bytes, is_whole, index)?;
             if sum.entries > 0 {

@@ -10,7 +10,7 @@ use rusqlite::config::DbConfig;
 use super::{Doubts, beside};
 use crate::db::check::load::{self, LoadError};
 use crate::db::check::soundness::is_of_rows;
-use crate::db::check::watch::Watch;
+use crate::db::check::untrusted::Watch;
 
 /// Small pages make deep trees and overflow pages out of few rows.
 const PAGE_BYTES: usize = 512;

@@ -20,7 +20,7 @@ const READABLE_SIZE_MIN: f64 = 1e-290;
 /// 2^128. It lifts the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
 const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
 
-pub(in crate::db) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
+pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
     let mut text = Vec::new();
     push_value(&mut text, value.into());
     String::from_utf8(text).expect("other bytes are written in hexadecimal")
@@ -157,40 +157,24 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
         return;
     }
     let replaced: &[(u8, &str)] = &[(0, "char(0)"), (b'\r', "char(13)")];
-    let mut text = text.to_vec();
-    let mut endings = Vec::new();
+    let mut text = String::from_utf8_lossy(text).into_owned();
+    let mut endings = String::new();
     for (byte, sql) in replaced {
-        if memory_contains(&text, *byte) {
+        if memory_contains(text.as_bytes(), *byte) {
             let stand_in = stand_in(&text);
-            text = substitute(&text, *byte, stand_in.as_bytes());
-            endings.push(format!(",'{stand_in}',{sql})"));
+            text = text.replace(char::from(*byte), &stand_in);
+            endings.push_str(&format!(",'{stand_in}',{sql})"));
             out.extend_from_slice(b"replace(");
         }
     }
-    push_quoted(out, &text, b'\'');
-    for ending in endings {
-        out.extend_from_slice(ending.as_bytes());
-    }
+    push_quoted(out, text.as_bytes(), b'\'');
+    out.extend_from_slice(endings.as_bytes());
 }
 
 /// Returns a placeholder that does not occur in `text`.
-fn stand_in(text: &[u8]) -> String {
-    let is_free = |candidate: &String| {
-        !text.windows(candidate.len()).any(|window| window == candidate.as_bytes())
-    };
+fn stand_in(text: &str) -> String {
+    let is_free = |candidate: &String| !text.contains(candidate);
     (0_u32..).map(|number| format!("<{number}>")).find(is_free).expect("a text is finite")
-}
-
-fn substitute(text: &[u8], byte: u8, by: &[u8]) -> Vec<u8> {
-    let mut result = Vec::with_capacity(text.len() + by.len());
-    for other in text {
-        if *other == byte {
-            result.extend_from_slice(by);
-        } else {
-            result.push(*other);
-        }
-    }
-    result
 }
 
 /// Appends bytes in hexadecimal.

@@ -1,15 +1,27 @@
 //! Plans a dump from the schema, and rejects tables that cannot be dumped before output starts.
+//!
+//! Decides whether CREATE and INSERTs give a virtual table back, and reads its settings.
 
 use std::collections::BTreeMap;
 use std::io;
 
-use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
+use super::column::{Column, lossy};
+use super::literal::{push_value, quote_name};
 use super::module::{Module, Rows, Shadows};
-use super::refill::Refill;
+use super::rows::Form;
 use super::{Selection, at};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
+
+/// The settings of FTS5 that SQLite 3.40 accepts.
+const FTS5_SETTINGS: &[&str] =
+    &["automerge", "crisismerge", "hashsize", "pgsz", "rank", "usermerge"];
+
+/// The row of the `_stat` table in which FTS3 and FTS4 keep `automerge`.
+const AUTOMERGE_ROW: i64 = 2;
 
 /// One element of the schema.
 #[derive(Clone, Debug)]
@@ -18,6 +30,8 @@ pub(super) struct Element {
     pub(super) name: String,
     table: String,
     pub(super) sql: String,
+    /// Whether its name is not UTF-8, so that `name` has U+FFFD.
+    is_misnamed: bool,
 }
 
 /// A virtual table.
@@ -52,6 +66,9 @@ impl Plan {
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
         let mut plan = Self::empty(connection, selection).map_err(io::Error::other)?;
         let elements = elements(connection).map_err(io::Error::other)?;
+        for element in elements.iter().filter(|element| selection.has(&element.table)) {
+            element.check_names(connection)?;
+        }
         let (virtuals, elements): (Vec<_>, Vec<_>) =
             elements.into_iter().partition(|element| scan::is_virtual_table(&element.sql));
         let shadows = Shadows::of(virtuals.iter().chain(&elements).map(Element::pair));
@@ -104,6 +121,23 @@ impl Element {
         Tokens::of(&self.sql).any(|token| token.is_word(keyword))
     }
 
+    /// With U+FFFD in a name, the rows could not be read, and two names might become one.
+    fn check_names(&self, connection: &Connection) -> io::Result<()> {
+        let has_columns = self.kind == "table" && self.sql.contains(char::REPLACEMENT_CHARACTER);
+        let columns = has_columns.then(|| Column::all(connection, &self.name));
+        let what = match columns {
+            _ if self.is_misnamed => "",
+            Some(Err(rusqlite::Error::Utf8Error(..))) => "a column of ",
+            Some(_) | None => return Ok(()),
+        };
+        let Self { kind, name, .. } = self;
+        let sentence = format!(
+            "the name of {what}the {kind} {name} is not UTF-8, which a dump must be: take a backup \
+             as a SQLite file instead, or rename it in such a file with sqlite3 and restore that"
+        );
+        Err(io::Error::new(io::ErrorKind::Unsupported, sentence))
+    }
+
     fn pair(&self) -> (&String, &String) {
         (&self.name, &self.sql)
     }
@@ -137,9 +171,9 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<Element>> {
         "SELECT type, name, tbl_name, coalesce(sql, '') FROM main.sqlite_schema ORDER BY rowid";
     let mut statement = connection.prepare(sql)?;
     let elements = statement.query_map([], |row| {
-        // An old file may have a comment in Latin-1, but a script must be UTF-8.
-        let sql = String::from_utf8_lossy(row.get_ref(3)?.as_bytes()?).into_owned();
-        Ok(Element { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql })
+        let (name, table, sql) = (lossy(row, 1)?, lossy(row, 2)?, lossy(row, 3)?);
+        let is_misnamed = row.get_ref(1)?.as_str().is_err();
+        Ok(Element { kind: row.get(0)?, name, table, sql, is_misnamed })
     })?;
     let mut elements: Vec<Element> = elements.collect::<Result<_, _>>()?;
     // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
@@ -152,6 +186,71 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<Element>> {
         }
     }
     Ok(elements)
+}
+
+/// What follows the CREATE of a virtual table.
+#[derive(Debug)]
+pub(super) struct Refill {
+    /// The special INSERTs that change the settings of a full-text index.
+    pub(super) settings: Vec<u8>,
+    /// `None` if the table stores no rows.
+    pub(super) form: Option<Form>,
+}
+
+impl Refill {
+    /// Returns `None` if only its shadow tables give the table back.
+    pub(super) fn of(
+        connection: &Connection,
+        name: &str,
+        module: &Module,
+        shadows: &Shadows,
+    ) -> rusqlite::Result<Option<Self>> {
+        if !module.is_portable() {
+            return Ok(None);
+        }
+        let read = || {
+            let form = Form::of_virtual(connection, name, &module.name)?;
+            let settings = match module.name.as_str() {
+                "fts5" => fts5_settings(connection, name)?,
+                _ if shadows.has(&format!("{name}_stat")) => Some(automerge(connection, name)?),
+                _ => Some(Vec::new()),
+            };
+            let form = (module.rows() == Rows::Own).then_some(form);
+            Ok::<_, rusqlite::Error>(settings.map(|settings| Self { settings, form }))
+        };
+        match read() {
+            // The module refuses the table's arguments, or a shadow table is missing.
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::Unknown) => Ok(None),
+            other => other,
+        }
+    }
+}
+
+/// Returns `None` if a setting is not portable.
+fn fts5_settings(connection: &Connection, name: &str) -> rusqlite::Result<Option<Vec<u8>>> {
+    let (shadow, name) = (quote_name(&format!("{name}_config")), quote_name(name));
+    let sql = format!("SELECT k, v FROM {shadow} WHERE k <> 'version' ORDER BY k");
+    let mut statement = connection.prepare(&sql)?;
+    let mut rows = statement.query([])?;
+    let mut text = Vec::new();
+    while let Some(row) = rows.next()? {
+        let key = row.get_ref(0)?;
+        let Some(key) = FTS5_SETTINGS.iter().find(|known| ValueRef::from(**known) == key) else {
+            return Ok(None);
+        };
+        text.extend(format!("INSERT INTO {name}({name},rank) VALUES('{key}',").bytes());
+        push_value(&mut text, row.get_ref(1)?);
+        text.extend_from_slice(b");\n");
+    }
+    Ok(Some(text))
+}
+
+fn automerge(connection: &Connection, name: &str) -> rusqlite::Result<Vec<u8>> {
+    let (shadow, name) = (quote_name(&format!("{name}_stat")), quote_name(name));
+    let sql = format!("SELECT CAST(value AS INTEGER) FROM {shadow} WHERE id = {AUTOMERGE_ROW}");
+    let segments: Option<i64> = connection.query_row(&sql, [], |row| row.get(0)).optional()?;
+    let insert = |segments| format!("INSERT INTO {name}({name}) VALUES('automerge={segments}');\n");
+    Ok(segments.map(insert).unwrap_or_default().into_bytes())
 }
 
 #[cfg(test)]

@@ -8,13 +8,12 @@ use std::io;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::column::{Column, Rule, has_option};
+use super::column::{self, Column, Rule, has_option};
 use super::literal::{
-    is_lost_in_utf16, is_plain, push_digits, push_doubled, push_encoded, push_name, push_value,
-    quote_name,
+    is_lost_in_utf16, is_plain, push_digits, push_doubled, push_encoded, push_value, quote_name,
 };
 use super::plan::Element;
-use super::{Writer, at, loose};
+use super::{Writer, at};
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -32,21 +31,13 @@ pub(super) struct Form {
     columns: Vec<String>,
     /// The rule of each of these columns.
     rules: Vec<Rule>,
-    ids: Ids,
+    /// The name under which row ids are written: for a virtual table always, and else only where a
+    /// load would assign a different id. `None` if the table has no row ids, a column holds them,
+    /// or all their aliases are hidden.
+    id: Option<&'static str>,
     /// A virtual table may have hidden columns, so its INSERTs name the columns. Other tables are
     /// scanned with NOT INDEXED, because an index would change the row order.
     is_virtual: bool,
-}
-
-/// Which row ids are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ids {
-    /// The table has no row ids, a column holds them, or all their aliases are hidden.
-    None,
-    /// Written under this name, only where a load would assign a different id.
-    Odd(&'static str),
-    /// Always written, under this name.
-    All(&'static str),
 }
 
 impl Form {
@@ -59,11 +50,11 @@ impl Form {
         let id = rowid_name(&columns).filter(|_| !has_alias && !has_option(&table.sql, "WITHOUT"));
         // Generated columns take no value.
         columns.retain(|column| column.hidden == 0);
-        let ids = id.filter(|_| columns.len() < COLUMNS_MAX).map_or(Ids::None, Ids::Odd);
+        let id = id.filter(|_| columns.len() < COLUMNS_MAX);
         let is_strict = has_option(&table.sql, "STRICT");
         let rules = columns.iter().map(|column| column.rule(is_strict)).collect();
         let columns = columns.into_iter().map(|column| column.name).collect();
-        Ok(Self { columns, rules, ids, is_virtual: false })
+        Ok(Self { columns, rules, id, is_virtual: false })
     }
 
     pub(super) fn of_virtual(
@@ -72,56 +63,47 @@ impl Form {
         module: &str,
     ) -> rusqlite::Result<Self> {
         let columns = Column::all(connection, name)?;
-        let (ids, hidden): (Ids, &[&str]) = match module {
-            "fts5" => (Ids::All("rowid"), &[name, "rank"]),
-            "fts3" | "fts4" => (Ids::All("docid"), &[name, "docid"]),
-            _ => (Ids::None, &[]),
+        let (id, hidden): (_, &[&str]) = match module {
+            "fts5" => (Some("rowid"), &[name, "rank"]),
+            "fts3" | "fts4" => (Some("docid"), &[name, "docid"]),
+            _ => (None, &[]),
         };
         // Other hidden columns hold data, such as the language id of an FTS4 row.
         let columns = columns.into_iter().filter(|column| {
             column.hidden == 0 || !hidden.iter().any(|name| name.eq_ignore_ascii_case(&column.name))
         });
         let columns: Vec<_> = columns.map(|column| column.name).collect();
-        Ok(Self { rules: vec![Rule::ANY; columns.len()], columns, ids, is_virtual: true })
+        Ok(Self { rules: vec![Rule::ANY; columns.len()], columns, id, is_virtual: true })
+    }
+
+    /// The names of the columns, after that of the row id.
+    fn list(&self, id: Option<&str>) -> String {
+        let columns = self.columns.iter().map(|column| quote_name(column));
+        id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>().join(",")
     }
 
     fn select(&self, name: &str) -> String {
-        let id = match self.ids {
-            Ids::None => None,
-            Ids::Odd(id) | Ids::All(id) => Some(id.to_owned()),
-        };
-        let columns = self.columns.iter().map(|column| quote_name(column));
-        let list = id.into_iter().chain(columns).collect::<Vec<_>>().join(",");
+        let list = self.list(self.id);
         let not_indexed = if self.is_virtual { "" } else { " NOT INDEXED" };
         format!("SELECT {list} FROM main.{}{not_indexed}", quote_name(name))
     }
 
     /// Builds the INSERT prefix up to `VALUES(`, with or without the row id.
     fn beginning(&self, name: &str, id: Option<&str>) -> Vec<u8> {
-        let mut text = b"INSERT INTO ".to_vec();
-        push_name(&mut text, name);
-        if self.is_virtual || id.is_some() {
-            let columns = self.columns.iter().map(|column| quote_name(column));
-            let list = id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>();
-            text.extend_from_slice(format!("({})", list.join(",")).as_bytes());
-        }
-        text.extend_from_slice(b" VALUES(");
-        text
+        let list = (self.is_virtual || id.is_some()).then(|| format!("({})", self.list(id)));
+        format!("INSERT INTO {}{} VALUES(", quote_name(name), list.unwrap_or_default()).into_bytes()
     }
 }
 
 impl Writer<'_> {
     /// Writes all rows of a table. From the first value that the table would not take as it is, the
-    /// rows are written under a [`loose`] definition.
+    /// rows are written under a loose definition.
     pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
         let mut statement = connection.prepare(&form.select(name)).map_err(failed)?;
         let plain = form.beginning(name, None);
-        let (with_id, first) = match form.ids {
-            Ids::None => (Vec::new(), 0),
-            Ids::Odd(id) | Ids::All(id) => (form.beginning(name, Some(id)), 1),
-        };
+        let (with_id, first) = (form.beginning(name, form.id), usize::from(form.id.is_some()));
         let (mut last_id, mut is_loose) = (0_i64, false);
         let mut rows = statement.query([]).map_err(failed)?;
         while let Some(row) = rows.next().map_err(failed)? {
@@ -147,8 +129,11 @@ impl Writer<'_> {
                 let is_kept = rule.keeps(value)
                     && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
                 if !is_kept && !is_loose {
-                    let sql = loose::definition(connection, name, &table.sql).map_err(failed)?;
-                    self.sink.chunk().splice(start..start, loose::change(name, &sql).into_bytes());
+                    let sql =
+                        column::loose_definition(connection, name, &table.sql).map_err(failed)?;
+                    self.sink
+                        .chunk()
+                        .splice(start..start, column::loosening(name, &sql).into_bytes());
                     is_loose = true;
                 }
                 self.value(value)?;
@@ -157,38 +142,37 @@ impl Writer<'_> {
             self.sink.turn(self.may_go_on)?;
         }
         if is_loose {
-            self.sink.chunk().extend_from_slice(loose::change(name, &table.sql).as_bytes());
+            self.sink.chunk().extend_from_slice(column::loosening(name, &table.sql).as_bytes());
         }
         Ok(())
     }
 
     /// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
     fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
-        let (begin, pieces, push_piece, end) = match value {
+        type Push = fn(&mut Vec<u8>, &[u8]);
+        let (begin, pieces, push_piece, end): (_, _, Push, _) = match value {
             ValueRef::Text(text) if self.is_utf16 && is_lost_in_utf16(text) => {
                 push_encoded(self.sink.chunk(), text);
                 return Ok(());
             }
-            ValueRef::Blob(bytes) if is_large(value) => {
-                (&b"X'"[..], bytes, push_digits as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
-            }
+            ValueRef::Blob(bytes) if is_large(value) => ("X'", bytes, push_digits, "'"),
             ValueRef::Text(text) if is_large(value) && is_plain(text) => {
-                (&b"'"[..], text, push_doubled as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
+                ("'", text, push_doubled, "'")
             }
             ValueRef::Text(text) if is_large(value) && std::str::from_utf8(text).is_err() => {
-                (&b"CAST(X'"[..], text, push_digits as fn(&mut Vec<u8>, &[u8]), &b"' AS TEXT)"[..])
+                ("CAST(X'", text, push_digits, "' AS TEXT)")
             }
             other => {
                 push_value(self.sink.chunk(), other);
                 return Ok(());
             }
         };
-        self.sink.chunk().extend_from_slice(begin);
+        self.sink.chunk().extend_from_slice(begin.as_bytes());
         for piece in pieces.chunks(PIECE_BYTES) {
             push_piece(self.sink.chunk(), piece);
             self.sink.turn(self.may_go_on)?;
         }
-        self.sink.chunk().extend_from_slice(end);
+        self.sink.chunk().extend_from_slice(end.as_bytes());
         Ok(())
     }
 }

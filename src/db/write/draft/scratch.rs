@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use crate::db::files::seal::read_up_to;
 use crate::memory;
 use crate::storage::durable;
 
@@ -47,24 +48,14 @@ impl Scratch {
     }
 
     /// Reads until `into` is full or the data ends. Returns the number of bytes read.
-    pub(in crate::db) fn read_at(&self, mut into: &mut [u8], mut at: u64) -> io::Result<usize> {
+    pub(in crate::db) fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
         let Some(file) = &self.file else {
             let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.memory.len());
             let count = into.len().min(self.memory.len() - from);
             into[..count].copy_from_slice(&self.memory[from..from + count]);
             return Ok(count);
         };
-        let wanted = into.len();
-        while !into.is_empty() {
-            match file.read_at(into, at)? {
-                0 => break,
-                count => {
-                    into = &mut into[count..];
-                    at += count as u64;
-                }
-            }
-        }
-        Ok(wanted - into.len())
+        read_up_to(file, at, into)
     }
 
     pub(in crate::db) fn read_all(&self) -> io::Result<Vec<u8>> {

@@ -47,7 +47,7 @@ fn begin(base: &Base, folder: &Path, chain: Chain) -> (Writer, Arc<Mutex<Draft>>
     let settings = WriterSettings::default();
     let writer =
         connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
-    writer.guard.trust(true);
+    writer.guard.trusted.set(true);
     writer.connection.execute_batch("PRAGMA cache_size=20").unwrap();
     (writer, draft)
 }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::*;
 use crate::node::Register;
-use crate::node::joining::register::{self, Vacancy};
+use crate::node::joining::finding::{self, Vacancy};
 
 #[derive(Default)]
 struct Key {
@@ -42,13 +42,17 @@ impl World {
 
     fn tend(&self, id: &str, key: &Key) -> Result<(), Setback> {
         let at = self.at(id);
-        register::tend(key, at.1.doorstep.own(), &at)
+        finding::tend(key, at.1.doorstep.own(), &at)
     }
 
     pub(super) fn open_round(&self, id: &str, expected: usize, listed: &str) -> Round {
         let at = self.at(id);
         let listed: Vec<_> = listed.split_whitespace().map(|host| format!("{host}:2")).collect();
-        founding::open_round(expected, &listed, &at.1.doorstep, &at, &at)
+        founding::open_round(
+            expected,
+            &listed,
+            founding::Founding { doorstep: &at.1.doorstep, door: &at, caller: &at },
+        )
     }
 
     pub(super) fn sizes(&self) -> Vec<usize> {

@@ -137,7 +137,11 @@ impl World {
     fn round(&self, id: &str, expected: usize) -> Round {
         let at = self.at(id);
         let addresses = ["a:2", "b:2", "c:2", "d:2"].map(str::to_owned);
-        founding::round(expected, &addresses, &at.1.doorstep, &at, &at)
+        founding::round(
+            expected,
+            &addresses,
+            founding::Founding { doorstep: &at.1.doorstep, door: &at, caller: &at },
+        )
     }
 
     fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), Fatal> {

@@ -28,7 +28,11 @@ impl World {
         call: impl Sync + Fn(&str, &str, &Value) -> Result<Value, Setback>,
     ) -> Round {
         let (at, listed) = (self.at(id), Listed(listed).addresses().unwrap());
-        founding::open_round(3, &listed, &at.1.doorstep, &at, &Through(call))
+        founding::open_round(
+            3,
+            &listed,
+            founding::Founding { doorstep: &at.1.doorstep, door: &at, caller: &Through(call) },
+        )
     }
 
     /// Runs a founder's round in which the claim to the address `lost` fails.

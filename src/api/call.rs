@@ -1,0 +1,190 @@
+//! A request on its way through a route: it waits for memory, is read, and gets its response.
+//!
+//! A request first waits for the memory of its body and statements, then for that of its work.
+//! What can never fit gets 413 at once. Only a wait that takes too long ends with 503.
+
+use std::cell::LazyCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::Api;
+use super::body::{self, Body, Submission, WEIGHT_FREE};
+use super::encode::errors::Failure;
+use super::encode::json::indent;
+use super::encode::reply::{self, NOT_DONE};
+use super::encode::results::{self, Envelope, Form};
+use super::guards::memory::{BODY_COPIES, refusal};
+use super::params::{Flag, Params};
+use crate::command::Statement;
+use crate::db::readers::Gone;
+use crate::db::scan::disallowed_pragma;
+use crate::http::{Client, Reply, Request};
+use crate::memory::{Job, Patience};
+use crate::node::Handle;
+
+/// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
+const NO_ROOM: u16 = 507;
+
+/// What a route is given. Its methods for forwarding are in `remote`.
+pub(super) struct Call<'a, 'c> {
+    pub(super) api: &'a Api,
+    pub(super) node: &'a Handle,
+    pub(super) request: &'a mut Request<'c>,
+    pub(super) params: &'a Params,
+}
+
+/// What a route returns.
+pub(super) type Routed = Result<Reply, Early>;
+
+/// Ends a route before its last line.
+pub(super) enum Early {
+    /// A refusal, or the leader's response.
+    Reply(Reply),
+    Failure(Failure),
+}
+
+impl From<Reply> for Early {
+    fn from(reply: Reply) -> Self {
+        Self::Reply(reply)
+    }
+}
+
+impl<E: Into<Failure>> From<E> for Early {
+    fn from(error: E) -> Self {
+        Self::Failure(error.into())
+    }
+}
+
+impl Call<'_, '_> {
+    pub(super) fn has(&self, flag: Flag) -> bool {
+        self.params.has(flag)
+    }
+
+    /// Returns a test of whether the client has hung up.
+    pub(super) fn gone(&self) -> Gone {
+        let client = self.request.client.clone();
+        Arc::new(move || client.is_gone())
+    }
+
+    pub(super) fn patience(&self) -> Patience {
+        patience(self.node.clone(), self.request.client.clone(), self.params)
+    }
+
+    /// Waits for the memory that the work begins with.
+    pub(super) fn job(&self, base: u64) -> Result<Job, Reply> {
+        Job::begin(base, self.patience()).map_err(refusal)
+    }
+
+    /// Reads a whole body of statements.
+    pub(super) fn body(&mut self) -> Result<Body, Reply> {
+        let (limits, mut held) = (&self.api.settings.limits, self.api.requests.hold());
+        let flagged = limits.body_bytes_max.min(limits.held_bytes_max);
+        let covered = held.pool().size_for_one() / BODY_COPIES;
+        let way_out = if covered < flagged {
+            ": send fewer statements at once, use /db/load, or raise -memory-max"
+        } else {
+            ": send fewer statements at once, or use /db/load"
+        };
+        let client = self.request.client.clone();
+        let patience = LazyCell::new(|| patience(self.node.clone(), client, self.params));
+        let bytes = body::read_up_to(self.request, flagged.min(covered), way_out, |length| {
+            if length * BODY_COPIES <= WEIGHT_FREE {
+                return Ok(());
+            }
+            held.grow_to(length * BODY_COPIES, &patience).map_err(refusal)
+        })?;
+        Ok(Body { bytes, held })
+    }
+
+    /// Parses the statements in a body.
+    pub(super) fn parse(&self, body: Body, form: body::Form) -> Result<Submission, Reply> {
+        let is_text = form == body::Form::JsonOrText
+            && self.request.header("Content-Type").is_some_and(|it| it.starts_with("text/plain"));
+        let form = if is_text { form } else { body::Form::Json };
+        let body = body.weighed(form, &self.patience(), false)?;
+        let limits = &self.api.settings.limits;
+        let parsed = if is_text { body::parse_text(body) } else { body::parse_json(body, limits) };
+        parsed.map_err(|bad| body::refuse(&bad))
+    }
+
+    /// The statement in the query string, if there is one.
+    pub(super) fn sql_in_query(&self) -> Submission {
+        let statements = self.params.sql.clone().map(Statement::plain).into_iter().collect();
+        Submission::without_body(statements, &self.api.requests)
+    }
+
+    /// Rejects the whole request if it contains a disallowed pragma.
+    pub(super) fn check_pragmas(&self, statements: &[Statement], form: Form) -> Result<(), Reply> {
+        let is_refused = statements.iter().any(|statement| disallowed_pragma(&statement.sql));
+        if is_refused { Err(self.disallowed(form)) } else { Ok(()) }
+    }
+
+    pub(super) fn disallowed(&self, form: Form) -> Reply {
+        form.failed(self.without_results("disallowed pragma", form))
+    }
+
+    /// Builds a 200 response with JSON, indented if `pretty` is set.
+    pub(super) fn json(&self, value: &Value) -> Reply {
+        let compact = value.to_string().into_bytes();
+        reply::bytes(if self.has(Flag::Pretty) { indent(&compact) } else { compact })
+    }
+
+    /// Says that this node has served the request.
+    pub(super) fn served(&self, reply: Reply) -> Reply {
+        reply.with("X-RQLITE-SERVED-BY", self.api.settings.http_address.clone())
+    }
+
+    /// Returns the response of a route, however it ends.
+    pub(super) fn run(&mut self, route: impl FnOnce(&mut Self) -> Routed) -> Reply {
+        match route(self) {
+            Ok(reply) | Err(Early::Reply(reply)) => reply,
+            Err(Early::Failure(failure)) => self.fail(failure),
+        }
+    }
+
+    /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.
+    pub(super) fn fail(&self, failure: Failure) -> Reply {
+        match failure {
+            Failure::NotLeader => self.not_leader(),
+            Failure::InResults(error) => reply::text(500, &error),
+            Failure::Unknown(error) => reply::text(500, &error).of_unknown_outcome(),
+            Failure::NotDone(why) => reply::text(NOT_DONE, &why),
+            Failure::NoRoom(why) => reply::text(NO_ROOM, &why),
+            Failure::Text(status, sentence) => reply::text(status, &sentence),
+            Failure::Busy(sentence) => reply::busy(&sentence),
+        }
+    }
+
+    /// Builds an error response for an endpoint that returns results.
+    pub(super) fn fail_results(&self, failure: Failure, form: Form) -> Reply {
+        let with_error =
+            |status, error: &str| Reply { status, ..self.without_results(error, form) };
+        match failure {
+            Failure::InResults(why) => with_error(if form.fails { NOT_DONE } else { 200 }, &why),
+            Failure::Unknown(why) => {
+                let error = format!("{why}; a read at level strong shows the final outcome");
+                form.failed(with_error(200, &error).of_unknown_outcome())
+            }
+            Failure::NotDone(why) => with_error(NOT_DONE, &why),
+            Failure::NoRoom(why) => with_error(NO_ROOM, &why),
+            Failure::NotLeader | Failure::Text(..) | Failure::Busy(..) => self.fail(failure),
+        }
+    }
+
+    fn without_results(&self, error: &str, form: Form) -> Reply {
+        let envelope = Envelope { error: Some(error), ..Envelope::default() };
+        self.served(reply::bytes(results::encode(&[], envelope, form)))
+    }
+}
+
+/// A request waits for its `timeout`, and no longer than its client.
+fn patience(node: Handle, client: Client, params: &Params) -> Patience {
+    let is_wanted = move || {
+        node.readers().expel_stillest();
+        !client.is_gone()
+    };
+    let time_max = params.timeout().min(params.db_timeout.unwrap_or(Duration::MAX));
+    Patience { time_max, is_wanted: Some(Arc::new(is_wanted)) }
+}

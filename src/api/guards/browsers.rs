@@ -1,0 +1,147 @@
+//! Keeps foreign web pages from using a visitor's browser against the node.
+//!
+//! Checks the `Host` header on nodes without authentication, to prevent DNS rebinding.
+//!
+//! A web site can point its own name at this machine, and the browser then lets its pages read and
+//! write. So the node accepts only IP addresses, its own names, and names that cannot be publicly
+//! registered. TLS makes the check unnecessary, because the name must be in the certificate.
+//!
+//! Protects against cross-site request forgery (CSRF).
+//!
+//! A browser sends forms and plain text to another site without a preflight, and adds the user's
+//! credentials. It hides the response from the page, but the write still happens. So cross-site
+//! requests that can change state are rejected unless `-http-allow-origin` names their origin.
+//! Other clients send neither of the headers checked here.
+
+use std::net::IpAddr;
+
+use crate::http::{Method, Request};
+
+/// Error returned for a `Host` header that is not allowed.
+pub const REFUSAL: &str = "the name in the Host header is not allowed on a node without \
+    authentication: use the node's IP address, or add the name to -http-allow-host";
+
+/// Suffixes closed to public registration (RFC 6761, 6762 and 8375; ICANN reserved `internal`).
+const PRIVATE: &[&str] = &["localhost", "local", "internal", "home.arpa"];
+
+/// Error returned for a rejected cross-site request.
+pub(in crate::api) const REFUSAL_OF_SITE: &str = "a browser has sent this for another web \
+    site: -http-allow-origin names the one whose pages may write here";
+
+/// The allowed host names.
+#[derive(Clone, Debug, Default)]
+pub struct Hosts {
+    names: Vec<String>,
+    admits_all: bool,
+}
+
+impl Hosts {
+    /// Allows `names` in addition to IP addresses and private names. `*` allows any name.
+    pub fn new(names: impl IntoIterator<Item = String>) -> Self {
+        let names: Vec<String> =
+            names.into_iter().map(|name| without_port(&name).to_owned()).collect();
+        Self { admits_all: names.iter().any(|name| name == "*"), names }
+    }
+
+    /// Allows any name, for listeners with authentication or TLS.
+    pub fn all() -> Self {
+        Self { admits_all: true, ..Self::default() }
+    }
+
+    /// Whether the request's `Host` header is allowed or absent.
+    pub fn admit(&self, request: &Request<'_>) -> bool {
+        self.admits_all || request.header("Host").is_none_or(|host| self.has(without_port(host)))
+    }
+
+    fn has(&self, host: &str) -> bool {
+        let host = host.trim_end_matches('.');
+        let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let address = inner.unwrap_or(host);
+        let is_private = |end: &&str| {
+            let start = host.len().checked_sub(end.len()).and_then(|at| host.split_at_checked(at));
+            start
+                .is_some_and(|(start, rest)| rest.eq_ignore_ascii_case(end) && start.ends_with('.'))
+        };
+        !host.contains('.') && inner.is_none()
+            || address.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok())
+            || PRIVATE.iter().any(is_private)
+            || self.names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
+    }
+}
+
+/// The host of `host:port`.
+fn without_port(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    }
+}
+
+/// Whether a request can change state and comes from a web site that is not allowed.
+pub(in crate::api) fn is_foreign(request: &Request<'_>, allowed: Option<&str>) -> bool {
+    let is_harmless = matches!(request.method, Method::Get | Method::Head | Method::Options);
+    let origin = request.header("Origin");
+    if is_harmless || allowed.is_some_and(|one| one == "*" || origin == Some(one)) {
+        return false;
+    }
+    match (request.header("Sec-Fetch-Site"), origin) {
+        (Some("same-origin" | "none"), _) | (None, None) => false,
+        // "same-site" includes other ports and other hosts of the domain, whose pages may have a
+        // different owner. Over plain HTTP, browsers send the header only to localhost (Fetch
+        // Metadata, section 2).
+        (Some("same-site") | None, Some(origin)) => {
+            let (_, authority) = origin.split_once("://").unwrap_or_default();
+            let asked = request.header("Host").map_or("", without_port);
+            !without_port(authority).eq_ignore_ascii_case(asked)
+        }
+        (Some(_), _) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_has_no_port() {
+        for (authority, expected) in
+            [("a:80", "a"), ("a", "a"), ("[::1]:4001", "[::1]"), ("[::1]", "[::1]"), ("", "")]
+        {
+            assert_eq!(without_port(authority), expected, "{authority}");
+        }
+    }
+
+    #[test]
+    fn only_names_that_a_page_cannot_have_are_the_nodes() {
+        let hosts = Hosts::new(["db.example.com".to_owned()]);
+        for name in [
+            "127.0.0.1",
+            "[::1]",
+            "[fe80::1%25eth0]",
+            "localhost",
+            "LOCALHOST.",
+            "DB.example.com",
+            "db.example.com.",
+            "node1",
+            "pi.local",
+            "a.b.internal",
+            "",
+        ] {
+            assert!(hosts.has(name), "{name}");
+        }
+        for name in [
+            "evil.example",
+            "localhost.evil.example",
+            "127.0.0.1.evil.example",
+            "evil-local.com",
+            "example.com",
+            "a.db.example.com",
+            "notlocal.xlocal",
+            "[evil.example]",
+            "[evil]",
+        ] {
+            assert!(!hosts.has(name), "{name}");
+        }
+        assert!(Hosts::new(["*".to_owned()]).admits_all);
+    }
+}

@@ -1,0 +1,332 @@
+//! `mirror`: keeps a plain SQLite file up to date.
+//!
+//! It first compares all pages with the leader's, as a delta backup does. Then it follows the log.
+//! Whatever does not fit leads to another comparison. So it stores no position, and a kill loses none.
+//!
+//! The file beside a mirror. It marks it as one, bars a second `mirror`, and tells its age.
+//!
+//! A running `mirror` holds a lock on it, whose length is the uptime at which the mirror was last
+//! current. That wears no flash. The file holds the same moment as a Unix time, written rarely.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Cursor, ErrorKind, Read, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+
+use super::connection::{Answer, Body, Call, Effect, Opened, Patience};
+use super::failure::{Failure, Status};
+use super::interrupt::{self, Unfinished};
+use super::session::Session;
+use super::terminal;
+use crate::db::delta::{self, Patched};
+use crate::db::mirror as file;
+use crate::db::mirror::{MirrorError, Position, beside};
+use crate::os;
+use crate::os::family::uptime;
+use crate::storage::durable;
+
+/// How long one request waits for a change. The file is checked and its age is set in between.
+const WAIT: Duration = Duration::from_secs(10);
+
+/// Least time between two requests, so that the mirror of a busy cluster takes many entries at once.
+const ASK_EVERY: Duration = Duration::from_millis(10);
+
+/// Interval between comparisons. They find what a bad disk has changed without a trace.
+const COMPARE_EVERY: Duration = Duration::from_hours(24);
+
+/// The first pause after a failure, and the longest. A comparison that fails here has read all pages.
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const LOCAL_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The log does not lead from the mirror's position to the database.
+const NO_WAY: u16 = 412;
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Help text below the options.
+const DETAILS: &str = "\
+Any program can read FILE with SQLite, at any time, also while the cluster is away. What another
+program writes to it is undone. It needs the permission backup.
+
+  quorlite mirror /var/lib/app/mirror.db &
+  sqlite3 -readonly /var/lib/app/mirror.db 'SELECT * FROM settings'
+  [ \"$(quorlite mirror --age /var/lib/app/mirror.db)\" -lt 60 ] || echo outdated
+";
+
+const ENDING: &str = "-mirror";
+
+/// Interval between two writes of the time. After a kill, the age is too great by this at most.
+const WRITE_EVERY: Duration = Duration::from_mins(10);
+
+/// The length of the lock before the mirror was current.
+const UNKNOWN: u64 = 1;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct Mirror {
+    /// The SQLite file; it is made if it is missing
+    file: PathBuf,
+    /// Bring it up to date, and exit
+    #[arg(long)]
+    once: bool,
+    /// Print the seconds since it was last known to be up to date, and exit; this asks no node
+    #[arg(long, conflicts_with = "once")]
+    age: bool,
+}
+
+/// The state of a running `mirror`.
+struct Keeper<'a> {
+    file: &'a Path,
+    record: Record,
+    following: Option<Following>,
+    /// Whether the file can be mended, and need not be made anew.
+    is_fit: bool,
+}
+
+/// A file that has a state of the database.
+struct Following {
+    file: file::Mirror,
+    at: Position,
+    compared: Instant,
+}
+
+impl Mirror {
+    /// The output of `--age`.
+    pub(super) fn text(&self) -> Result<Option<Vec<u8>>, Failure> {
+        self.age.then(|| Ok(format!("{}\n", age(&self.file)?).into())).transpose()
+    }
+
+    pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let (record, mut failures) = (Record::claim(&self.file)?, 0);
+        let mut keeper = Keeper { file: &self.file, record, following: None, is_fit: true };
+        loop {
+            let asked = Instant::now();
+            let pause = match keeper.step(session) {
+                Ok(current) => {
+                    current.inspect(|at| keeper.record.note_current(at.elapsed()));
+                    if self.once && current.is_some() {
+                        return Ok(());
+                    } else if current.is_some() && std::mem::take(&mut failures) > 0 {
+                        session.terminal.remark("quorlite: the mirror is up to date again");
+                    }
+                    ASK_EVERY.saturating_sub(asked.elapsed())
+                }
+                Err(failure) => {
+                    let is_local = failure.status == Status::LocalFile;
+                    if self.once || !self.file.exists() || !(is_local || failure.may_pass()) {
+                        return Err(failure);
+                    } else if failures == 0 {
+                        terminal::complain(format_args!("{failure}; still trying"));
+                    }
+                    session.client.move_on();
+                    failures += 1;
+                    let pause_max = if is_local { LOCAL_PAUSE_MAX } else { PAUSE_MAX };
+                    os::backoff(PAUSE, pause_max, failures - 1)
+                }
+            };
+            std::thread::sleep(pause);
+        }
+    }
+}
+
+impl Keeper<'_> {
+    /// Makes one request. Returns the moment at which the file is now known to have been current.
+    fn step(&mut self, session: &mut Session) -> Result<Option<Instant>, Failure> {
+        let Some(Following { file, at, compared }) = &mut self.following else {
+            let asked = Instant::now();
+            self.following = self.compare(session)?;
+            return Ok(self.following.as_ref().map(|_| asked));
+        };
+        let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
+        let headers = &[("If-Match", format!("\"{}\"", at.text()))];
+        let call = Call::get(target).waiting(Patience::Moving(2 * WAIT));
+        let answer = session.client.send(call.with(headers))?;
+        if answer.status != NO_WAY && compared.elapsed() < COMPARE_EVERY {
+            let (answered, mut answer) = (Instant::now(), accepted(answer)?);
+            match file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader())) {
+                Ok(is_current) => return Ok(is_current.then_some(answered)),
+                Err(MirrorError::Changed | MirrorError::Unusable) => {
+                    terminal::complain(format_args!(
+                        "{}: {}; putting it right",
+                        self.file.display(),
+                        MirrorError::Changed
+                    ));
+                }
+                Err(error) => {
+                    // On a full disk, the WAL may hold all the room.
+                    file.checkpoint("TRUNCATE").ok();
+                    return Err(self.failure(&error));
+                }
+            }
+        }
+        self.is_fit = self.following.take().is_some_and(|it| it.file.close());
+        Ok(None)
+    }
+
+    /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
+    fn compare(&mut self, session: &mut Session) -> Result<Option<Following>, Failure> {
+        if !self.is_fit || !self.file.exists() {
+            let following = self.make(session)?;
+            self.is_fit = true;
+            return Ok(Some(following));
+        }
+        let opened = file::Mirror::open(self.file).and_then(|file| Ok((file.checksums()?, file)));
+        let mended = match opened {
+            Ok((sums, mut file)) => {
+                let (at, mut answer) = ask_for_delta(session, sums)?;
+                let mut delta = BufReader::with_capacity(BUFFER_BYTES, answer.reader());
+                file.mend(&mut delta).map(|()| Following { file, at, compared: Instant::now() })
+            }
+            Err(error) => Err(error),
+        };
+        match mended {
+            Err(MirrorError::Unusable) => {
+                self.is_fit = false;
+                Ok(None)
+            }
+            mended => mended.map(Some).map_err(|error| self.failure(&error)),
+        }
+    }
+
+    /// Makes a new file, which gets its name when it is whole.
+    fn make(&mut self, session: &mut Session) -> Result<Following, Failure> {
+        let local = |error| Failure::local(self.file.display(), &error);
+        let mut sums = Vec::new();
+        delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
+        let path = beside(self.file, "-mirror-new");
+        let (unfinished, mut new) =
+            Unfinished::made(&path, || File::create(&path)).map_err(local)?;
+        if let Ok(old) = self.file.metadata() {
+            // Only root can give a file away, and others may lack the group.
+            fchown(&new, Some(old.uid()), Some(old.gid()))
+                .or_else(|_| fchown(&new, None, Some(old.gid())))
+                .ok();
+            new.set_permissions(old.permissions()).map_err(local)?;
+        }
+        let (at, mut answer) = ask_for_delta(session, sums)?;
+        let cut = |error| self.failure(&MirrorError::Cut(error));
+        let mut content = Patched::new(io::empty(), answer.reader()).map_err(cut)?;
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while content.sha256().is_none() {
+            let count = content.read(&mut buffer).map_err(cut)?;
+            new.write_all(&buffer[..count]).map_err(local)?;
+        }
+        durable::sync_open(&new, &path).map_err(local)?;
+        drop(new);
+        self.record.mark(self.file)?;
+        if self.file.exists() {
+            let name = self.file.display();
+            terminal::complain(format_args!("{name} is made anew: its readers must open it again"));
+            file::Mirror::open(self.file).map(file::Mirror::retire).ok();
+        }
+        // The new file must never meet the WAL of the old one.
+        let publish = || {
+            let mut old = ["", "-wal", "-shm"].into_iter().map(|ending| beside(self.file, ending));
+            old.try_for_each(|path| durable::unlink(&path).map(drop))?;
+            fs::rename(&path, self.file)
+        };
+        unfinished.publish(self.file, publish).map_err(local)?;
+        interrupt::forget_published();
+        let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
+        Ok(Following { file, at, compared: Instant::now() })
+    }
+
+    fn failure(&self, error: &MirrorError) -> Failure {
+        let is_remote = matches!(error, MirrorError::Cut(_));
+        let status = if is_remote { Status::Unreachable } else { Status::LocalFile };
+        Failure::new(status, format!("cannot update {}: {error}", self.file.display()))
+    }
+}
+
+fn accepted(answer: Answer) -> Result<Answer, Failure> {
+    if answer.lacks_route() {
+        return Err(Failure::refused("mirror needs Quorlite 0.4.0 or later, also on the leader"));
+    }
+    // Whatever fails on the server, the next attempt may meet another leader.
+    let status = (answer.status >= 500).then_some(Status::NotReady);
+    answer.successful().map_err(|it| Failure { status: status.unwrap_or(it.status), ..it })
+}
+
+/// Returns the position that the rest of the answer leads to.
+fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(Position, Answer), Failure> {
+    let (length, sums) = (sums.len() as u64, std::rc::Rc::<[u8]>::from(sums));
+    let mut open = || Ok::<Opened, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
+    let patience = Patience::Moving(session.client.settings().timeout);
+    let call = Call::post("db/mirror", Body::Stream(&mut open), Effect::None).waiting(patience);
+    let mut answer = accepted(session.client.send(call)?)?;
+    let at = Position::read(&mut answer.reader());
+    Ok((at.map_err(|error| super::connection::cut_short(Effect::None, &error))?, answer))
+}
+
+struct Record {
+    file: File,
+    written_at: Option<Instant>,
+}
+
+impl Record {
+    /// Fails for a file that is no mirror, and for one that another process keeps.
+    fn claim(mirror: &Path) -> Result<Self, Failure> {
+        let (path, name) = (beside(mirror, ENDING), mirror.display());
+        if mirror.symlink_metadata().is_ok() && !path.metadata().is_ok_and(|it| it.len() > 0) {
+            let text = format!("{name} exists, and is no mirror: name another file, or remove it");
+            return Err(Failure::refused(text));
+        }
+        let opened = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
+        let file = opened.map_err(|error| Failure::local(path.display(), &error))?;
+        os::lock_first(&file, UNKNOWN).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::PermissionDenied => {
+                Failure::refused(format!("another process keeps {name} up to date already"))
+            }
+            _ => Failure::local(path.display(), &error),
+        })?;
+        Ok(Self { file, written_at: None })
+    }
+
+    /// Says that the file which is about to get the mirror's name may be overwritten. An empty
+    /// record is left by a run that has made no mirror.
+    fn mark(&mut self, mirror: &Path) -> Result<(), Failure> {
+        let path = beside(mirror, ENDING);
+        if !path.metadata().is_ok_and(|it| it.len() > 0) {
+            // The record was removed, or another program has made a file of that name meanwhile.
+            if !path.exists() || mirror.symlink_metadata().is_ok() {
+                *self = Self::claim(mirror)?;
+            }
+            let failed = |error| Failure::local(path.display(), &error);
+            self.file.write_all_at(b"\n", 0).map_err(failed)?;
+            durable::sync_open(&self.file, &path).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Notes that the mirror was current `ago`. A failure only makes it look older.
+    fn note_current(&mut self, ago: Duration) {
+        os::lock_first(&self.file, uptime().saturating_sub(ago).as_secs() + UNKNOWN + 1).ok();
+        if self.written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
+            let time = os::wall_clock().saturating_sub(ago).as_secs();
+            self.file.write_all_at(format!("{time:020}\n").as_bytes(), 0).ok();
+            self.written_at = Some(Instant::now());
+        }
+    }
+}
+
+/// The seconds since the mirror was last known to be current.
+fn age(mirror: &Path) -> Result<u64, Failure> {
+    let path = beside(mirror, ENDING);
+    let failed = |error: io::Error| Failure::local(path.display(), &error);
+    mirror.metadata().map_err(|error| Failure::local(mirror.display(), &error))?;
+    let file = File::open(&path).map_err(failed)?;
+    let lock = fcntl_getlk(&file, &Flock::from(FlockType::ReadLock));
+    let length = lock.map_err(|error| failed(error.into()))?.map_or(0, |lock| lock.length);
+    if let Some(then) = length.checked_sub(UNKNOWN + 1) {
+        return Ok(uptime().as_secs().saturating_sub(then));
+    }
+    let then = io::read_to_string(file).map_err(failed)?.trim().parse::<u64>().ok();
+    then.and_then(|then| os::wall_clock().as_secs().checked_sub(then)).ok_or_else(|| {
+        let name = mirror.display();
+        Failure::refused(format!("the age of {name} is unknown until mirror has reached a node"))
+    })
+}

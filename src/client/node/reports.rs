@@ -1,0 +1,367 @@
+//! `status`, `nodes`, `leader` and `ready`: the commands that report on nodes.
+
+use std::io::Write;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use unicode_width::UnicodeWidthStr as _;
+
+use super::raw;
+use crate::api::LEADS;
+use crate::client::connection::{Call, Patience};
+use crate::client::failure::{self, Failure};
+use crate::client::session::Session;
+use crate::client::terminal;
+use crate::client::values::read_duration;
+use crate::duration;
+
+/// Help text below the options.
+const EXAMPLE: &str = "\
+Example: quorlite status store.raft.state store.raft.applied_index";
+
+/// The polling interval.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Timeout of one poll, regardless of `--wait`. A stuck node may be restarted meanwhile.
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The start of a successful `/readyz` response.
+const NODE_OK: &[u8] = b"[+]node ok";
+
+/// The failed check that a line with its reason may follow.
+const NO_LEADER: &str = "leader does not exist";
+
+/// Help text below the options.
+const READY_EXAMPLE: &str = "\
+Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be reached.
+
+  quorlite ready --wait 1m && quorlite execute ...
+  quorlite ready >/dev/null && quorlite ready --leader >/dev/null 2>&1 && nightly-job";
+
+#[derive(Debug, clap::Args)]
+pub(in crate::client) struct Nodes {
+    /// Also list nodes that do not vote
+    #[arg(long)]
+    all: bool,
+    /// table or json
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    #[arg(hide_possible_values = true)]
+    format: Format,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    Table,
+    Json,
+}
+
+#[derive(Debug, clap::Args)]
+pub(in crate::client) struct Leader {}
+
+impl Nodes {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let mut answer = session.client.fetch("nodes?ver=2&nonvoters")?;
+        let Value::Array(mut nodes) = answer["nodes"].take() else {
+            return Err(Failure::refused("this server does not list its nodes"));
+        };
+        let warnings = match answer["superseded"].as_str() {
+            // Its members are those from before the takeover, so their state says nothing.
+            Some(why) => [Some(format!("warning: {why}")), None, None],
+            None => [warning(&nodes), silent_replicas(&nodes), bad_disks(&nodes)],
+        };
+        nodes.retain(|node| self.all || node["voter"] != false);
+        let output = &mut session.output;
+        match self.format {
+            Format::Json => writeln!(output, "{:#}", Value::Array(nodes))?,
+            Format::Table => write_table(output, &nodes)?,
+        }
+        output.flush()?;
+        warnings.into_iter().flatten().for_each(terminal::warn);
+        Ok(())
+    }
+}
+
+/// Warns of a cluster of several members that cannot lose another voter.
+fn warning(nodes: &[Value]) -> Option<String> {
+    let voters = nodes.iter().filter(|node| node["voter"] == true);
+    let all = voters.clone().count();
+    let (up, needed) = (voters.filter(|node| node["reachable"] == true).count(), all / 2 + 1);
+    let state = if up < needed { "has no majority" } else { "survives no failure" };
+    (nodes.len() > 1 && up <= needed).then(|| {
+        format!(
+            "warning: this cluster {state} (voters: {all}, reachable: {up}, needed: {needed}); see \
+             quorlite help two-boxes"
+        )
+    })
+}
+
+/// Warns of read replicas that do not answer. Without `--all`, the list does not show them.
+fn silent_replicas(nodes: &[Value]) -> Option<String> {
+    let silent = nodes.iter().filter(|node| node["voter"] == false && node["reachable"] == false);
+    let ids = silent.map(|node| raw(&node["id"])).reduce(|all, more| all + ", " + &more)?;
+    let advice = "start them, or run quorlite remove ID";
+    Some(format!("warning: read replicas that do not answer: {ids}; {advice}"))
+}
+
+/// Warns of nodes whose disks have damaged pages.
+fn bad_disks(nodes: &[Value]) -> Option<String> {
+    let count = |node: &Value| {
+        Some(format!("{} on node {}", node["pages_healed"].as_u64()?, raw(&node["id"])))
+    };
+    let counts = nodes.iter().filter_map(count).reduce(|all, more| all + ", " + &more)?;
+    let advice = "replace a disk whose count grows";
+    Some(format!("warning: damaged pages that were healed: {counts}; {advice}"))
+}
+
+impl Leader {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let leader = session.client.fetch("leader")?;
+        let unknown = || Failure::not_ready("the server does not say who leads");
+        let id = leader["id"].as_str().ok_or_else(unknown)?;
+        Ok(writeln!(session.output, "{id} {}", raw_or_dash(&leader["api_addr"]))?)
+    }
+}
+
+fn write_table(output: &mut dyn Write, nodes: &[Value]) -> Result<(), Failure> {
+    let mut rows = vec![
+        ["id", "api", "raft", "role", "state", "version", "behind"].map(str::to_owned).to_vec(),
+    ];
+    rows.extend(nodes.iter().map(|node| row(node).to_vec()));
+    // The server names only a priority that is not the default.
+    if nodes.iter().any(|node| !node["priority"].is_null()) {
+        let cells = nodes.iter().map(|node| raw_or_dash(&node["priority"]));
+        for (row, cell) in rows.iter_mut().zip(["priority".to_owned()].into_iter().chain(cells)) {
+            row.push(cell);
+        }
+    }
+    let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
+    let padded =
+        |(at, cell): (usize, &String)| cell.clone() + &" ".repeat(width(at) - cell.width() + 2);
+    for row in &rows {
+        writeln!(output, "{}", row.iter().enumerate().map(padded).collect::<String>().trim_end())?;
+    }
+    Ok(())
+}
+
+fn row(node: &Value) -> [String; 7] {
+    let is = |name: &str| node[name].as_bool().unwrap_or_default();
+    let role = match (is("leader"), is("voter")) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "non-voter",
+    };
+    let state = if is("reachable") { "reachable" } else { "unreachable" };
+    [
+        raw_or_dash(&node["id"]),
+        raw_or_dash(&node["api_addr"]),
+        raw_or_dash(&node["addr"]),
+        role.to_owned(),
+        state.to_owned(),
+        raw_or_dash(node.get("quorlite_version").unwrap_or(&node["version"])),
+        // Entries that it has yet to apply.
+        raw_or_dash(&node["behind"]),
+    ]
+}
+
+/// Shows a missing or empty value as a dash, so that all lines have the same number of words.
+fn raw_or_dash(value: &Value) -> String {
+    match raw(value) {
+        text if value.is_null() || text.is_empty() => "-".to_owned(),
+        text => text,
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLE)]
+pub(in crate::client) struct Status {
+    /// Print only these values, one a line, each named by its path such as store.raft.state
+    #[arg(value_name = "KEY")]
+    keys: Vec<String>,
+    /// json, or text: a line for each value, with its path
+    #[arg(short, long, default_value = "json", value_name = "FORMAT", hide_possible_values = true)]
+    format: StatusFormat,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum StatusFormat {
+    Json,
+    Text,
+}
+
+impl Status {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let status = session.client.fetch("status")?;
+        let mut chosen = Vec::new();
+        for key in &self.keys {
+            let value = find(&status, key);
+            let text = || Failure::refused(format!("the status of this node has no {key}"));
+            chosen.push((key.as_str(), value.ok_or_else(text)?));
+        }
+        if self.keys.is_empty() {
+            chosen.push(("", &status));
+        }
+        let output = &mut session.output;
+        for (key, value) in chosen {
+            match self.format {
+                StatusFormat::Text => write_lines(output, key, value)?,
+                StatusFormat::Json if value.is_object() || value.is_array() => {
+                    writeln!(output, "{value:#}")?;
+                }
+                StatusFormat::Json => writeln!(output, "{}", raw(value))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Looks up a dotted path of keys and zero-based array indexes. Keys may contain dots.
+fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
+    let inner = |name: &str| value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
+    let deeper = |(dot, _): (usize, _)| find(inner(&path[..dot])?, &path[dot + 1..]);
+    inner(path).or_else(|| path.match_indices('.').find_map(deeper))
+}
+
+fn write_lines(output: &mut dyn Write, path: &str, value: &Value) -> Result<(), Failure> {
+    let below =
+        |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+    match value {
+        Value::Object(fields) if !fields.is_empty() => {
+            for (name, value) in fields {
+                write_lines(output, &below(name), value)?;
+            }
+        }
+        Value::Array(items) if !items.is_empty() => {
+            for (number, value) in items.iter().enumerate() {
+                write_lines(output, &below(&number.to_string()), value)?;
+            }
+        }
+        value => writeln!(output, "{path}: {}", raw(value))?,
+    }
+    Ok(())
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = READY_EXAMPLE)]
+pub(in crate::client) struct Ready {
+    /// Wait up to this long for the node to become ready
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    wait: Option<Duration>,
+    /// Do not require a leader
+    #[arg(long, conflicts_with = "sync")]
+    noleader: bool,
+    /// Also require that the node has caught up with the leader
+    #[arg(long)]
+    sync: bool,
+    /// Also require that this very node is the leader; no other node is asked
+    #[arg(long, conflicts_with = "noleader")]
+    leader: bool,
+}
+
+impl Ready {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.leader {
+            session.client.stay();
+        }
+        let began = Instant::now();
+        let asked = loop {
+            let left = self.wait.map(|wait| wait.saturating_sub(began.elapsed()));
+            let asked = self.ask(session, left);
+            let may_change = asked.as_ref().is_err_and(|failure| {
+                matches!(failure.status, failure::Status::NotReady | failure::Status::Unreachable)
+            });
+            let has_time = left.is_some_and(|left| left > POLL_EVERY);
+            if !may_change || !has_time {
+                break asked;
+            }
+            sleep(POLL_EVERY);
+        };
+        match &asked {
+            Ok(()) => writeln!(session.output, "ready")?,
+            Err(failure) if failure.status == failure::Status::NotReady => {
+                writeln!(session.output, "not ready")?;
+                session.output.flush()?;
+            }
+            Err(_) => {}
+        }
+        asked
+    }
+
+    /// Polls once. The error message names the failed check.
+    fn ask(&self, session: &mut Session, left: Option<Duration>) -> Result<(), Failure> {
+        // Give the last poll enough time for a response.
+        let left = left.map_or(Duration::MAX, |left| left.max(POLL_EVERY));
+        let time = left.min(session.client.settings().timeout).min(TIME_MAX);
+        let mut target = "readyz?".to_owned();
+        let flags = [(self.noleader, "noleader&"), (self.sync, "sync&"), (self.leader, "leader&")];
+        target.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
+        // The server gives up before this client does, so that it can say why.
+        target.push_str(&format!("timeout={}", duration::print(time.mul_f64(0.9))));
+        let answer = session.client.send(Call::get(&target).waiting(Patience::Within(time)))?;
+        if answer.status != 503 {
+            let report = answer.successful()?.bytes()?;
+            // Anything that speaks HTTP may answer 200.
+            if !report.trim_ascii_start().starts_with(NODE_OK) {
+                return Err(Failure::not_of_this_api());
+            }
+            // An older server ignores the parameter, but its status tells.
+            let is_settled = !self.leader || report.ends_with(LEADS.as_bytes());
+            if is_settled || session.client.fetch("status")?["store"]["raft"]["state"] == "Leader" {
+                return Ok(());
+            }
+            return Err(Failure::not_ready("this node is not the leader"));
+        }
+        let report = answer.bytes()?;
+        let report = String::from_utf8_lossy(&report);
+        let mut lines = report.trim_end().lines().rev().map(|line| line.trim_start_matches("[+]"));
+        let last = lines.next().unwrap_or("the node is not ready");
+        let why = match lines.next() {
+            Some(NO_LEADER) => format!("{NO_LEADER}; {last}"),
+            _ => last.to_owned(),
+        };
+        Err(Failure::not_ready(why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_several_members_without_a_spare_voter_get_a_warning() {
+        // `v` is a voter, `x` one that is down, and `r` a replica.
+        let warned = |members: &str| {
+            let node = |kind| json!({ "voter": kind != 'r', "reachable": kind != 'x' });
+            warning(&members.chars().map(node).collect::<Vec<_>>()).unwrap_or_default()
+        };
+        for members in ["v", "vvv", "vvvvx", "vvvr"] {
+            assert_eq!(warned(members), "", "{members}");
+        }
+        for members in ["vv", "vr", "vvx", "vvvx", "vvr"] {
+            assert!(warned(members).contains("survives no failure"), "{members}");
+        }
+        assert!(warned("vx").contains("has no majority"));
+    }
+
+    #[test]
+    fn values_are_found_and_listed_by_their_paths() {
+        let value = json!({"a": {"b.c": [1, {"d": "x"}], "e": null}, "f": {}});
+        for (path, expected) in [
+            ("a.e", Some(json!(null))),
+            ("a.b.c.0", Some(json!(1))),
+            ("a.b.c.1.d", Some(json!("x"))),
+            ("a.b", None),
+            ("a.b.c.2", None),
+            ("a.e.x", None),
+            ("", None),
+        ] {
+            assert_eq!(find(&value, path), expected.as_ref(), "{path}");
+        }
+        let mut lines = Vec::new();
+        write_lines(&mut lines, "", &value).unwrap();
+        let expected = "a.b.c.0: 1\na.b.c.1.d: x\na.e: null\nf: {}\n";
+        assert_eq!(String::from_utf8(lines).unwrap(), expected);
+    }
+}

@@ -1,0 +1,143 @@
+//! The commands that make secrets on this machine.
+//!
+//! `keygen` makes a key for encrypted backups, in the format of `age-keygen`.
+//!
+//! `hash-password` hashes a password locally for the server's user file.
+//!
+//! The password is typed twice on a terminal, or is the first line of standard input. It is never
+//! an argument, because every local user can see a command line.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use rustix::fs::{FileType, Mode, fstat};
+
+use super::connection::{first_line, prompt};
+use super::failure::{Failure, Status};
+use super::interrupt::Unfinished;
+use super::sidecar::stamp;
+use super::terminal::{Terminal, warn};
+use crate::auth::{Scheme, hash};
+use crate::storage::{copies, durable};
+use crate::{encrypt, os};
+
+/// Help text below the options.
+const DETAILS: &str = "\
+With -o FILE, standard output gets only the public key. That is all a backup needs.
+
+  key=$(quorlite keygen -o backup.key)
+  quorlite backup --recipient \"$key\" app.db.age
+  quorlite restore --identity backup.key app.db.age";
+
+const ADVICE: &str = "\
+Without the secret key, nobody can open the backups. Keep it in two safe places.
+Do not keep it only on the machine that is backed up: it would be lost with that machine.
+Do not keep it beside the backups: whoever finds them could open them.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct Keygen {
+    /// The new file for the secret key; - is standard output
+    #[arg(short, long, value_name = "FILE|-", default_value = "-")]
+    output: PathBuf,
+    /// Make a key that withstands quantum computers; the program age needs version 1.3 for it
+    #[arg(long)]
+    post_quantum: bool,
+}
+
+impl Keygen {
+    /// Makes the key, and returns what goes to standard output.
+    pub(super) fn text(&self, terminal: Terminal) -> Result<Vec<u8>, Failure> {
+        let key = encrypt::generate(self.post_quantum);
+        let created =
+            stamp(Timestamp::UNIX_EPOCH.checked_add(os::wall_clock()).unwrap_or_default());
+        let text = format!("# created: {created}\n# public key: {}\n{}\n", key.public, key.secret);
+        if self.output == Path::new("-") {
+            warn_of_readers();
+            terminal.remark(format_args!("Public key: {}", key.public));
+            advise(terminal);
+            return Ok(text.into_bytes());
+        }
+        let shown = self.output.display();
+        save(&self.output, &text).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => Failure::local_file(format!(
+                "{shown} exists, and may be the only key to old backups: use another name"
+            )),
+            _ => Failure::local(format!("cannot write {shown}"), &error),
+        })?;
+        terminal.remark(format_args!("The secret key is in {shown}."));
+        advise(terminal);
+        Ok(format!("{}\n", key.public).into_bytes())
+    }
+}
+
+fn advise(terminal: Terminal) {
+    ADVICE.lines().for_each(|line| terminal.remark(line));
+}
+
+fn save(path: &Path, text: &str) -> io::Result<()> {
+    let create = || File::options().write(true).create_new(true).mode(0o600).open(path);
+    let (unfinished, mut file) = Unfinished::made(path, create)?;
+    file.write_all(text.as_bytes())?;
+    durable::sync_open(&file, path)?;
+    copies::sync_folder_of(path)?;
+    unfinished.forget();
+    Ok(())
+}
+
+fn warn_of_readers() {
+    let Ok(found) = fstat(io::stdout()) else { return };
+    let is_shared = Mode::from_raw_mode(found.st_mode).intersects(Mode::RGRP | Mode::ROTH);
+    if is_shared && FileType::from_raw_mode(found.st_mode) == FileType::RegularFile {
+        warn("others can read the file that gets the secret key: chmod 600 it, or use -o FILE");
+    }
+}
+
+/// How a password is hashed.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Kind {
+    Argon2id,
+    Bcrypt,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct HashPassword {
+    /// argon2id, or bcrypt, which more programs can read
+    #[arg(long, value_enum, default_value = "argon2id", value_name = "KIND")]
+    #[arg(hide_possible_values = true)]
+    kind: Kind,
+}
+
+impl HashPassword {
+    /// Reads the password and returns its hash with a newline.
+    pub(super) fn text(&self) -> Result<Vec<u8>, Failure> {
+        let password = ask()?;
+        if password.is_empty() {
+            return Err(Failure::usage("an empty password lets everybody in: give one"));
+        }
+        let scheme = match self.kind {
+            Kind::Argon2id => Scheme::Argon2id,
+            Kind::Bcrypt => Scheme::Bcrypt,
+        };
+        let hashed = hash(&password, scheme).map_err(|why| Failure::usage(why.to_string()))?;
+        Ok(format!("{hashed}\n").into_bytes())
+    }
+}
+
+fn ask() -> Result<String, Failure> {
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::Interrupted => Failure::silent(Status::Interrupted),
+        _ => Failure::local("cannot read the password", &error),
+    };
+    if !io::stdin().is_terminal() {
+        return first_line(io::stdin()).map_err(failed);
+    }
+    let password = prompt("Password: ").map_err(failed)?;
+    if prompt("The same again: ").map_err(failed)? != password {
+        return Err(Failure::usage("the second one differs from the first"));
+    }
+    Ok(password)
+}

@@ -1,0 +1,70 @@
+//! Cuts a JSON array into its elements while it is read, so that its size has no limit.
+//!
+//! Only the brackets and the quotes count here. The reader of an element checks the rest.
+
+use std::io::{self, BufRead};
+
+use super::csv::RECORD_BYTES_MAX;
+use super::options::Lines;
+
+/// The place in the file.
+#[derive(Default)]
+pub(super) struct Array {
+    /// The open brackets, with that of the array itself.
+    depth: usize,
+    lines_ended: u64,
+    /// Where the latest element begins, or the fault is.
+    pub(super) line: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadArray {
+    #[error(transparent)]
+    File(#[from] io::Error),
+    #[error("there is text outside the JSON array: remove it")]
+    Outside,
+    #[error("the JSON array has no end: the file is cut short, or lacks a quote or a bracket")]
+    Open,
+    #[error("the element is longer than {} MiB: split it", RECORD_BYTES_MAX >> 20)]
+    Long,
+}
+
+impl Array {
+    /// Returns the text of the next element.
+    pub(super) fn next(
+        &mut self,
+        source: impl BufRead,
+        skipped: &Lines,
+    ) -> Result<Option<Vec<u8>>, BadArray> {
+        let (mut text, mut is_quoted, mut is_escaped) = (Vec::new(), false, false);
+        for byte in source.bytes() {
+            let (byte, line) = (byte?, self.lines_ended + 1);
+            self.lines_ended += u64::from(byte == b'\n');
+            if skipped.has(line) || text.is_empty() && byte.is_ascii_whitespace() {
+                continue;
+            } else if text.is_empty() {
+                self.line = line;
+            }
+            match (byte, self.depth) {
+                _ if text.len() == RECORD_BYTES_MAX => return Err(BadArray::Long),
+                _ if is_quoted => {
+                    is_quoted = is_escaped || byte != b'"';
+                    is_escaped = !is_escaped && byte == b'\\';
+                }
+                (b'[', 0) | (b',' | b']', 1) => {
+                    self.depth = usize::from(byte != b']');
+                    if text.is_empty() {
+                        continue;
+                    }
+                    return Ok(Some(text));
+                }
+                (_, 0) => return Err(BadArray::Outside),
+                (b'[' | b'{', _) => self.depth += 1,
+                (b']' | b'}', 2..) => self.depth -= 1,
+                _ => is_quoted = byte == b'"',
+            }
+            text.push(byte);
+        }
+        if self.depth == 0 { Ok(None) } else { Err(BadArray::Open) }
+    }
+}

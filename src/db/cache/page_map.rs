@@ -1,0 +1,108 @@
+//! A map by page number. A clone costs nothing, and a change copies only the nodes on its way.
+//!
+//! Each read of a page asks here first, and mostly waits for memory. So a node holds its numbers and
+//! values itself. The persistent maps of libraries keep each entry behind pointers of its own.
+
+use std::sync::Arc;
+
+/// Bits of a number that each level takes, the lowest first. Wider nodes would be mostly empty.
+const BITS: u32 = 4;
+const WIDTH: usize = 1 << BITS;
+
+#[derive(Clone)]
+pub(in crate::db) struct PageMap<T> {
+    root: Slot<T>,
+    size: usize,
+}
+
+#[derive(Clone)]
+enum Slot<T> {
+    Empty,
+    Entry(u32, T),
+    Node(Arc<[Self; WIDTH]>),
+}
+
+const fn place(number: u32, level: u32) -> usize {
+    (number >> (level * BITS)) as usize % WIDTH
+}
+
+impl<T> Default for PageMap<T> {
+    fn default() -> Self {
+        Self { root: Slot::Empty, size: 0 }
+    }
+}
+
+impl<T: Clone> PageMap<T> {
+    pub(in crate::db) fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(in crate::db) fn get(&self, number: u32) -> Option<&T> {
+        let (mut slot, mut level) = (&self.root, 0);
+        loop {
+            match slot {
+                Slot::Empty => return None,
+                Slot::Entry(found, value) => return (*found == number).then_some(value),
+                Slot::Node(slots) => (slot, level) = (&slots[place(number, level)], level + 1),
+            }
+        }
+    }
+
+    pub(in crate::db) fn insert(&mut self, number: u32, value: T) {
+        let (mut slot, mut level) = (&mut self.root, 0);
+        loop {
+            match *slot {
+                Slot::Node(ref mut slots) => {
+                    (slot, level) = (&mut Arc::make_mut(slots)[place(number, level)], level + 1);
+                }
+                Slot::Entry(other, _) if other != number => {
+                    let mut slots = [const { Slot::Empty }; WIDTH];
+                    std::mem::swap(&mut slots[place(other, level)], slot);
+                    *slot = Slot::Node(Arc::new(slots));
+                }
+                Slot::Empty | Slot::Entry(..) => {
+                    self.size += usize::from(matches!(slot, Slot::Empty));
+                    *slot = Slot::Entry(number, value);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Visits all entries, in no useful order.
+    pub(in crate::db) fn for_each(&self, mut visit: impl FnMut(u32, &T)) {
+        let mut left = vec![&self.root];
+        while let Some(slot) = left.pop() {
+            match slot {
+                Slot::Empty => {}
+                Slot::Entry(number, value) => visit(*number, value),
+                Slot::Node(slots) => left.extend(slots.iter()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn each_clone_keeps_what_a_plain_map_had_at_its_time() {
+        // Dense numbers, and numbers that differ only in their highest bits.
+        let numbers = (0..3000_u32).map(|step| (step * 7919 % 613).rotate_right(step % 3 * 4));
+        let (mut map, mut plain, mut clones) = (PageMap::default(), BTreeMap::new(), Vec::new());
+        for (step, number) in numbers.clone().enumerate() {
+            clones.extend((step % 100 == 0).then(|| (map.clone(), plain.clone())));
+            map.insert(number, step);
+            plain.insert(number, step);
+        }
+        for (map, plain) in clones {
+            let mut visited = BTreeMap::new();
+            map.for_each(|number, step| assert_eq!(visited.insert(number, *step), None));
+            assert_eq!((map.size(), &visited), (plain.len(), &plain));
+            numbers.clone().for_each(|number| assert_eq!(map.get(number), plain.get(&number)));
+        }
+    }
+}

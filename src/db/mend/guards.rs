@@ -1,0 +1,186 @@
+//! Checks that the script breaks no foreign key, view or trigger.
+//!
+//! A database may have rows without their parent. Only one that neither the live database nor the
+//! wanted state has is a reason to refuse.
+//!
+//! SQLite checks the names in views and triggers only when it compiles a statement that uses them.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::Path;
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::error::MendError;
+use super::script::Script;
+use super::stage::{Shape, copy_rows, listed};
+use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::diff::{Change, Counts, DiffError, Tally};
+use crate::db::run::{extensions, fault};
+use crate::db::schema::{Element, Schema, Trigger, quoted_names};
+
+/// Finds a table in one version of the schema.
+type Finder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s Schema, &'s Element)>;
+
+impl Script<'_> {
+    /// Records the rows that lack a parent already.
+    pub(super) fn excuse_orphans(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        let (before, live) = (self.wanted, self.live);
+        writeln!(
+            out,
+            "CREATE TEMP TABLE quorlite_orphans(child,label,parent,value,
+               PRIMARY KEY(child,label,parent,value)) WITHOUT ROWID;"
+        )?;
+        for child in &before.elements {
+            let find = |name: &str| Some((before, before.find("table", name)?));
+            // A file may hold only some tables of a database.
+            let has_parents =
+                before.links(&child.name)?.iter().all(|it| find(&it.parent).is_some());
+            let queries = self.orphans(before, child, &find)?;
+            for query in queries.into_iter().filter(|_| has_parents || self.entry.is_some()) {
+                copy_rows(before, &query, "quorlite_orphans", out)?;
+            }
+        }
+        for child in &live.elements {
+            let find = |name: &str| Some((live, live.find("table", name)?));
+            for query in self.orphans(live, child, &find)? {
+                writeln!(out, "INSERT OR IGNORE INTO quorlite_orphans {query};")?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn refuse_orphans(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (schema, child) in self.result() {
+            for query in self.orphans(schema, child, &|name| self.resulting("table", name))? {
+                writeln!(
+                    out,
+                    "INSERT OR IGNORE INTO quorlite_conflicts
+                     SELECT child,label,'it would have no parent '||value||' in '||parent
+                     FROM ({query} EXCEPT SELECT * FROM quorlite_orphans);"
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a query for each foreign key that the revert may break. `foreign_key_check` would
+    /// not do: it names a row only by its row id, if at all.
+    fn orphans(
+        &self,
+        schema: &Schema,
+        child: &Element,
+        find: Finder<'_, '_>,
+    ) -> Result<Vec<String>, DiffError> {
+        if child.kind != "table" || !child.has_word("references") {
+            return Ok(Vec::new());
+        }
+        let (shape, mut queries) = (Shape::read(schema, child)?, Vec::new());
+        for link in schema.links(&child.name)? {
+            let parent = &link.parent.to_ascii_lowercase();
+            if !self.may(&child.name, |it| &it.added) && !self.may(parent, |it| &it.removed) {
+                continue;
+            }
+            let from: Vec<String> = link.from.iter().map(|it| format!("s.{it}")).collect();
+            let mut tests: Vec<String> =
+                from.iter().map(|it| format!("{it} IS NOT NULL")).collect();
+            if let Some(to) = find(parent).map(|(it, _)| it.key_of(&link)).transpose()?.flatten() {
+                // The parent's affinity and collation decide (SQLite: foreignkeys.html).
+                let pairs = to.iter().zip(&from).map(|(to, from)| format!("l.{to}=+{from}"));
+                let (pairs, parent) = (pairs.collect::<Vec<_>>().join(" AND "), quote_name(parent));
+                tests.push(format!("NOT EXISTS(SELECT 1 FROM main.{parent} l WHERE {pairs})"));
+            }
+            let value = listed(&from);
+            let label = if shape.key.is_empty() {
+                format!("'with '||{value}")
+            } else {
+                shape.label(&shape.values("s"))
+            };
+            queries.push(format!(
+                "SELECT {} child,{label} label,{} parent,{value} value FROM main.{} s WHERE {}",
+                literal_of(child.name.as_str()),
+                literal_of(parent.as_str()),
+                shape.name,
+                tests.join(" AND ")
+            ));
+        }
+        Ok(queries)
+    }
+
+    /// Whether the revert changes rows of the table, or has some in the given tally.
+    fn may(&self, table: &str, tally: fn(&Counts) -> &Tally) -> bool {
+        self.preview.find("table", table).is_some_and(|table| {
+            table.change() != Change::Changed
+                || table.rows.iter().any(|rows| rows.changed.rows + tally(rows).rows > 0)
+        })
+    }
+
+    /// Lists the uses of views and triggers, without those that fail already.
+    pub(super) fn uses(&self) -> Uses {
+        let mut all = Uses::of(self.result().map(|(_, element)| element));
+        let is_back = |owner: &str| {
+            self.entry.is_some()
+                || self.preview.differences.iter().any(|it| self.preview.owns(owner, it))
+        };
+        for (schema, is_live) in [(self.live, true), (self.wanted, false)] {
+            for used in Uses::of(schema.elements.iter()).0.into_keys() {
+                if (is_live || is_back(&used.0)) && compile(&schema.connection, &used).is_err() {
+                    all.0.remove(&used);
+                }
+            }
+        }
+        all
+    }
+}
+
+/// A table or view in lower case, and the kind of statement.
+type Use = (String, &'static str);
+
+/// What must compile afterwards, with the names of the views and triggers that it runs.
+pub(super) struct Uses(BTreeMap<Use, Vec<String>>);
+
+impl Uses {
+    fn of<'e>(elements: impl Iterator<Item = &'e Element>) -> Self {
+        let mut uses = BTreeMap::<Use, Vec<String>>::new();
+        for element in elements {
+            let verb = match Trigger::of(element) {
+                Some(trigger) => trigger.event,
+                None if element.kind == "view" => "SELECT",
+                None => continue,
+            };
+            let name = format!("{} {}", element.kind, element.name);
+            uses.entry((element.owner.clone(), verb)).or_default().push(name);
+        }
+        Self(uses)
+    }
+
+    /// Compiles each use in the scratch copy on which the script has run.
+    pub(super) fn check(&self, copy: &Path) -> Result<(), MendError> {
+        let connection = Connection::open(copy)?;
+        extensions::add_to(&connection)?;
+        self.0.iter().try_for_each(|(used, names)| {
+            let failed =
+                |why| format!("{} would fail: {}", names.join(" or "), fault::message(&why));
+            compile(&connection, used).map_err(|why| MendError::Failed(failed(why)))
+        })
+    }
+}
+
+fn compile(connection: &Connection, (owner, verb): &Use) -> rusqlite::Result<()> {
+    // Foreign keys would draw in the triggers of other tables.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+    let table = quote_name(owner);
+    let sql = match *verb {
+        "INSERT" => format!("INSERT INTO {table} DEFAULT VALUES"),
+        "UPDATE" => {
+            let columns =
+                quoted_names(connection, "SELECT name FROM pragma_table_info(?1)", owner)?;
+            let sets: Vec<String> = columns.into_iter().map(|column| column + "=NULL").collect();
+            format!("UPDATE {table} SET {}", sets.join(","))
+        }
+        "DELETE" => format!("DELETE FROM {table}"),
+        _ => format!("SELECT * FROM {table}"),
+    };
+    connection.prepare(&sql).map(drop)
+}

@@ -1,0 +1,353 @@
+//! What a session sends to SQLite, what it gets back, and what it carries from one request to the
+//! next.
+//!
+//! A session owns no connection. It borrows a reader (`query/view`) or the draft (`write/calls`),
+//! and puts its [`Context`] on it.
+//!
+//! What SQLite keeps on a connection between transactions, as a value that moves between them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rusqlite::backup::{Backup, StepResult};
+use rusqlite::{Connection, Error, Result, ffi};
+use serde::{Deserialize, Serialize};
+
+use crate::command::Statement;
+use crate::db::run::outcome::Rows;
+use crate::db::sql::class::Class;
+use crate::db::sql::pragmas::Pragma;
+use crate::db::sql::scan;
+use crate::db::sql::splitter::Splitter;
+use crate::os;
+
+/// The names of the result codes that a statement can cause.
+const CODES: &[(i32, &str)] = &[
+    (ffi::SQLITE_ABORT, "SQLITE_ABORT"),
+    (ffi::SQLITE_AUTH, "SQLITE_AUTH"),
+    (ffi::SQLITE_CONSTRAINT, "SQLITE_CONSTRAINT"),
+    (ffi::SQLITE_CONSTRAINT_CHECK, "SQLITE_CONSTRAINT_CHECK"),
+    (ffi::SQLITE_CONSTRAINT_DATATYPE, "SQLITE_CONSTRAINT_DATATYPE"),
+    (ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "SQLITE_CONSTRAINT_FOREIGNKEY"),
+    (ffi::SQLITE_CONSTRAINT_NOTNULL, "SQLITE_CONSTRAINT_NOTNULL"),
+    (ffi::SQLITE_CONSTRAINT_PRIMARYKEY, "SQLITE_CONSTRAINT_PRIMARYKEY"),
+    (ffi::SQLITE_CONSTRAINT_ROWID, "SQLITE_CONSTRAINT_ROWID"),
+    (ffi::SQLITE_CONSTRAINT_TRIGGER, "SQLITE_CONSTRAINT_TRIGGER"),
+    (ffi::SQLITE_CONSTRAINT_UNIQUE, "SQLITE_CONSTRAINT_UNIQUE"),
+    (ffi::SQLITE_CORRUPT, "SQLITE_CORRUPT"),
+    (ffi::SQLITE_FULL, "SQLITE_FULL"),
+    (ffi::SQLITE_INTERRUPT, "SQLITE_INTERRUPT"),
+    (ffi::SQLITE_LOCKED, "SQLITE_LOCKED"),
+    (ffi::SQLITE_MISMATCH, "SQLITE_MISMATCH"),
+    (ffi::SQLITE_NOMEM, "SQLITE_NOMEM"),
+    // The values do not match the parameters. This is libSQL's name.
+    (ffi::SQLITE_RANGE, "ARGS_INVALID"),
+    (ffi::SQLITE_READONLY, "SQLITE_READONLY"),
+    (ffi::SQLITE_TOOBIG, "SQLITE_TOOBIG"),
+];
+
+/// The pages of a session's temporary objects that stay in memory. The others are in a file.
+const CACHED_PAGES: u64 = 16;
+
+/// The memory of that cache and its connection.
+const TEMPORARY_BYTES: u64 = 256 << 10;
+
+/// A statement in a batch.
+#[derive(Debug)]
+pub(crate) struct Step {
+    pub(crate) statement: Statement,
+    pub(crate) kind: Kind,
+    pub(crate) condition: Option<Condition>,
+    /// If false, the statement runs to its end and its rows are dropped.
+    pub(crate) wants_rows: bool,
+}
+
+/// What is done with a step's statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Run(Class),
+    /// The statement is only compiled.
+    Describe,
+    /// It fails without reaching SQLite.
+    Invalid(Failure),
+}
+
+/// Whether a step runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    /// The earlier step at this place has run and succeeded.
+    Succeeded(usize),
+    Not(Box<Self>),
+    All(Vec<Self>),
+    Any(Vec<Self>),
+    IsAutocommit,
+}
+
+impl Condition {
+    fn holds(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
+        let holds = |inner: &Self| inner.holds(succeeded, is_autocommit);
+        match self {
+            Self::Succeeded(place) => succeeded.get(*place) == Some(&true),
+            Self::Not(inner) => !holds(inner),
+            Self::All(inner) => inner.iter().all(holds),
+            Self::Any(inner) => inner.iter().any(holds),
+            Self::IsAutocommit => is_autocommit,
+        }
+    }
+}
+
+impl Step {
+    /// Makes a step that always runs and returns its rows.
+    pub(crate) fn new(mut statement: Statement) -> Self {
+        let kind = Kind::of(&statement.sql);
+        if kind == Kind::Run(Class::BeginToRead) {
+            "BEGIN".clone_into(&mut statement.sql);
+        }
+        Self { statement, kind, condition: None, wants_rows: true }
+    }
+
+    /// Makes a step that describes the first statement of `sql`.
+    pub(crate) fn describing(sql: &str) -> Self {
+        let first = Splitter::pieces(sql).first().copied().unwrap_or_default();
+        let step = Self::new(Statement::plain(first));
+        Self { kind: if first.is_empty() { step.kind } else { Kind::Describe }, ..step }
+    }
+
+    /// The class of the statement that it runs; `Blank` if it runs none.
+    pub(crate) fn class(&self) -> Class {
+        if let Kind::Run(class) = self.kind { class } else { Class::Blank }
+    }
+
+    /// Whether the step runs, given which earlier steps have succeeded.
+    pub(crate) fn is_due(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
+        self.condition.as_ref().is_none_or(|it| it.holds(succeeded, is_autocommit))
+    }
+
+    /// Whether it describes a statement that needs nothing of the session. A pragma acts while it is
+    /// compiled, so it must not be compiled on the session's connection.
+    pub(crate) fn is_described_apart(&self) -> bool {
+        let sql = &self.statement.sql;
+        let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
+        self.kind == Kind::Describe && (is_pragma() || Class::of(sql).is_control())
+    }
+}
+
+impl Kind {
+    pub(crate) fn of(sql: &str) -> Self {
+        if scan::is_blank(sql) {
+            return Self::invalid("SQL_NO_STATEMENT", "the SQL holds no statement");
+        }
+        if scan::may_be_several(sql) && Splitter::pieces(sql).len() > 1 {
+            let message = "the SQL holds more than one statement: send them as a batch or a script";
+            return Self::invalid("SQL_MANY_STATEMENTS", message);
+        }
+        Self::Run(Class::of(sql))
+    }
+
+    pub(crate) fn invalid(code: &'static str, message: &str) -> Self {
+        Self::Invalid(Failure::new(code, message))
+    }
+}
+
+/// What became of a step.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Done {
+    /// Its condition did not hold.
+    Skipped,
+    Ran(Yield),
+    Described(Description),
+    Failed(Failure),
+}
+
+impl Done {
+    pub(crate) fn has_succeeded(&self) -> bool {
+        matches!(self, Self::Ran(_) | Self::Described(_))
+    }
+}
+
+/// The result of a statement. Declared types keep their case.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Yield {
+    pub(crate) rows: Rows,
+    /// 0 for anything but an INSERT, UPDATE or DELETE.
+    pub(crate) rows_changed: u64,
+    /// Set after an INSERT.
+    pub(crate) last_insert_id: Option<i64>,
+    pub(crate) time: Duration,
+}
+
+/// A compiled statement.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Description {
+    /// The names with their prefixes; `None` for a bare `?`.
+    pub(crate) parameters: Vec<Option<String>>,
+    /// The columns, without values.
+    pub(crate) rows: Rows,
+    pub(crate) is_explain: bool,
+    pub(crate) is_read_only: bool,
+}
+
+/// An error with the code that clients match on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) code: &'static str,
+    /// SQLite's extended code, if it says more.
+    pub(crate) extended_code: Option<&'static str>,
+    pub(crate) message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(code: &'static str, message: &str) -> Self {
+        Self { code, extended_code: None, message: message.to_owned() }
+    }
+
+    pub(in crate::db) fn of_sqlite(code: i32, message: String) -> Self {
+        let name = |wanted| CODES.iter().find(|(code, _)| *code == wanted).map(|(_, name)| *name);
+        let extended_code = name(code).filter(|_| code > 0xff);
+        Self { code: name(code & 0xff).unwrap_or("SQLITE_ERROR"), extended_code, message }
+    }
+
+    pub(crate) fn read_only() -> Self {
+        Self::new("SQLITE_READONLY", "attempt to write in a read-only transaction")
+    }
+
+    /// Whether the SQL itself may have asked for the rollback that came with this error.
+    pub(in crate::db) fn is_constraint(&self) -> bool {
+        self.code == "SQLITE_CONSTRAINT"
+    }
+}
+
+/// The state of a session outside a transaction. All of it but `temporary` fits into a token.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Context {
+    pub(crate) foreign_keys: bool,
+    #[serde(default)]
+    keys_origin: KeysOrigin,
+    /// Whether its last statement was the COMMIT of a lost transaction.
+    #[serde(default)]
+    pub(crate) has_failed_commit: bool,
+    pub(in crate::db) last_insert_id: i64,
+    pub(in crate::db) changes: u64,
+    pub(in crate::db) total_changes: u64,
+    /// The other pragmas that the session has set, with their values.
+    pub(in crate::db) pragmas: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub(in crate::db) temporary: Option<Arc<Temporary>>,
+}
+
+/// Where a session's setting of `foreign_keys` comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum KeysOrigin {
+    #[default]
+    Default,
+    /// The client has read the default.
+    Seen,
+    /// It has then turned the keys off. To turn them on again only puts back what it has read. knex
+    /// does that around a migration, and on a plain file the keys would be off afterwards.
+    Suspended,
+    Chosen,
+}
+
+impl Context {
+    /// Foreign keys are on unless the client chooses, as in libSQL.
+    pub(crate) fn new(foreign_keys: Option<bool>) -> Self {
+        let keys_origin = foreign_keys.map_or(KeysOrigin::Default, |_| KeysOrigin::Chosen);
+        Self { foreign_keys: foreign_keys.unwrap_or(true), keys_origin, ..Self::default() }
+    }
+
+    /// Notes a step that has succeeded outside a transaction, if it reads or sets `foreign_keys`.
+    pub(crate) fn follow_pragma(&mut self, step: &Step) {
+        use KeysOrigin as O;
+        let shows = || Pragma::of(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
+        self.keys_origin = match (step.class(), self.keys_origin) {
+            (Class::Pragma, O::Default) if shows() => O::Seen,
+            (Class::ForeignKeys(false), O::Seen | O::Suspended) => O::Suspended,
+            (Class::ForeignKeys(true), O::Suspended) => O::Seen,
+            (Class::ForeignKeys(_), _) => O::Chosen,
+            (_, origin) => origin,
+        };
+        if let Class::ForeignKeys(is_on) = step.class() {
+            self.foreign_keys = is_on;
+        }
+    }
+
+    /// Whether a statement runs with foreign keys off although they are on. Clients close their
+    /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP TABLE`
+    /// would then delete the rows of other tables.
+    pub(in crate::db) fn spares_keys(&self, class: Class) -> bool {
+        let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
+        is_default && matches!(class, Class::Drop | Class::Alter)
+    }
+
+    /// The context after a statement that has failed before its first change.
+    pub(crate) fn after_failure(&self, sql: &str) -> Self {
+        Self {
+            changes: if Class::of(sql).changes_rows() { 0 } else { self.changes },
+            ..self.clone()
+        }
+    }
+
+    /// Whether there are temporary objects. Only the draft can take them.
+    pub(crate) fn has_temporary(&self) -> bool {
+        self.temporary.is_some()
+    }
+
+    /// The memory that the temporary objects take.
+    pub(crate) fn bytes(&self) -> u64 {
+        if self.has_temporary() { TEMPORARY_BYTES } else { 0 }
+    }
+}
+
+/// A copy of a connection's database `temp`. SQLite deletes its file with the connection.
+#[derive(Debug)]
+pub(in crate::db) struct Temporary(Mutex<Connection>);
+
+impl Temporary {
+    /// Copies the temporary objects, if there are any. No transaction may be open.
+    pub(in crate::db) fn of(connection: &Connection) -> Result<Option<Arc<Self>>> {
+        let sql = "SELECT EXISTS(SELECT 1 FROM temp.sqlite_schema WHERE name!='sqlite_sequence')";
+        if !connection.query_row(sql, [], |row| row.get::<_, bool>(0))? {
+            return Ok(None);
+        }
+        let mut copy = Connection::open("")?;
+        let settings = format!("PRAGMA journal_mode=OFF; PRAGMA cache_size={CACHED_PAGES}");
+        copy.execute_batch(&settings)?;
+        copy_all(&Backup::new_with_names(connection, "temp", &mut copy, "main")?)?;
+        Ok(Some(Arc::new(Self(Mutex::new(copy)))))
+    }
+
+    pub(in crate::db) fn put_on(&self, connection: &mut Connection) -> Result<()> {
+        copy_all(&Backup::new_with_names(&os::lock(&self.0), "main", connection, "temp")?)
+    }
+}
+
+fn copy_all(backup: &Backup<'_, '_>) -> Result<()> {
+    match backup.step(-1)? {
+        StepResult::Done => Ok(()),
+        _ => Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_exactly_one_statement() {
+        let trigger = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one";
+        assert_eq!(Kind::of(trigger), Kind::Run(Class::Create));
+        for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
+            assert!(matches!(Kind::of(sql), Kind::Invalid(it) if it.code == code), "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_skipped_step_has_not_succeeded() {
+        let failed = Condition::Not(Box::new(Condition::Succeeded(1)));
+        let both = Condition::All(vec![Condition::Succeeded(0), failed]);
+        assert!(both.holds(&[true, false], true) && !both.holds(&[true, true], true));
+        assert!(Condition::All(Vec::new()).holds(&[], true));
+        assert!(!Condition::Any(Vec::new()).holds(&[], true));
+    }
+}

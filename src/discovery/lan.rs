@@ -1,0 +1,283 @@
+//! Lists the nodes on one network segment by multicast DNS (RFC 6762), over IPv4.
+//!
+//! A node asks only while it looks for its cluster, and the thread `lan` only answers. A healthy
+//! cluster therefore sends nothing. The secret keeps strangers out.
+//!
+//! The questions and answers of the mode `lan`, which only holders of the secret can make or read.
+//!
+//! A question asks for the TXT record of `<challenge>._quorlite._tcp.local`. The challenge is an
+//! empty sealed message in hexadecimal. The record is the node's Raft address, padded to a fixed
+//! length, sealed together with that name, in base64. A sealed message is a random nonce followed
+//! by the output of ChaCha20-Poly1305.
+//!
+//! A node presents the secret to every address that it calls. So the address comes from inside the
+//! seal and never from the packet's header, and an answer counts only for its own question.
+
+use std::io;
+use std::io::ErrorKind::{Interrupted, WouldBlock};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, ToSocketAddrs as _, UdpSocket};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use simple_dns::rdata::{RData, TXT};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
+use socket2::{Domain, Socket, Type};
+
+use super::StartError;
+use crate::config::{Also, Config};
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::node::List;
+use crate::{hex, os};
+
+const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 5353);
+
+/// Our messages are shorter. Longer ones belong to other programs.
+const MESSAGE_BYTES_MAX: usize = 512;
+
+/// How long answers to each question of a lookup are collected. There are two, because multicast
+/// loses packets. RFC 6762, section 5.2, wants a second between questions, and a node pauses half
+/// a second between lookups. Wi-Fi holds multicast back for a few beacons.
+const LISTEN_FOR: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(500)];
+
+/// Pause after an answer or a failure, so that replayed questions cannot cause a flood.
+const PAUSE: Duration = Duration::from_millis(10);
+
+const SERVICE: &str = "._quorlite._tcp.local";
+
+/// With its seal and in base64, this fits the 255 bytes of a TXT string.
+const ADDRESS_BYTES_MAX: usize = 152;
+
+/// No name is asked twice, so caches should drop the record. 0 would mean a farewell.
+const LIFETIME_SECONDS: u32 = 1;
+
+pub(super) struct Lan {
+    key: Key,
+    interface: Ipv4Addr,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use multicast DNS on {0}: {1}")]
+pub(crate) struct NoMulticast(Ipv4Addr, io::Error);
+
+impl Lan {
+    /// Starts the thread that answers. It owns nothing durable and ends with the process.
+    pub(super) fn start(
+        fields: &mut Fields,
+        name: &str,
+        config: &Config,
+    ) -> Result<Self, StartError> {
+        let secret = config.cluster.secret.as_ref();
+        let secret = secret.ok_or_else(|| ConfigError::rule("lan requires -cluster-secret"))?;
+        let interface = interface(fields, config)?.ok_or(StartError::NoIpv4)?;
+        if interface.is_loopback() {
+            log::warn!(
+                "only nodes on this machine can find this node: use -raft-addr 0.0.0.0:4002"
+            );
+        }
+        let address = config.raft_advertised.to_string();
+        let rule = format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes");
+        forbid(address.len() > ADDRESS_BYTES_MAX, &rule)?;
+        let mut keys = vec![Key::new(secret.bytes(), name)];
+        if let Some(Also::Other(bytes)) = secret.also() {
+            keys.push(Key::new(bytes, name));
+        }
+        open(interface)
+            .and_then(|socket| os::spawn("lan", move || answer(&socket, &keys, &address)))
+            .map_err(|error| NoMulticast(interface, error))?;
+        Ok(Self { key: Key::new(secret.bytes(), name), interface })
+    }
+
+    fn ask(&self) -> io::Result<Vec<String>> {
+        let socket = open(self.interface)?;
+        let query = self.key.query();
+        let (mut found, mut buffer) = (Vec::new(), [0; MESSAGE_BYTES_MAX]);
+        for wait in LISTEN_FOR {
+            socket.send_to(&query.packet, GROUP)?;
+            let end = Instant::now() + wait;
+            while let Some(left) = end.checked_duration_since(Instant::now()) {
+                socket.set_read_timeout(Some(left.max(PAUSE)))?;
+                match socket.recv(&mut buffer) {
+                    Ok(length) => {
+                        let address = self.key.address(&query, &buffer[..length]);
+                        found.extend(address.filter(|address| !found.contains(address)));
+                    }
+                    Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl List for Lan {
+    fn addresses(&self) -> Result<Vec<String>, String> {
+        let found = self.ask().map_err(|error| NoMulticast(self.interface, error).to_string())?;
+        if found.is_empty() {
+            return Err("this node does not even hear itself: allow UDP port 5353".to_owned());
+        }
+        Ok(found)
+    }
+}
+
+fn answer(socket: &UdpSocket, keys: &[Key], address: &str) {
+    let mut buffer = [0; MESSAGE_BYTES_MAX];
+    loop {
+        if let Ok(length) = socket.recv(&mut buffer) {
+            let packet = keys.iter().find_map(|key| key.answer(&buffer[..length], address));
+            let Some(packet) = packet else { continue };
+            // The other node asks again if this fails.
+            socket.send_to(&packet, GROUP).ok();
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+    socket.set_reuse_address(true)?;
+    // A socket on the wildcard address would take unicast packets away from avahi.
+    socket.bind(&GROUP.into())?;
+    socket.join_multicast_v4(GROUP.ip(), &interface)?;
+    socket.set_multicast_all_v4(false)?;
+    socket.set_multicast_if_v4(&interface)?;
+    // RFC 6762, section 11. Routers never forward this group.
+    socket.set_multicast_ttl_v4(255)?;
+    Ok(socket.into())
+}
+
+/// Picks the interface and returns its address: the named one, that of the Raft address, that of
+/// the route, or the first that is up.
+pub(super) fn interface(
+    fields: &mut Fields,
+    config: &Config,
+) -> Result<Option<Ipv4Addr>, StartError> {
+    let all = if_addrs::get_if_addrs().map_err(StartError::Interfaces)?;
+    let first = |fits: &dyn Fn(&if_addrs::Interface) -> bool| {
+        all.iter().filter(|one| fits(one)).find_map(|one| match one.ip() {
+            IpAddr::V4(ip) => Some(ip),
+            IpAddr::V6(_) => None,
+        })
+    };
+    if let Some(name) = fields.filled("interface")? {
+        return Ok(first(&|one| one.name == name));
+    }
+    if config.raft_address.is_loopback() {
+        return Ok(Some(Ipv4Addr::LOCALHOST));
+    }
+    let given = [&config.raft_address, &config.raft_advertised].into_iter();
+    let given = given.flat_map(|address| address.to_string().to_socket_addrs().unwrap_or_default());
+    // Connecting a UDP socket sends nothing.
+    let routed = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
+        .and_then(|socket| socket.connect(GROUP).and_then(|()| socket.local_addr()));
+    let is_lan = |one: &if_addrs::Interface| !one.is_loopback() && !one.is_p2p();
+    let preferred =
+        given.chain(routed).find_map(|to| first(&|one| is_lan(one) && one.ip() == to.ip()));
+    Ok(preferred.or_else(|| first(&|one| is_lan(one) && one.is_oper_up())))
+}
+
+struct Key(LessSafeKey);
+
+struct Query {
+    name: String,
+    packet: Vec<u8>,
+}
+
+impl Key {
+    /// Derives the key. The hash that nodes send to each other does not reveal it.
+    fn new(secret: &[u8], cluster_name: &str) -> Self {
+        let extracted = Salt::new(HKDF_SHA256, b"quorlite lan 1").extract(secret);
+        let context = [cluster_name.as_bytes()];
+        let key = extracted.expand(&context, &CHACHA20_POLY1305).expect("a key is short");
+        Self(LessSafeKey::new(key.into()))
+    }
+
+    fn query(&self) -> Query {
+        let challenge = self.seal(SERVICE, Vec::new());
+        let name = hex::encode(&challenge) + SERVICE;
+        let mut packet = Packet::new_query(0);
+        let asked = Name::new_unchecked(&name);
+        packet.questions.push(Question::new(asked, TYPE::TXT.into(), CLASS::IN.into(), false));
+        let packet = packet.build_bytes_vec().expect("a Vec takes everything");
+        Query { name, packet }
+    }
+
+    /// Returns the answer if the packet is a question that was made with this key.
+    fn answer(&self, packet: &[u8], address: &str) -> Option<Vec<u8>> {
+        let asked = Packet::parse(packet).ok()?.questions.pop()?.qname;
+        let digits = str::from_utf8(asked.as_bytes().next()?).ok()?;
+        self.open(SERVICE, hex::decode(digits)?)?;
+        let name = format!("{digits}{SERVICE}");
+        let sealed = self.seal(&name, format!("{address:ADDRESS_BYTES_MAX$}").into_bytes());
+        let sealed = STANDARD.encode(sealed);
+        let text = RData::TXT(TXT::new().with_string(&sealed).ok()?);
+        let mut reply = Packet::new_reply(0);
+        reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
+        let name = Name::new_unchecked(&name);
+        reply.answers.push(ResourceRecord::new(name, CLASS::IN, LIFETIME_SECONDS, text));
+        reply.build_bytes_vec().ok()
+    }
+
+    /// Returns the address if the packet answers this very query.
+    fn address(&self, query: &Query, packet: &[u8]) -> Option<String> {
+        let RData::TXT(text) = Packet::parse(packet).ok()?.answers.pop()?.rdata else {
+            return None;
+        };
+        let sealed = STANDARD.decode(String::try_from(text).ok()?).ok()?;
+        String::from_utf8(self.open(&query.name, sealed)?.trim_ascii_end().to_vec()).ok()
+    }
+
+    fn seal(&self, context: &str, mut text: Vec<u8>) -> Vec<u8> {
+        let mut random = [0; NONCE_LEN];
+        os::fill_random(&mut random);
+        let nonce = Nonce::assume_unique_for_key(random);
+        self.0.seal_in_place_append_tag(nonce, Aad::from(context), &mut text).expect("it is short");
+        [&random, text.as_slice()].concat()
+    }
+
+    fn open(&self, context: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+        let (nonce, text) = sealed.split_first_chunk_mut()?;
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        Some(self.0.open_in_place(nonce, Aad::from(context), text).ok()?.to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fresh_answer_with_the_same_secret_counts() {
+        let key = Key::new(b"secret", "a");
+        let query = key.query();
+        let answer = key.answer(&query.packet, "board:4002").unwrap();
+        assert_eq!(key.address(&query, &answer).as_deref(), Some("board:4002"));
+        assert_eq!(key.address(&key.query(), &answer), None, "a replay");
+        assert_eq!(key.answer(&answer, "b:1"), None, "an answer is no question");
+        let longest = key.answer(&query.packet, &"x".repeat(ADDRESS_BYTES_MAX)).unwrap();
+        assert_eq!(longest.len(), answer.len(), "the length tells nothing");
+        for stranger in [Key::new(b"other", "a"), Key::new(b"secret", "b")] {
+            assert_eq!(key.answer(&stranger.query().packet, "board:4002"), None);
+            assert_eq!(stranger.address(&query, &answer), None);
+        }
+    }
+
+    #[test]
+    fn no_altered_packet_gives_another_address() {
+        let key = Key::new(b"secret", "a");
+        let query = key.query();
+        for packet in [query.packet.clone(), key.answer(&query.packet, "b:1").unwrap()] {
+            for (at, bit) in (0..packet.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+                let mut altered = packet.clone();
+                altered[at] ^= 1 << bit;
+                for bytes in [&altered, &altered[..at]] {
+                    drop(key.answer(bytes, "b:1"));
+                    assert!(key.address(&query, bytes).is_none_or(|address| address == "b:1"));
+                }
+            }
+        }
+    }
+}

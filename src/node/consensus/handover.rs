@@ -1,0 +1,352 @@
+//! Hands the leadership over: by priority, because a caller asks, or because this node is unfit.
+//!
+//! A hand-over to a voter with a higher priority fails no request.
+//!
+//! `ranking` chooses the voter. The leader first outwaits its long requests and open transactions,
+//! while new ones go on. Then it closes the turnstile, waits for the rest, and transfers. A node
+//! that learns of a transfer closes its turnstile too, until it knows the new leader.
+
+use std::cmp::Reverse;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+
+use super::Consensus;
+use super::changing::{Reply, answer};
+use crate::node::board::Inquiry;
+use crate::node::cluster::membership::{Member, id_of};
+use crate::node::cluster::ranking::{Ranking, Report};
+use crate::node::requests::MemberError;
+use crate::node::settings::TICKS_PER_ELECTION;
+use crate::os;
+use crate::raft::{NodeId, Refusal};
+
+/// How long new requests wait for the running ones. Then a hand-over is put off, and a demotion
+/// goes ahead.
+const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
+
+/// A transfer ends within an election timeout, and its election takes less than another.
+const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
+
+/// A sync has stalled when it exceeds both this multiple of recent syncs and the election timeout.
+const SYNCS_TO_STALL: u32 = 4;
+
+/// Minimum interval between step-downs of a leader that cannot write.
+const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
+
+/// Backoff step between transfer attempts by a leader that cannot accept writes.
+const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// Maximum backoff between transfer attempts, in multiples of `OFFER_AGAIN_AFTER`.
+const OFFER_PAUSES_MAX: u32 = 15;
+
+/// The state of a change of the leader.
+#[derive(Default)]
+pub(super) struct Yielding {
+    pub(super) ranking: Ranking,
+    /// The caller that waits for a transfer.
+    reply: Option<Reply>,
+    /// The voters that its transfer has tried. Empty if it named one.
+    tried: Vec<NodeId>,
+    /// How far a hand-over by priority has come.
+    phase: Phase,
+    /// This node has closed its turnstile.
+    is_closed: bool,
+    /// Ticks since it was closed for this leader's demotion.
+    demotion_ticks: Option<u32>,
+    /// When this node last stepped down or offered leadership because of a local problem.
+    left_at: Option<Instant>,
+    /// Transfer attempts since the local problem began.
+    offers: u32,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Idle,
+    /// The requests that were running at the start must end first.
+    Marked,
+    /// The turnstile has been closed for this many ticks.
+    Draining(u32),
+    Transferring(NodeId),
+}
+
+impl Consensus {
+    /// Asks the voters that are due, and takes the next step of a hand-over. Called on every tick.
+    pub(super) fn follow_priorities(&mut self) {
+        let priority = self.board.priority();
+        self.core.set_reluctant(priority == 0);
+        self.yielding.ranking.tick();
+        self.yielding.demotion_ticks = self.yielding.demotion_ticks.map(|it| it.saturating_add(1));
+        self.inquire(priority);
+        let phase = std::mem::take(&mut self.yielding.phase);
+        if let Phase::Transferring(to) = phase {
+            if self.core.is_transferring() {
+                self.yielding.phase = Phase::Transferring(to);
+            } else if self.core.is_established() {
+                self.put_off(&to, "it has not taken over in time");
+            }
+        } else if let Some(to) = self.yielding.ranking.successor(priority).cloned()
+            && !self.core.is_transferring()
+            && !self.board.is_restoring()
+        {
+            self.yielding.phase = self.approach(&phase, to);
+        }
+    }
+
+    fn inquire(&mut self, priority: u32) {
+        let (core, members) = (&self.core, &self.memberships.latest().members);
+        let is_heard = |id: &&NodeId| {
+            let silent = core.silent_ticks(id);
+            core.is_established() && silent.is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
+        };
+        let voters: Vec<_> = core.configuration().voters().iter().filter(is_heard).collect();
+        for (id, outranks) in self.yielding.ranking.review(priority, &voters) {
+            let others = core.configuration().members().filter(is_heard);
+            let reached = others.filter(|other| outranks && **other != id);
+            let reached = reached.map(|other| id_of(other).to_owned()).collect();
+            let address = members.get(id_of(&id)).map(|member| member.raft_address.clone());
+            let inquiry = address.map(|address| Inquiry { id: id.clone(), address, reached });
+            if inquiry.is_none_or(|inquiry| self.board.inquiries.0.try_send(inquiry).is_err()) {
+                self.yielding.ranking.note_report(priority, &id, None, 0);
+            }
+        }
+    }
+
+    /// Returns the phase that follows `phase` on the way to a transfer.
+    fn approach(&mut self, phase: &Phase, to: NodeId) -> Phase {
+        let waited = match phase {
+            Phase::Idle | Phase::Transferring(_) => {
+                return if self.board.turnstile.mark() { Phase::Marked } else { Phase::Idle };
+            }
+            Phase::Marked if !self.board.turnstile.mark() => return Phase::Marked,
+            Phase::Marked => {
+                self.hold_requests(CLOSED_TICKS_MAX);
+                0
+            }
+            Phase::Draining(waited) => *waited,
+        };
+        let is_quiet =
+            self.board.turnstile.is_empty() && self.core.commit() == self.core.last().index;
+        if is_quiet && self.core.transfer(&to).is_ok() {
+            log::info!("node {} has a higher -raft-priority and is asked to lead", id_of(&to));
+            return Phase::Transferring(to);
+        }
+        if waited < DRAIN_TICKS {
+            return Phase::Draining(waited + 1);
+        }
+        self.put_off(&to, "a write or a transaction is still running here");
+        Phase::Idle
+    }
+
+    /// Holds new requests back. Returns whether the running ones have ended or had their time.
+    pub(super) fn drain_for_demotion(&mut self) -> bool {
+        if self.yielding.demotion_ticks.is_none() {
+            self.hold_requests(CLOSED_TICKS_MAX);
+        }
+        *self.yielding.demotion_ticks.get_or_insert(0) >= DRAIN_TICKS
+            || self.board.turnstile.is_empty()
+    }
+
+    fn put_off(&mut self, to: &NodeId, why: &str) {
+        log::info!("the hand-over to node {} is put off: {why}", id_of(to));
+        self.yielding.ranking.note_fall(to);
+    }
+
+    /// Makes new requests wait until a leader is known, for `ticks` at most.
+    pub(super) fn hold_requests(&mut self, ticks: u32) {
+        self.board.turnstile.close(self.tick * ticks);
+        self.yielding.is_closed = true;
+    }
+
+    /// Notes the leader that was just published, and lets waiting requests go to it.
+    pub(super) fn note_leader(&mut self) {
+        if !self.core.is_leader() {
+            self.yielding.phase = Phase::Idle;
+        }
+        if !self.is_demoting_itself() {
+            self.yielding.demotion_ticks = None;
+        }
+        let can_serve = self.core.is_established() || !self.core.is_leader();
+        let Some(leader) = self.core.leader().filter(|_| can_serve) else { return };
+        self.yielding.ranking.note_leader(leader);
+        if matches!(self.yielding.phase, Phase::Idle | Phase::Marked)
+            && self.yielding.demotion_ticks.is_none()
+            && std::mem::take(&mut self.yielding.is_closed)
+        {
+            self.board.turnstile.open();
+        }
+    }
+
+    /// Replies with this node's report. The caller finds out whom it reaches.
+    pub(super) fn report(&self, reply: &Sender<Report>) {
+        let is_busy = self.board.is_restoring() || self.board.is_stopping();
+        let report = Report {
+            priority: self.board.priority(),
+            is_fit: !self.core.is_unfit() && !is_busy,
+            applied: self.board.writer.applied(),
+            has_stepped_down: self.yielding.ranking.has_stepped_down(),
+            reaches_all: true,
+        };
+        // The caller may have stopped waiting.
+        reply.try_send(report).ok();
+    }
+
+    pub(super) fn note_report(&mut self, from: &NodeId, mut report: Option<Report>) {
+        // An older release does not say what it has applied.
+        if let Some(report) = &mut report {
+            report.applied = report.applied.min(self.core.matched(from).unwrap_or(0));
+        }
+        let (own, level) = (self.board.priority(), self.level());
+        if let Some(why) = self.yielding.ranking.note_report(own, from, report, level) {
+            log::info!("node {} has a higher -raft-priority, but {why}", id_of(from));
+        }
+    }
+
+    /// Transfers leadership to the named node, or to the most suitable voter.
+    pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {
+        let result = self.choose_successor(name).and_then(|to| {
+            self.core.transfer(&to).map(|()| to).map_err(|refusal| match refusal {
+                Refusal::NotLeader => MemberError::NotLeader,
+                Refusal::Transferring => {
+                    MemberError::Refused("leadership transfer in progress".to_owned())
+                }
+                Refusal::NoSuchVoter | Refusal::Pending | Refusal::Unsafe => {
+                    MemberError::Refused("cannot find peer".to_owned())
+                }
+            })
+        });
+        match result {
+            Ok(to) => {
+                self.yielding.tried = if name.is_none() { vec![to] } else { Vec::new() };
+                self.yielding.reply = Some(reply);
+                self.yielding.ranking.set_stepping_down(true);
+            }
+            Err(error) => answer(Some(reply), Err(error)),
+        }
+    }
+
+    /// Another voter to try if the chosen one is dead. It looked alive if it had only just died.
+    fn next_successor(&self) -> Option<NodeId> {
+        let tried = &self.yielding.tried;
+        if self.responds(tried.last()?) {
+            return None;
+        }
+        self.choose_successor(None).ok().filter(|next| self.responds(next) && !tried.contains(next))
+    }
+
+    fn responds(&self, id: &NodeId) -> bool {
+        self.has_heard(id, TICKS_PER_ELECTION / 2)
+    }
+
+    fn choose_successor(&self, name: Option<&str>) -> Result<NodeId, MemberError> {
+        if !self.core.is_leader() {
+            return Err(MemberError::NotLeader);
+        }
+        let refused = |text: &str| MemberError::Refused(text.to_owned());
+        let members = &self.memberships.latest().members;
+        if let Some(name) = name {
+            let member = members.get(name).ok_or_else(|| refused("node not found in cluster"))?;
+            if !member.is_voter {
+                return Err(refused("the node does not vote, so it cannot lead"));
+            }
+            return Ok(member.node_id());
+        }
+        let own = self.own.node_id();
+        let voters = members.values().filter(|member| member.is_voter);
+        let others = voters.map(Member::node_id).filter(|id| *id != own);
+        // Prefer responsive voters, then the priority, the longest log and the latest response.
+        let best = others.max_by_key(|id| {
+            let silent = self.core.silent_ticks(id).unwrap_or(u32::MAX);
+            let rank = self.is_level(id).then(|| self.yielding.ranking.rank(id));
+            (self.responds(id), rank, self.core.matched(id).unwrap_or(0), Reverse(silent))
+        });
+        best.ok_or_else(|| refused("cannot find peer"))
+    }
+
+    /// Tries the next voter, or responds to the caller, once a transfer has ended.
+    pub(super) fn finish_transfer(&mut self) {
+        let is_leader = self.core.is_leader();
+        if !self.core.is_transferring()
+            && let Some(reply) = self.yielding.reply.take()
+        {
+            if let Some(next) = self.next_successor()
+                && self.core.transfer(&next).is_ok()
+            {
+                self.yielding.tried.push(next);
+                self.yielding.reply = Some(reply);
+                return;
+            }
+            if is_leader {
+                self.yielding.ranking.set_stepping_down(false);
+            }
+            let result = Err(MemberError::late_hand_over());
+            answer(Some(reply), if is_leader { result } else { Ok(()) });
+        }
+    }
+
+    /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
+    /// unfit. If it is re-elected because the others are no better, it tries again later.
+    pub(super) fn leave_bad_disk(&mut self) {
+        let sync_time = self.board.writer.sync_time();
+        let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
+        self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
+        let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
+        let stalled = self.board.writer.syncing_for() > limit;
+        let fault = self.board.writer.fault.get().map(|fault| fault.to_string());
+        let fault = fault.or_else(|| self.board.damage());
+        let is_short = self.board.writer.room().is_short;
+        let is_exchanging = self.state.awaits_copy;
+        let clock = self.board.clock.get();
+        let wrong_clock = clock.and_then(|reading| reading.fault());
+        let is_timeless = clock.is_none() || wrong_clock.is_some();
+        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_timeless);
+        if let Some(why) = &wrong_clock
+            && !stalled
+            && fault.is_none()
+        {
+            return self.offer_leadership(why);
+        }
+        if is_exchanging && !stalled {
+            return self.offer_leadership("the database here is being exchanged");
+        }
+        if is_short && !stalled && fault.is_none() {
+            return self.offer_leadership("there is no room on the disk");
+        }
+        self.yielding.offers = 0;
+        let has_others = self.core.configuration().voters().len() > 1;
+        let is_due = self.yielding.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
+        if !self.core.is_leader() || !has_others || !is_due {
+            return;
+        }
+        let why = match fault {
+            Some(fault) => fault,
+            None if stalled => format!("the disk has not answered for {limit:?}"),
+            None => return,
+        };
+        log::error!("another node should lead: {why}");
+        self.yielding.left_at = Some(os::now());
+        self.core.step_down();
+    }
+
+    /// Offers leadership to each voter in turn, with backoff, when this leader is intact but should
+    /// not take writes. It keeps leading until one takes over, because reads need a leader, the
+    /// others may be in the same trouble, and a successor may have to catch up first.
+    fn offer_leadership(&mut self, why: &str) {
+        let own = self.own.node_id();
+        let pause = OFFER_AGAIN_AFTER * self.yielding.offers.min(OFFER_PAUSES_MAX);
+        let is_due = self.yielding.left_at.is_none_or(|at| os::since(at) >= pause);
+        if !self.core.is_leader() || !is_due {
+            return;
+        }
+        let voters = self.core.configuration().voters().iter().filter(|id| **id != own);
+        let live: Vec<NodeId> = voters.filter(|id| self.responds(id)).cloned().collect();
+        let at = usize::try_from(self.yielding.offers).unwrap_or(0) % live.len().max(1);
+        let Some(to) = live.get(at) else { return };
+        self.yielding.left_at = Some(os::now());
+        self.yielding.offers += 1;
+        if self.core.transfer(to).is_ok() {
+            log::warn!("{why}: {to} is asked to lead");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! What the consensus thread remembers about the entries in the log.
+//!
+//! It keeps the memberships, so that truncation restores the previous one (thesis, 4.1). The Raft
+//! core does the same with ids only. This list also has the addresses. Every change passes through
+//! here, on every node, so this is where it is logged.
+//!
+//! The writer applies nothing during a long statement. Strong reads and changes of the membership
+//! are committed meanwhile, but leave the database as it is. So it keeps their indexes, and a
+//! linearizable read does not wait for them.
+
+use std::ops::Range;
+
+use crate::node::cluster::changes;
+use crate::node::cluster::membership::Membership;
+use crate::raft::{EntryId, Index};
+
+/// Memberships by ascending log index. Never empty, but the first may have no members.
+#[derive(Clone, Debug)]
+pub(super) struct Memberships(Vec<(Index, Membership)>);
+
+impl Memberships {
+    /// Takes the memberships found at startup, in log order.
+    pub(super) fn new(mut known: Vec<(Index, Membership)>) -> Self {
+        if known.is_empty() {
+            known.push((0, Membership::default()));
+        }
+        Self(known)
+    }
+
+    pub(super) fn latest(&self) -> &Membership {
+        &self.last().1
+    }
+
+    /// Returns the log index of the latest membership.
+    pub(super) fn index(&self) -> Index {
+        self.last().0
+    }
+
+    fn last(&self) -> &(Index, Membership) {
+        self.0.last().expect("there is always one")
+    }
+
+    /// Adds an entry, replacing any from its index on. One that predates a manual recovery leaves
+    /// the members unchanged.
+    pub(super) fn push(&mut self, id: EntryId, membership: Membership, why: &str) {
+        self.drop_after(id.index - 1);
+        let membership = membership.after(self.latest(), id.term);
+        tell(self.latest(), &membership, id.index, why);
+        self.0.push((id.index, membership));
+    }
+
+    /// Drops the memberships after `index`, but always keeps the first.
+    pub(super) fn drop_after(&mut self, index: Index) {
+        while self.0.len() > 1
+            && let Some((at, dropped)) = self.0.pop_if(|(at, _)| *at > index)
+        {
+            tell(&dropped, self.latest(), at, "the entry was never committed and is undone");
+        }
+    }
+
+    /// Restarts the list with the membership from a leader's database copy.
+    pub(super) fn reset(&mut self, index: Index, membership: Membership) {
+        tell(self.latest(), &membership, index, "the leader's copy of the database says so");
+        self.0 = vec![(index, membership)];
+    }
+
+    /// Drops the memberships that a committed one has superseded.
+    pub(super) fn forget_before(&mut self, commit: Index) {
+        let superseded = self.0.iter().skip(1).take_while(|(index, _)| *index <= commit).count();
+        self.0.drain(..superseded);
+    }
+}
+
+fn tell(before: &Membership, after: &Membership, index: Index, why: &str) {
+    for what in changes::differences(before, after) {
+        log::info!("membership: {what}: {why} (entry {index})");
+    }
+}
+
+/// The log's last run of entries that cannot change the database.
+#[derive(Default)]
+pub(super) struct Harmless(Range<Index>);
+
+impl Harmless {
+    /// Must see every entry that is appended to the log, also one that replaces another.
+    pub(super) fn note(&mut self, index: Index, is_harmless: bool) {
+        if !is_harmless {
+            self.0.end = self.0.end.min(index);
+        } else if self.0.end == index && !self.0.is_empty() {
+            self.0.end += 1;
+        } else {
+            self.0 = index..index + 1;
+        }
+    }
+
+    /// An entry after which the database is the same as after the entry at `index`.
+    pub(super) fn before(&self, index: Index) -> Index {
+        if self.0.contains(&index) { self.0.start - 1 } else { index }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chance::Random;
+
+    fn named(cluster: &str) -> Membership {
+        Membership { cluster: cluster.to_owned(), ..Membership::default() }
+    }
+
+    #[test]
+    fn those_before_are_in_force_again_when_an_entry_goes() {
+        let mut all = Memberships::new(Vec::new());
+        assert_eq!((all.index(), all.latest()), (0, &Membership::default()));
+        let at = |index| EntryId { term: 1, index };
+        all.push(at(1), named("a"), "");
+        all.push(at(5), named("b"), "");
+        all.push(at(9), named("c"), "");
+        all.forget_before(6);
+        all.drop_after(8);
+        assert_eq!((all.index(), all.latest()), (5, &named("b")));
+        all.push(at(5), named("d"), "");
+        assert_eq!((all.index(), all.latest()), (5, &named("d")));
+        all.reset(70, named("e"));
+        all.drop_after(3);
+        assert_eq!(all.index(), 70);
+    }
+
+    #[test]
+    fn after_a_recovery_by_hand_the_term_of_an_entry_decides() {
+        let forced = Membership { since: 100, ..named("forced") };
+        let mut all = Memberships::new(vec![(7, forced.clone())]);
+        all.push(EntryId { term: 99, index: 8 }, named("old"), "");
+        assert_eq!((all.index(), all.latest()), (8, &forced), "from before it");
+        all.push(EntryId { term: 101, index: 9 }, named("new"), "");
+        assert_eq!(all.latest(), &Membership { since: 100, ..named("new") }, "from after it");
+        let second = Membership { since: 200, ..named("second") };
+        all.push(EntryId { term: 101, index: 10 }, second.clone(), "");
+        assert_eq!(all.latest(), &second, "it knows of a later one");
+    }
+
+    #[test]
+    fn a_read_skips_the_harmless_entries_before_its_index() {
+        let mut harmless = Harmless::default();
+        for (index, is_harmless) in [(1, false), (2, true), (3, true), (4, false)] {
+            harmless.note(index, is_harmless);
+        }
+        assert_eq!([1, 2, 3, 4].map(|index| harmless.before(index)), [1, 1, 1, 4]);
+    }
+
+    #[test]
+    fn no_write_is_skipped_however_the_log_is_truncated() {
+        let (mut harmless, mut random, mut log) = (Harmless::default(), Random::new(1), Vec::new());
+        for _ in 0..2000 {
+            if random.below(4) == 0 {
+                log.truncate(log.len().saturating_sub(usize::try_from(random.below(8)).unwrap()));
+            }
+            let (index, is_harmless) = (log.len() as u64 + 1, random.below(3) > 0);
+            log.push((index, is_harmless));
+            harmless.note(index, is_harmless);
+            let mut last_write = 0;
+            for &(index, is_harmless) in &log {
+                last_write = if is_harmless { last_write } else { index };
+                assert!((last_write..=index).contains(&harmless.before(index)));
+            }
+        }
+    }
+}

@@ -1,0 +1,422 @@
+//! Admits writes and loads, submits them, and waits for their outcome.
+//!
+//! A new cluster may restore a backup as its first database. Any founding node may have one, and
+//! the leader loads its own. Every node applies that entry only if the database is empty. So
+//! competing attempts, retries and concurrent writes are safe.
+
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{RecvTimeoutError, bounded};
+
+use super::{Handle, Inner};
+use crate::command::{Batch, Statement, Value, Work, parse_statements};
+use crate::db::fault::{Fault, FaultKind};
+use crate::db::lineage::Lineage;
+use crate::db::outcome::StatementResult;
+use crate::memory::{self, Short};
+use crate::node::board::Board;
+use crate::node::loads::{HAND_OVER_STILL_MAX, Replaces, Staged, stalled};
+use crate::node::messages::{Event, Order, ask};
+use crate::node::proposals::{Proposal, Request, Terms};
+use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
+
+/// How often a waiting caller checks whether its proposal has stalled.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The number of callers waiting for a result.
+static WAITING: AtomicUsize = AtomicUsize::new(0);
+
+/// How many times a lone caller polls for its result before blocking. Polling is faster than being
+/// woken. The caller yields the CPU between polls.
+const POLLS_ALONE: u32 = 200;
+
+pub(super) const RESTORING: &str =
+    "this node restores its first database; try again when /readyz says that it is ready";
+
+/// The same emptiness test that the write connection uses.
+const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
+
+/// Counts a caller in `WAITING` until dropped.
+struct Waiting {
+    is_alone: bool,
+}
+
+impl Waiting {
+    fn begin() -> Self {
+        Self { is_alone: WAITING.fetch_add(1, Ordering::Relaxed) == 0 }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        WAITING.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Handle {
+    /// Replicates and applies `batch`. `payload` is the request as a JSON array of statements,
+    /// which the log keeps for inspection. Long statements do not time out. Returns
+    /// `OutcomeUnknown` if a fault stalls the writer for longer than `wait_max`.
+    pub fn execute(
+        &self,
+        batch: Batch,
+        payload: &[u8],
+        wait_max: Duration,
+    ) -> Result<Answer, ProposeError> {
+        self.execute_by(batch, payload, wait_max, Allowance::Usual, &Terms::default())
+    }
+
+    /// Like `execute`. A write that `terms` drop fails with `NotReady`.
+    pub(crate) fn execute_by(
+        &self,
+        batch: Batch,
+        payload: &[u8],
+        wait_max: Duration,
+        allowance: Allowance,
+        terms: &Terms,
+    ) -> Result<Answer, ProposeError> {
+        self.check_ready()?;
+        let Board { consensus, writer, .. } = &*self.inner.board;
+        if allowance == Allowance::Reserve && consensus.is_leading() && writer.room().is_short {
+            ask(&self.inner.orders, |reply| Order::OpenReserve { reply })
+                .ok_or(ProposeError::Stopped)?;
+        }
+        let _under_way = Arc::clone(&self.inner.board.writes);
+        self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, terms))
+    }
+
+    /// Proposes `work` and waits for its outcome. The entry keeps `staged` alive even if the caller
+    /// stops waiting.
+    pub(super) fn propose(
+        &self,
+        work: Work,
+        payload: &[u8],
+        wait_max: Duration,
+        (allowance, staged, terms): (Allowance, Option<&Arc<Staged>>, &Terms),
+    ) -> Result<Answer, ProposeError> {
+        // A staged file belongs to a load, which has a pass already.
+        let _pass = staged.is_none().then(|| self.inner.board.turnstile.enter());
+        // A file replaces a damaged database without reading it.
+        let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
+        self.check_fault(replaces)?;
+        with_memory(work, payload, |work| {
+            let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
+            let proposal = Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
+            self.inner.submit(proposal, terms.clone())?;
+            wait(&self.inner.board, &answer, wait_max)
+        })
+    }
+
+    /// Receives, validates and loads an upload. The answer holds the last statement's outcome for
+    /// SQL text, and no outcome for a database file.
+    pub fn load(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        wait_max: Duration,
+    ) -> Result<Answer, LoadError> {
+        self.load_from(upload, accept, wait_max, None)
+    }
+
+    /// Like [`Self::load`], for a file that descends from `origin`. If that is empty, the file's
+    /// checksum stands for it. That costs a pass over the file, which `None` saves.
+    pub(crate) fn load_from(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        wait_max: Duration,
+        origin: Option<&Lineage>,
+    ) -> Result<Answer, LoadError> {
+        self.load_over(upload, accept, wait_max, (Replaces::Anything, origin))
+    }
+
+    fn load_over(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        wait_max: Duration,
+        (replaces, origin): (Replaces, Option<&Lineage>),
+    ) -> Result<Answer, LoadError> {
+        let _pass = self.inner.board.turnstile.enter();
+        if !self.inner.board.consensus.is_leading() {
+            return Err(LoadError::Propose(ProposeError::NotLeader));
+        }
+        if replaces == Replaces::Anything {
+            self.check_ready().map_err(LoadError::Propose)?;
+        }
+        let Some(staged) = self.inner.loads.stage(upload, accept)? else {
+            return Ok(Answer { index: 0, outcomes: Vec::new() });
+        };
+        let work = staged.work(replaces);
+        let is_run_here = matches!(work, Work::Script { .. }) && !self.is_legacy();
+        if !is_run_here {
+            hand_over(self, &staged).map_err(LoadError::Propose)?;
+        }
+        let staged = Arc::new(staged);
+        let terms = (Allowance::Usual, Some(&staged), &Terms::default());
+        let mut origin = origin.filter(|_| matches!(work, Work::Load { .. })).cloned();
+        if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
+            unknown.forebears.extend(staged.as_forebear().ok());
+        }
+        let origin = origin.unwrap_or_default().to_string();
+        let _under_way = Arc::clone(&self.inner.board.writes);
+        let answer = self.propose(work, origin.as_bytes(), wait_max, terms);
+        answer.map_err(LoadError::Propose)
+    }
+
+    /// Refuses writes until the initial restore is done, and on a node that is astray.
+    pub(super) fn check_ready(&self) -> Result<(), ProposeError> {
+        if let Some(why) = self.desk().astray() {
+            return Err(ProposeError::NotReady(why));
+        }
+        if !self.inner.board.is_restoring() {
+            return Ok(());
+        }
+        if !self.inner.board.consensus.is_leading() {
+            return Err(ProposeError::NotLeader);
+        }
+        Err(ProposeError::NotReady(RESTORING.to_owned()))
+    }
+
+    /// Refuses a write while entries cannot be applied. One that `replaces` the file mends damage.
+    pub(super) fn check_fault(&self, replaces: bool) -> Result<(), ProposeError> {
+        let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
+        let Some(fault) = self.inner.board.writer.fault.get().filter(prevents) else {
+            return Ok(());
+        };
+        let text = format!("this node cannot write now: {fault}");
+        Err(match fault.kind {
+            FaultKind::DiskFull => ProposeError::NoRoom(text),
+            _ => ProposeError::Refused(text),
+        })
+    }
+
+    /// Loads `copy`, which descends from `origin`, if this node leads and the database is empty.
+    /// Safe to retry after any error.
+    pub(crate) fn restore_from(
+        &self,
+        copy: &mut dyn Read,
+        wait_max: Duration,
+        origin: &Lineage,
+    ) -> Result<Restored, LoadError> {
+        let answer =
+            self.load_over(copy, Accept::File, wait_max, (Replaces::Nothing, Some(origin)))?;
+        match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
+            None => Ok(Restored::Loaded),
+            Some(_) if !self.is_empty().unwrap_or(true) => Ok(Restored::NotEmpty),
+            Some(StatementResult::Failed(why)) => Err(LoadError::BadFile(why)),
+            Some(StatementResult::Rows(_) | StatementResult::Written { .. }) => {
+                let text = "the load was answered with rows".to_owned();
+                Err(LoadError::Propose(ProposeError::Refused(text)))
+            }
+        }
+    }
+
+    /// Whether the local database has an empty schema.
+    pub fn is_empty(&self) -> Result<bool, String> {
+        let rows =
+            self.inner.ask(&[Statement::plain(IS_EMPTY)]).map_err(|error| error.to_string())?;
+        let first = rows.first().and_then(|rows| rows.values.first());
+        Ok(matches!(first, Some(Value::Integer(1))))
+    }
+
+    /// Allows reads and writes again.
+    pub fn end_restoring(&self) {
+        self.inner.board.set_restoring(false);
+    }
+
+    /// Whether requests are refused because a restore is pending.
+    pub fn is_restoring(&self) -> bool {
+        self.inner.board.is_restoring()
+    }
+}
+
+impl Inner {
+    /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
+    pub(in crate::node) fn submit(
+        &self,
+        proposal: Proposal,
+        terms: Terms,
+    ) -> Result<(), ProposeError> {
+        let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
+        if is_run && self.board.consensus.is_leading() {
+            self.board.admit(&proposal)?;
+            let request = Request { terms, ..Request::new(proposal, &self.board) };
+            return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
+        }
+        if terms.key.is_some() {
+            return Err(ProposeError::NotLeader);
+        }
+        self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)
+    }
+}
+
+/// Submits a write. If the writer thread lacked memory that others held, waits for that memory and
+/// submits the write again. `payload` is the JSON of a batch.
+fn with_memory(
+    work: Work,
+    payload: &[u8],
+    submit: impl Fn(Work) -> Result<Answer, ProposeError>,
+) -> Result<Answer, ProposeError> {
+    let mut again = match &work {
+        Work::Batch(batch) => Work::Batch(Batch { statements: Vec::new(), ..*batch }),
+        other => other.clone(),
+    };
+    let first = submit(work);
+    if !is_short_now(&first) {
+        return first;
+    }
+    if let Work::Batch(batch) = &mut again {
+        let Ok((statements, _)) = parse_statements(payload) else { return first };
+        batch.statements = statements;
+    }
+    memory::lend_to_writer(|| submit(again)).unwrap_or(first)
+}
+
+/// Whether the write has failed for lack of memory that others held.
+pub(super) fn is_short_now(answer: &Result<Answer, ProposeError>) -> bool {
+    matches!(answer, Err(ProposeError::Refused(why)) if Short::named_in(why) == Some(Short::Now))
+}
+
+/// The result of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restored {
+    /// The backup is now the database.
+    Loaded,
+    /// The database was not empty and is unchanged.
+    NotEmpty,
+}
+
+pub(super) fn wait(
+    board: &Board,
+    answer: &AnswerReceiver,
+    wait_max: Duration,
+) -> Result<Answer, ProposeError> {
+    let waiting = Waiting::begin();
+    // A round trip to other nodes takes too long to poll for, and their links need the core.
+    if waiting.is_alone && !board.consensus.needs.get().has_others {
+        for _ in 0..POLLS_ALONE {
+            if let Ok(result) = answer.try_recv() {
+                return result;
+            }
+            std::thread::yield_now();
+        }
+    }
+    let mut waited = Duration::ZERO;
+    loop {
+        match answer.recv_timeout(PATIENCE) {
+            Ok(result) => return result,
+            Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
+            Err(oneshot::RecvTimeoutError::Timeout) => {}
+        }
+        match board.writer.fault.get() {
+            None => waited = Duration::ZERO,
+            Some(fault) => {
+                waited += PATIENCE;
+                if waited >= wait_max {
+                    let text = format!(
+                        "it is in the log, but this node cannot apply it now and will try again: {fault}"
+                    );
+                    return Err(ProposeError::OutcomeUnknown(text));
+                }
+            }
+        }
+    }
+}
+
+/// Sends the file to a majority before its entry is proposed. Writes continue meanwhile.
+fn hand_over(node: &Handle, staged: &Staged) -> Result<(), ProposeError> {
+    let (reply, held) = bounded(1);
+    let sha256 = staged.sha256().to_owned();
+    let event = Event::HandBody { sha256: sha256.clone(), reply };
+    node.inner.events.send(event).map_err(|_| ProposeError::Stopped)?;
+    let (mut taken, mut moved) = (0, Instant::now());
+    while moved.elapsed() < HAND_OVER_STILL_MAX {
+        match held.recv_timeout(PATIENCE) {
+            Ok(()) => return Ok(()),
+            Err(RecvTimeoutError::Disconnected) => return Err(ProposeError::NotLeader),
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        let now: u64 = node.peers().iter().map(|peer| peer.link.body_bytes).sum();
+        if now > taken {
+            (taken, moved) = (now, Instant::now());
+        }
+    }
+    drop(node.inner.events.send(Event::KeepBody { sha256 }));
+    Err(stalled("the whole file"))
+}
+
+fn stopped_meanwhile() -> ProposeError {
+    let text = "the node stopped before this was answered; it may have been done, or be done later";
+    ProposeError::OutcomeUnknown(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::path::Path;
+    use std::time::Duration;
+
+    use super::Restored;
+    use crate::command::{Batch, Statement};
+    use crate::db::snapshot::Limits;
+    use crate::node::directory::tests::settings;
+    use crate::node::handle::Handle;
+    use crate::node::requests::{Format, ProposeError};
+    use crate::node::settings::Settings;
+    use crate::node::start::Node;
+
+    const WAIT_MAX: Duration = Duration::from_secs(60);
+
+    fn start(directory: &Path, restores: bool) -> Node {
+        let backup_limits =
+            Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+        let node =
+            Node::start(&Settings { restores, backup_limits, ..settings(directory) }).unwrap();
+        let handle = node.handle();
+        while !handle.is_leader() {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        node
+    }
+
+    fn write(node: &Handle, sql: &str) -> Result<(), ProposeError> {
+        let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+        node.execute(batch, format!("[\"{sql}\"]").as_bytes(), WAIT_MAX).map(drop)
+    }
+
+    #[test]
+    fn a_copy_replaces_an_empty_database_and_nothing_else() {
+        let folder = tempfile::tempdir().unwrap();
+        let source = start(&folder.path().join("source"), false);
+        write(&source.handle(), "CREATE TABLE t(a)").unwrap();
+        let mut copy = Vec::new();
+        let mut backup = source.handle().backup(&Format::Binary, false).unwrap();
+        backup.source.read_to_end(&mut copy).unwrap();
+        drop(backup);
+        let changed = source.handle().status().applied;
+        // The entry is in the log, and changes nothing.
+        assert_eq!(source.handle().restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::NotEmpty));
+        assert!(source.handle().status().applied > changed);
+        source.stop();
+
+        let node = start(&folder.path().join("new"), true);
+        let handle = node.handle();
+        assert!(matches!(write(&handle, "CREATE TABLE first(a)"), Err(ProposeError::NotReady(_))));
+        assert_eq!(handle.is_empty(), Ok(true));
+        assert_eq!(handle.restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::Loaded));
+        assert_eq!(handle.is_empty(), Ok(false));
+        assert!(matches!(
+            write(&handle, "INSERT INTO t VALUES(1)"),
+            Err(ProposeError::NotReady(_))
+        ));
+        handle.end_restoring();
+        write(&handle, "DROP TABLE t").unwrap();
+        write(&handle, "CREATE TABLE other(a)").unwrap();
+        assert_eq!(handle.restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::NotEmpty));
+        node.stop();
+    }
+}

@@ -1,0 +1,192 @@
+//! Replaces the whole database: by the leader's copy, or by a load that a stuck node jumps to.
+//!
+//! A repair applies nothing until the leader's copy arrives, so the copy never moves the database
+//! backwards. The log and the vote are kept, and entries after the copy are applied from the log.
+//! The log must hold the copy's last entry, and that entry must be committed.
+//!
+//! A restore rescues a node that cannot take the next entry, for damage or for lack of space. A
+//! load replaces all data, so the entries before it need not be applied. They are passed in the
+//! same step that installs the file. If that fails, the node stays where it was.
+
+use super::Writer;
+use super::saving::or_die;
+use crate::command::{Command, Stamp, Work};
+use crate::db::fault::Fault;
+use crate::db::mark::Standing;
+use crate::node::bodies::discard;
+use crate::node::messages::Copy;
+use crate::node::scrub::error::RepairError;
+use crate::os;
+use crate::raft::{EntryId, EntryKind, Index};
+use crate::stats::{self, Stat};
+use crate::storage::Entry;
+
+impl Writer {
+    /// Installs the leader's database and restarts the log after it. The mark is written first and
+    /// records the log's new start, in case of a crash between the two steps.
+    pub(super) fn install(&mut self, Copy { file, standing }: Copy) {
+        let last = standing.applied;
+        // Hold the lock, because later appends must not reach the log before it is reset.
+        let mut saver = os::lock(&self.saver);
+        if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
+        {
+            os::die_of_disk(&format!(
+                "the leader's copy of the database cannot take the place of this one: {fault}; \
+                 the next start asks for it again"
+            ));
+        }
+        saver.begin_behind(last);
+        drop(saver);
+        self.machine.note_log_begun();
+        discard(&file);
+        log::info!("took over the leader's database as of entry {}", last.index);
+        self.after_copy(last, Self::note_log_size);
+    }
+
+    /// Installs the copy if its entry is committed, and returns whether applying is still paused.
+    pub(super) fn is_held(&mut self) -> bool {
+        let commit = self.saver().commit;
+        let is_committed = |copy: &mut Copy| copy.standing.applied.index <= commit;
+        if let Some(copy) = self.hold.as_mut().and_then(|hold| hold.copy.take_if(is_committed)) {
+            self.exchange(copy);
+        }
+        self.hold.is_some()
+    }
+
+    /// Keeps a received copy if a repair is waiting for one, and otherwise deletes it.
+    pub(super) fn take_copy(&mut self, copy: Copy) {
+        match &mut self.hold {
+            Some(hold) if hold.copy.is_none() => hold.copy = Some(copy),
+            Some(_) | None => discard(&copy.file),
+        }
+    }
+
+    /// Cancels the hold and deletes any unused copy.
+    pub(super) fn go_on(&mut self) {
+        if let Some(copy) = self.hold.take().and_then(|hold| hold.copy) {
+            discard(&copy.file);
+        }
+    }
+
+    /// Ends the hold, if any, and reports the result.
+    fn end_hold(&mut self, result: Result<EntryId, RepairError>) {
+        if let Some(hold) = self.hold.take() {
+            // The caller may have stopped waiting.
+            hold.done.try_send(result).ok();
+        }
+    }
+
+    fn exchange(&mut self, Copy { file, mut standing }: Copy) {
+        let last = standing.applied;
+        let applied = self.machine.applied();
+        let term = self.saver().log.term_at(last.index);
+        if last.index < applied.index || term != Some(last.term) {
+            discard(&file);
+            let outdated = RepairError::Outdated { copy: last.index, own: applied.index };
+            return self.end_hold(Err(outdated));
+        }
+        standing.begins_log = false;
+        if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
+        {
+            stats::add(Stat::NumRestoresFailed, 1);
+            if fault.needs_restart {
+                os::die(&format!("{fault}; the next start goes on with one of the two databases"));
+            }
+            discard(&file);
+            return self.end_hold(Err(RepairError::NotInstalled(fault)));
+        }
+        discard(&file);
+        let mut saver = self.saver();
+        while let Some(new) = saver.pending.pop_up_to(last.index) {
+            new.give_up(&self.board, "the database was exchanged for the leader's meanwhile");
+        }
+        drop(saver);
+        self.retry_at = None;
+        self.board.writer.fault.set(None);
+        log::info!("the database was exchanged for the leader's as of entry {}", last.index);
+        self.after_copy(last, |writer| writer.publish_state());
+    }
+
+    /// Applies the first committed load, if there is one. Returns whether it did.
+    pub(super) fn load_over_damage(&mut self) -> Result<bool, Fault> {
+        let Some((entry, stamp, sha256)) = self.committed_load() else { return Ok(false) };
+        let (id, applied) = (entry.id, self.machine.applied().index);
+        let mut after = self.machine.standing().clone();
+        for index in applied + 1..id.index {
+            carry_over(&self.entry_at(index), &mut after);
+        }
+        let mut after = after.after_change(id, stamp);
+        after.note_load(&Command::origin(&entry.body));
+        self.save_outbox()?;
+        let file = self.saver().bodies.use_up(&sha256, id.index)?;
+        let replaced = self.machine.replace_as(after, file.path());
+        self.saver().bodies.end_use(&sha256, &file, matches!(replaced, Ok(Ok(()))));
+        replaced?.map_err(|unusable| Fault::damaged(&unusable.to_string()))?;
+        log::warn!("the load in entry {} has replaced the database that was stuck", id.index);
+        self.note_skipped_events();
+        self.after_load(id);
+        self.board.set_damage(None);
+        self.board.writer.fault.set(None);
+        self.board.catch_up(id.index);
+        loop {
+            let Some(new) = self.saver().pending.pop_up_to(id.index) else { return Ok(true) };
+            if new.entry.id == id {
+                self.answer(new, Vec::new());
+            } else {
+                new.give_up(&self.board, "a restore has replaced the damaged database meanwhile");
+            }
+        }
+    }
+
+    fn committed_load(&self) -> Option<(Entry, Stamp, String)> {
+        let (commit, applied) = (self.saver().commit, self.machine.applied().index);
+        let with_bodies = self.saver().bodies.named_in(applied + 1..=commit);
+        with_bodies.into_iter().map(|index| self.entry_at(index)).find_map(|entry| {
+            match Command::decode(&entry.body).ok()? {
+                Command { stamp, work: Work::Load { sha256, only_if_empty: false } } => {
+                    Some((entry, stamp, sha256))
+                }
+                _ => None,
+            }
+        })
+    }
+
+    fn entry_at(&self, index: Index) -> Entry {
+        or_die(self.saver().log.read(index))
+    }
+
+    /// Goes on from the leader's database as of `last`. `publish` shows the new state on the board.
+    fn after_copy(&mut self, last: EntryId, publish: fn(&mut Self)) {
+        stats::add(Stat::NumRestores, 1);
+        self.note_skipped_events();
+        self.board.copying.end_incoming();
+        self.board.set_damage(None);
+        self.checkpoints.last = last;
+        publish(self);
+        self.board.catch_up(last.index);
+        self.end_hold(Ok(last));
+    }
+
+    /// Records the entries that a copy from the leader has skipped.
+    fn note_skipped_events(&self) {
+        if let Some(outbox) = &self.outbox {
+            outbox.jump_to(self.machine.applied().index);
+        }
+    }
+}
+
+/// Records what an entry sets apart from the data, because a load keeps that.
+fn carry_over(entry: &Entry, standing: &mut Standing) {
+    if entry.kind == EntryKind::Membership {
+        standing.set_membership(&String::from_utf8_lossy(&entry.body));
+    } else if let Ok(Command { work: Work::Pages(pages), stamp }) = Command::decode(&entry.body)
+        && standing.chain == Some(pages.from)
+    {
+        standing.chain = Some(pages.to);
+        standing.settings.foreign_keys = pages.foreign_keys;
+        // The lineage must be the same as on the nodes that apply the entry.
+        if pages.has_changes {
+            standing.note_change(entry.id, stamp.seed);
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! What all HTTP clients share: their settings, and how they connect.
+//!
+//! A socket below ureq and TLS that sends the head and a small body of a request in one packet.
+
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::bounded;
+use percent_encoding::percent_decode_str;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags};
+use socket2::{SockRef, TcpKeepalive};
+use ureq::config::{AutoHeaderValue, Config, ConfigBuilder};
+use ureq::http::Uri;
+use ureq::typestate::AgentScope;
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{
+    Buffers, ConnectProxyConnector, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport,
+};
+use ureq::{Agent, Error, RequestBuilder, Timeout};
+
+use crate::auth::Credentials;
+use crate::os::{self, Eager};
+use crate::{proxy, tls};
+
+/// The stack of a thread that resolves a name.
+const STACK_BYTES: usize = 512 << 10;
+
+/// Most bytes that wait for the rest of their request. Beyond this, copying costs more than a
+/// second packet.
+const UNSENT_BYTES_MAX: usize = 16 << 10;
+
+/// The common settings. The caller adds timeouts, and the proxy from [`proxy::find`].
+///
+/// Redirects are not followed, because credentials are meant for one host.
+pub(crate) fn config() -> ConfigBuilder<AgentScope> {
+    Agent::config_builder()
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .max_redirects_will_error(false)
+        .user_agent(concat!("quorlite/", env!("CARGO_PKG_VERSION")))
+        .accept("*/*")
+        .proxy(None)
+}
+
+/// The settings for one connection to another node. They add no header.
+pub(crate) fn node_config() -> ConfigBuilder<AgentScope> {
+    config()
+        .user_agent(AutoHeaderValue::None)
+        .accept(AutoHeaderValue::None)
+        .accept_encoding(AutoHeaderValue::None)
+        .max_idle_connections(1)
+        .max_idle_connections_per_host(1)
+}
+
+/// Creates a client for http and https. Fails if a file of `trust` is unusable.
+pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, tls::Unusable> {
+    Ok(Agent::with_parts(config, connector(tls::Layer::new(trust)?), DefaultResolver::default()))
+}
+
+/// Parses a URL with `http://` or `https://`.
+pub(crate) fn web_url(text: &str) -> Option<Uri> {
+    text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))
+}
+
+/// Adds the header for a URL with a user. ureq would not decode `%40` in a password.
+pub(crate) fn log_in<B>(request: RequestBuilder<B>, url: &Uri) -> RequestBuilder<B> {
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    let Some((user, _)) = authority.rsplit_once('@') else { return request };
+    let (name, password) = user.split_once(':').unwrap_or((user, ""));
+    let [name, password] =
+        [name, password].map(|text| percent_decode_str(text).decode_utf8_lossy());
+    request.header("Authorization", Credentials::header(&name, &password))
+}
+
+/// Connects directly or through a proxy.
+pub(crate) fn connector(layer: tls::Layer) -> impl Connector {
+    ().chain(proxy::Forwarding)
+        .chain(ConnectProxyConnector::default())
+        .chain(TcpConnector::default())
+        .chain(layer)
+}
+
+/// Resolves `host:port`. A name needs a thread, because the system resolver takes no timeout.
+pub(crate) fn resolve(address: &str, wait_max: Duration) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let (name, (sender, receiver)) = (address.to_owned(), bounded(1));
+    os::spawn_with_stack("resolve", STACK_BYTES, move || {
+        drop(sender.send(name.to_socket_addrs()));
+    })?;
+    let found = receiver.recv_timeout(wait_max).unwrap_or(Err(ErrorKind::TimedOut.into()))?;
+    let found = Vec::from_iter(found);
+    if found.is_empty() { Err(ErrorKind::NotFound.into()) } else { Ok(found) }
+}
+
+/// Connects to another node. The kernel probes an idle connection every `keepalive`.
+pub(crate) fn dial(
+    address: &SocketAddr,
+    wait_max: Duration,
+    keepalive: Duration,
+) -> Result<TcpStream, Error> {
+    let stream =
+        TcpStream::connect_timeout(address, wait_max).map_err(|error| match error.kind() {
+            ErrorKind::TimedOut | ErrorKind::WouldBlock => Error::Timeout(Timeout::Connect),
+            _ => Error::Io(error),
+        })?;
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(keepalive).with_interval(keepalive);
+    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+    Ok(stream)
+}
+
+/// One connection.
+#[derive(Debug)]
+pub(crate) struct Socket {
+    pub(crate) stream: Arc<TcpStream>,
+    buffers: LazyBuffers,
+    /// Output that leaves before the next read. ureq writes head and body separately, and each
+    /// write would wake the peer.
+    unsent: Vec<u8>,
+    /// The timeouts that are set on the socket. Setting one is a system call.
+    read_timeout: Option<Duration>,
+    write_timeout: Option<Duration>,
+    eager: Eager,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: TcpStream, config: &Config) -> Self {
+        let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
+        let (stream, unsent, eager) = (Arc::new(stream), Vec::new(), Eager::default());
+        Self { stream, buffers, unsent, read_timeout: None, write_timeout: None, eager }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let sent = (&*self.stream).write_all(&self.unsent);
+        self.unsent.clear();
+        sent
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        // No read follows a TLS alert, and the alert tells the peer why the handshake failed.
+        if !self.unsent.is_empty() {
+            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+            rustix::net::send(&*self.stream, &self.unsent, flags).ok();
+        }
+    }
+}
+
+impl Transport for Socket {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
+        let timeout = timeout.for_write();
+        let time = timeout.not_zero().map(|time| *time);
+        if time != self.write_timeout {
+            self.stream.set_write_timeout(time)?;
+            self.write_timeout = time;
+        }
+        if self.unsent.len() + amount <= UNSENT_BYTES_MAX {
+            self.unsent.extend_from_slice(&self.buffers.output()[..amount]);
+            return Ok(());
+        }
+        self.flush().map_err(|error| failure(error, timeout))?;
+        let sent = (&*self.stream).write_all(&self.buffers.output()[..amount]);
+        sent.map_err(|error| failure(error, timeout))
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
+        let timeout = timeout.for_read();
+        self.flush().map_err(|error| failure(error, timeout))?;
+        let time = timeout.not_zero().map(|time| *time);
+        if time != self.read_timeout {
+            self.stream.set_read_timeout(time)?;
+            self.read_timeout = time;
+        }
+        let count = loop {
+            match self.eager.read(&self.stream, self.buffers.input_append_buf()) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => break read.map_err(|error| failure(error, timeout))?,
+            }
+        };
+        self.buffers.input_appended(count);
+        Ok(count > 0)
+    }
+
+    /// Whether the connection is reusable: not closed, and without unexpected input.
+    fn is_open(&mut self) -> bool {
+        let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
+        rustix::net::recv(&*self.stream, &mut [0], flags) == Err(Errno::AGAIN)
+    }
+}
+
+fn failure(error: io::Error, timeout: NextTimeout) -> Error {
+    match error.kind() {
+        ErrorKind::WouldBlock => Error::Timeout(timeout.reason),
+        _ => Error::Io(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::net::TcpListener;
+
+    use ureq::unversioned::transport::TransportAdapter;
+    use ureq::unversioned::transport::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn a_password_in_the_url_is_decoded() {
+        let url = Uri::from_static("http://u:p%40x@host/");
+        let request = log_in(ureq::get(&url), &url);
+        assert_eq!(request.headers_ref().unwrap()["Authorization"], "Basic dTpwQHg=");
+    }
+
+    #[test]
+    fn small_and_large_writes_arrive_in_order_also_without_a_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let socket = Socket::new(stream, &config().build());
+        let mut socket = TransportAdapter::new(socket.boxed(), Arc::new(Instant::now));
+        let parts = [vec![1; 100], vec![2; UNSENT_BYTES_MAX], vec![3; 7]];
+        parts.iter().for_each(|part| socket.write_all(part).unwrap());
+        drop(socket);
+        let mut arrived = Vec::new();
+        listener.accept().unwrap().0.read_to_end(&mut arrived).unwrap();
+        assert_eq!(arrived, parts.concat());
+    }
+}

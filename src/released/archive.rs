@@ -1,0 +1,103 @@
+//! The released ways to read an archive. Their error has no variant for a missing key.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::backup::Board;
+use crate::encrypt::Identities;
+use crate::past::{self, Archive, Choice, Location, Moment, Point, Step, Wish};
+use crate::stop::Stop;
+
+/// Why an archive cannot give what was asked for. Each variant holds a sentence.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ArchiveError {
+    /// The configuration or the moment is wrong.
+    #[error("{0}")]
+    Usage(String),
+    /// The target does not answer. The archive may be intact.
+    #[error("{0}")]
+    Target(String),
+    /// A part of the archive is missing or damaged.
+    #[error("{0}")]
+    Damaged(String),
+    /// The local disk is full or has failed.
+    #[error("{0}")]
+    Local(String),
+}
+
+impl From<ArchiveError> for String {
+    fn from(error: ArchiveError) -> Self {
+        error.to_string()
+    }
+}
+
+impl Archive {
+    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
+    /// `timeline`, it takes the one that was being written at the `moment`.
+    pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
+        let targets = Location::read(file, &Identities::default()).map_err(released)?;
+        let locations: Vec<_> = targets.into_iter().map(|it| it.0).collect();
+        let warn = &mut |text| log::warn!("{text}");
+        let wish = Wish { timeline: timeline.map(str::to_owned), ..Wish::default() };
+        let choice = Choice::open(&locations, wish, &Stop::default(), warn).map_err(released)?;
+        choice.pick(moment, warn).map_err(released)
+    }
+
+    /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
+    /// Fails for a time behind that end, because the archive may lack writes.
+    pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+        self.locate_asking(moment, |_, _| false).map_err(released)
+    }
+
+    /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
+    /// missing, `visit` gets a sentence.
+    pub fn history(
+        &self,
+        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        self.history_from(None, visit)
+    }
+
+    /// Like [`Self::history`], but begins at the entry `last`.
+    pub fn history_from(
+        &self,
+        last: Option<u64>,
+        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        self.statements_from(last, visit).map_err(released)
+    }
+
+    /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
+    /// folder `scratch`. The caller removes that folder, also after an error.
+    pub fn rebuild(
+        &self,
+        entry: u64,
+        scratch: &Path,
+        tell: &mut dyn FnMut(Step),
+    ) -> Result<PathBuf, ArchiveError> {
+        self.build(entry, scratch, tell).map_err(released)
+    }
+}
+
+impl Board {
+    /// The name of the timeline that this node writes, once it has a copy.
+    pub fn timeline(&self) -> Result<String, ArchiveError> {
+        self.own_timeline().map_err(released)
+    }
+
+    /// Reads a timeline from the configured target. `stop` ends all work on the result.
+    pub fn open_archive(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+        self.archive_of(timeline, stop).map_err(released)
+    }
+}
+
+fn released(error: impl Into<past::ArchiveError>) -> ArchiveError {
+    use past::ArchiveError as Inner;
+    match error.into() {
+        Inner::Usage(text) | Inner::Locked(text) => ArchiveError::Usage(text),
+        Inner::Target(text) => ArchiveError::Target(text),
+        Inner::Damaged(text) => ArchiveError::Damaged(text),
+        Inner::Local(text) => ArchiveError::Local(text),
+    }
+}

@@ -1,0 +1,18 @@
+//! Adapters for released Rust items that the programs no longer use.
+//!
+//! Each is public under its released path. Nothing else in the crate may call one, so the types
+//! behind them can change.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `archive` | reading an archive, with the error of four variants |
+//! | `load` | a second name of the check of a file |
+//! | `methods` | methods that have a newer form or name |
+//! | `server` | reading a command line and running a node as two steps |
+//! | `targets` | the traits for targets and sources of backups |
+
+pub(crate) mod archive;
+pub(crate) mod load;
+mod methods;
+pub(crate) mod server;
+pub(crate) mod targets;

@@ -1,0 +1,296 @@
+//! The released traits for targets and sources of backups, on top of [`crate::places`].
+
+use std::io::Read;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::archive::Peers;
+use crate::backup::target::{self, Context, Found};
+use crate::fields::Fields;
+use crate::past::{Copies, Location, Shelf, Wish};
+use crate::places::{Address, Copy, Guarded, PlaceError, PlaceKind, SILENCE_MAX, Seen};
+
+/// The released traits tell an error as a sentence.
+type Told<T> = Result<T, String>;
+type MayReplace<'a> = &'a mut dyn FnMut() -> Told<()>;
+
+/// Builds a target from the `type` and `sub` fields of a configuration.
+pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
+    let target = Fields::new("in sub", sub)
+        .and_then(|sub| target::Target::new(&Address::new(kind, sub), context));
+    Ok(Box::new(Adapter(text(target)?)))
+}
+
+/// Builds a restore source from the `type` and `sub` fields of a configuration.
+pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
+    let open = |sub| Shelf::new(Location::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
+    let shelf = text(Fields::new("in sub", sub).and_then(open))?;
+    Ok(Box::new(Adapter(Copies::new(vec![shelf], Wish::default(), &context.stop))))
+}
+
+/// A destination for backups.
+pub trait Target: Send {
+    /// The target's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
+    fn describe(&self) -> String;
+
+    /// The name of copies, without the timestamp prefix.
+    fn name(&self) -> &str;
+
+    /// Whether it can remove copies.
+    fn can_remove(&self) -> bool {
+        true
+    }
+
+    /// Free space at the target, if known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Gives the target access to the other nodes. Called once, before any I/O.
+    fn attach(&mut self, _peers: Arc<dyn Peers>) {}
+
+    /// Creates the target if possible and checks it, at startup. A failure may be temporary.
+    fn probe(&mut self) -> Result<(), String> {
+        self.check()
+    }
+
+    /// Checks before each backup that the target is usable. A failure may be temporary.
+    fn check(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Looks up a copy by name.
+    fn find(&mut self, _name: &str) -> Result<Found, String> {
+        Ok(Found::Unknown)
+    }
+
+    /// Removes the leftovers of an interrupted upload of this name, but never a complete copy.
+    fn discard(&mut self, _name: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Identifies the stored version of a copy, by modification time or ETag; `None` if
+    /// unavailable.
+    fn mark(&mut self, _name: &str) -> Result<Option<String>, String> {
+        Ok(None)
+    }
+
+    /// Computes the SHA-256 of a stored copy; `None` if that would need a download.
+    fn digest(&mut self, _name: &str) -> Result<Option<String>, String> {
+        Ok(None)
+    }
+
+    /// Preserves a file under the unused name `kept_as`. On failure it keeps its old name.
+    fn set_aside(&mut self, name: &str, _kept_as: &str) -> Result<(), String> {
+        Err(format!("{name} cannot be renamed at {}", self.describe()))
+    }
+
+    /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
+    fn catalogue(&mut self) -> Result<Option<Vec<u8>>, String>;
+
+    /// Whether there may be a catalogue that this node has no right to read.
+    fn hides_catalogue(&self) -> bool {
+        false
+    }
+
+    /// Whether other clusters may keep their copies in the same catalogue.
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    /// Replaces the catalogue atomically.
+    fn save_catalogue(&mut self, catalogue: &[u8]) -> Result<(), String>;
+
+    /// Like [`Self::save_catalogue`], but fails if `may_replace` does. Calls it as late as
+    /// possible.
+    fn save_catalogue_if(
+        &mut self,
+        catalogue: &[u8],
+        may_replace: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
+        may_replace()?;
+        self.save_catalogue(catalogue)
+    }
+
+    /// Stores a copy under its name. On success it is complete and as durable as the target allows.
+    /// A failure leaves no partial copy under that name.
+    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String>;
+
+    /// Like [`Self::put`], but fails if `may_replace` does. Calls it after reading all of `source`,
+    /// just before the copy takes its name.
+    fn put_if(
+        &mut self,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may_replace: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.put(copy, &mut Guarded { source, may_replace: &mut typed(may_replace) })
+    }
+
+    /// Like [`Self::put_if`], but also fails if the name no longer holds what the caller has
+    /// `seen`, as far as the target can tell.
+    fn put_over(
+        &mut self,
+        _seen: &Seen,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may_replace: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.put_if(copy, source, may_replace)
+    }
+
+    /// Removes a copy. Succeeds if it is missing, and fails if a reader has locked it.
+    fn remove(&mut self, name: &str) -> Result<(), String>;
+}
+
+/// A place to restore from.
+pub trait Source {
+    /// The source's name in the log.
+    fn describe(&self) -> String;
+
+    /// Opens the chosen copy as stored, possibly compressed; `None` if it does not exist. The
+    /// stream fails if the transfer is truncated.
+    fn open(&mut self) -> Result<Option<Box<dyn Read + Send>>, String>;
+
+    /// The expected SHA-256 of the stream that was opened last, if known.
+    fn sha256(&self) -> Option<String> {
+        None
+    }
+
+    /// Rejects the last copy, so that the next [`Self::open`] returns another. Returns false if
+    /// there is no other, or if a read error (`is_unreadable`) may be temporary.
+    fn pass_over(&mut self, _is_unreadable: bool) -> bool {
+        false
+    }
+}
+
+struct Adapter<T>(T);
+
+impl Target for Adapter<target::Target> {
+    fn describe(&self) -> String {
+        self.0.describe()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn can_remove(&self) -> bool {
+        self.0.place.can_remove()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.0.place.free_bytes()
+    }
+
+    fn attach(&mut self, peers: Arc<dyn Peers>) {
+        self.0.attach(peers);
+    }
+
+    fn probe(&mut self) -> Told<()> {
+        text(self.0.place.probe())
+    }
+
+    fn check(&mut self) -> Told<()> {
+        text(self.0.place.check())
+    }
+
+    fn find(&mut self, name: &str) -> Told<Found> {
+        text(self.0.find(name))
+    }
+
+    fn discard(&mut self, name: &str) -> Told<()> {
+        text(self.0.place.discard(name))
+    }
+
+    fn mark(&mut self, name: &str) -> Told<Option<String>> {
+        text(self.0.version(name))
+    }
+
+    fn digest(&mut self, name: &str) -> Told<Option<String>> {
+        text(self.0.place.digest(name))
+    }
+
+    fn set_aside(&mut self, name: &str, kept_as: &str) -> Told<()> {
+        text(self.0.place.set_aside(name, kept_as))
+    }
+
+    fn catalogue(&mut self) -> Told<Option<Vec<u8>>> {
+        text(self.0.catalogue())
+    }
+
+    fn hides_catalogue(&self) -> bool {
+        self.0.hides_catalogue
+    }
+
+    fn is_shared(&self) -> bool {
+        self.0.is_shared()
+    }
+
+    fn save_catalogue(&mut self, catalogue: &[u8]) -> Told<()> {
+        self.save_catalogue_if(catalogue, &mut || Ok(()))
+    }
+
+    fn save_catalogue_if(&mut self, catalogue: &[u8], may: MayReplace<'_>) -> Told<()> {
+        text(self.0.save_catalogue(catalogue, &mut typed(may)))
+    }
+
+    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Told<()> {
+        match self.0.place.kind() {
+            PlaceKind::Bucket => self.put_over(&Seen::Unknown, copy, source, &mut || Ok(())),
+            PlaceKind::Folder | PlaceKind::Command => self.put_if(copy, source, &mut || Ok(())),
+        }
+    }
+
+    fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> Told<()> {
+        let seen = match self.0.place.version(&copy.name) {
+            Ok(Some(version)) => Seen::Marked(version),
+            Ok(None) if self.0.place.kind() == PlaceKind::Folder => Seen::Absent,
+            Err(PlaceError::Missing(_)) => Seen::Absent,
+            Ok(None) | Err(PlaceError::Denied(_)) => Seen::Unknown,
+            Err(error) => return Err(error.to_string()),
+        };
+        self.put_over(&seen, copy, source, may)
+    }
+
+    fn put_over(
+        &mut self,
+        seen: &Seen,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may: MayReplace<'_>,
+    ) -> Told<()> {
+        text(self.0.put(copy, seen, source, &mut typed(may)))
+    }
+
+    fn remove(&mut self, name: &str) -> Told<()> {
+        text(self.0.place.remove(name))
+    }
+}
+
+impl Source for Adapter<Copies> {
+    fn describe(&self) -> String {
+        self.0.describe()
+    }
+
+    fn open(&mut self) -> Told<Option<Box<dyn Read + Send>>> {
+        text(self.0.open())
+    }
+
+    fn sha256(&self) -> Option<String> {
+        self.0.sha256()
+    }
+
+    fn pass_over(&mut self, is_unreadable: bool) -> bool {
+        self.0.pass_over(is_unreadable)
+    }
+}
+
+fn text<T>(result: Result<T, impl ToString>) -> Told<T> {
+    result.map_err(|error| error.to_string())
+}
+
+fn typed(may_replace: MayReplace<'_>) -> impl FnMut() -> Result<(), PlaceError> {
+    move || may_replace().map_err(PlaceError::Changed)
+}

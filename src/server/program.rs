@@ -1,0 +1,80 @@
+//! The program `quorlited`: parses the arguments, then runs a node or a command.
+
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+
+use super::{adopt, restart, serve_and_restart, setup};
+use crate::config::{Parsed, logging};
+use crate::{db, inspect, node, os};
+
+/// Exit code when a part of a log could not be rescued.
+const INCOMPLETE: u8 = 3;
+
+/// Does what this process's command line asks for. It is for `quorlited` alone.
+#[doc(hidden)]
+#[must_use]
+pub fn run_program() -> ExitCode {
+    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    // A lone "adopt", "init" or "join" is a data directory of that name.
+    match arguments.split_first().filter(|(_, rest)| !rest.is_empty()) {
+        Some((word, rest)) if word == "adopt" => end(adopt(rest)),
+        Some((word, rest)) if word == "init" || word == "join" => end(setup::set_up(word, rest)),
+        _ => run_parsed(),
+    }
+}
+
+fn run_parsed() -> ExitCode {
+    let (parsed, flags) = match restart::command_line() {
+        Ok(read) => read,
+        Err(failure) => return end((failure.code, failure.text)),
+    };
+    match parsed {
+        Parsed::Start(config) => {
+            os::keep_little_free_memory();
+            logging::start(config.raft_log_level, os::wall_clock);
+            let served = serve_and_restart(&config, &flags).inspect_err(|why| log::error!("{why}"));
+            if served.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        }
+        Parsed::Log { folder, json } => {
+            let form = if json { inspect::Form::Json } else { inspect::Form::Text };
+            inspect::print(&folder, form, &mut io::stdout().lock()).unwrap_or_else(fail)
+        }
+        Parsed::Forget { folder } => node::forget(&folder).map_or_else(fail, |text| end((0, text))),
+        Parsed::Rescue { folder, file } => match node::rescue(&folder, &file) {
+            Ok(rescued) => end((if rescued.is_whole { 0 } else { INCOMPLETE }, rescued.text)),
+            Err(error) => fail(error),
+        },
+        Parsed::Help(text) => end((0, text)),
+        Parsed::Manual(text) => match io::stdout().write_all(text.as_bytes()) {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                fail(format!("cannot write the output: {error}"))
+            }
+            Ok(()) | Err(_) => ExitCode::SUCCESS,
+        },
+        Parsed::Version => end((0, version())),
+    }
+}
+
+fn fail(error: impl Display) -> ExitCode {
+    end((1, format!("{error}\n")))
+}
+
+fn end((code, text): (u8, String)) -> ExitCode {
+    // An error on stderr cannot be reported anywhere.
+    io::stderr().write_all(text.as_bytes()).ok();
+    ExitCode::from(code)
+}
+
+/// One line: name, version, system, the SQLite that is built in, and the commit.
+fn version() -> String {
+    format!(
+        "quorlited {} {} {} sqlite{} (commit {})\n",
+        env!("CARGO_PKG_VERSION"),
+        std::env::consts::OS,
+        std::env::consts::ARCH,
+        db::connection::sqlite_version(),
+        env!("QUORLITE_COMMIT")
+    )
+}

@@ -1,0 +1,48 @@
+//! What readers of all kinds need.
+
+use std::io::{self, Read};
+
+/// Like [`Read::read`], but tries again if a signal interrupts it.
+pub(crate) fn read(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
+    loop {
+        match source.read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            read => return read,
+        }
+    }
+}
+
+/// Reads up to the end, or until it has `bytes_max`.
+pub(crate) fn start(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut start = Vec::new();
+    source.take(bytes_max).read_to_end(&mut start).map(|_| start)
+}
+
+/// Makes a reader of a function that does what [`Read::read`] does.
+pub(crate) fn from_fn(read: impl FnMut(&mut [u8]) -> io::Result<usize>) -> impl Read {
+    struct Reader<F>(F);
+    impl<F: FnMut(&mut [u8]) -> io::Result<usize>> Read for Reader<F> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            (self.0)(buffer)
+        }
+    }
+    Reader(read)
+}
+
+/// Saves a read error, which the reader's user would blur, and returns one of the same kind.
+pub(crate) fn set_aside(error: io::Error, saved: &mut Option<io::Error>) -> io::Error {
+    let kind = error.kind();
+    if kind != io::ErrorKind::Interrupted {
+        *saved = Some(error);
+    }
+    kind.into()
+}
+
+/// A reader that keeps a permit until it is dropped.
+pub(crate) struct Holding<R, P>(pub(crate) R, pub(crate) P);
+
+impl<R: Read, P> Read for Holding<R, P> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}

@@ -1,0 +1,93 @@
+//! One file that is server and client, and the limits on its size.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use crate::server::installing::{lacks, shell};
+use crate::support::server::Server;
+
+#[test]
+fn the_installed_client_is_a_link_and_does_all_its_work() {
+    let (scratch, server) = (tempfile::tempdir().unwrap(), Server::fresh());
+    let root = scratch.path();
+    server.execute(&["CREATE TABLE t(a)"]);
+    // An upgrade finds the client as a file of its own.
+    let install = r#"
+        mkdir -p bin && echo old >bin/quorlite
+        "$scripts/install" --destdir $PWD --prefix / --init none --bindir-from "$programs""#;
+    shell(root, install);
+    assert_eq!(fs::read_link(root.join("bin/quorlite")).unwrap().to_str(), Some("quorlited"));
+    for (name, target) in [("q", "quorlite"), ("rqlite", "quorlited"), ("rqlited", "quorlited")] {
+        symlink(target, root.join("bin").join(name)).unwrap();
+    }
+    let names = "PATH=$PWD/bin; for name in quorlite q rqlite quorlited rqlited; do
+        $name --version 2>&1; done";
+    let said = shell(root, names);
+    let names: Vec<_> = said.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(names, ["quorlite", "quorlite", "quorlite", "quorlited", "quorlited"], "{said}");
+    // These two start the program again: as the lock's guard, and to sweep a private folder.
+    let work = format!(
+        r#"export HOME=$PWD TMPDIR=$PWD/tmp; mkdir tmp out; client="bin/quorlite -q -H {}"
+        $client lock x -- echo locked
+        key=$($client keygen -o key)
+        $client backup --recipient $key -o out/copy.age
+        $client query --in out/copy.age --identity key -f list "{ENDLESS}" &
+        trap "kill -9 $! || true" EXIT
+        soon() {{ for _ in $(seq 600); do eval "$1" && return; sleep 0.1; done; false; }}
+        soon 'grep -qs "$TMPDIR/[.]quorlite" /proc/[0-9]*/cmdline'
+        kill -9 $!
+        trap - EXIT
+        soon 'rmdir tmp'"#,
+        server.http()
+    );
+    assert!(shell(root, &work).starts_with("locked\n"));
+}
+
+const ENDLESS: &str =
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
+
+#[test]
+fn the_tarball_holds_the_program_once() {
+    if lacks("dpkg-deb") {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    // Compression takes the time, so a small program plays both parts.
+    let pack = r#"
+        echo 'int main(int n, char **a) { printf("%s 1", strrchr(*a, 47) + 1); }' |
+            cc -x c -include stdio.h -include string.h -o quorlited -
+        cp quorlited quorlite
+        "$scripts/package" --bindir-from . --output . >/dev/null 2>&1
+        dpkg-deb --extract *.deb deb
+        tar -xzf *.tar.gz
+        quorlite-*/install --destdir $PWD/board >/dev/null
+        readlink deb/usr/bin/quorlite quorlite-*/bin/quorlite board/usr/local/bin/quorlite"#;
+    assert_eq!(shell(scratch.path(), pack), "quorlited\n".repeat(3));
+}
+
+#[test]
+fn each_limit_fails_on_a_planted_change() {
+    if lacks("python3") {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let checkout = r#"
+        mkdir -p src tools target/release
+        cp -r "$scripts" scripts
+        ln -s /bin/true tools/cargo
+        printf '#!/bin/sh\necho "${0##*/} 1"; exit\n' >target/release/quorlited
+        chmod +x target/release/quorlited
+        cp -r target/release target/small
+        yes '// a comment' | head -n 500000 >src/lib.rs
+        yes 'x' | head -n 500000 >src/tests.rs
+        echo '[[package]]' >Cargo.lock"#;
+    let limits = "unset CARGO_TARGET_DIR; PATH=$PWD/tools:$PATH scripts/limits";
+    shell(scratch.path(), &format!("{checkout}\n{limits}"));
+    let planted = "
+        yes '[[package]]' | head -n 1000 >Cargo.lock
+        cp src/tests.rs src/lib.rs
+        truncate -s 40M target/*/quorlited";
+    let said = shell(scratch.path(), &format!("{planted}\n{limits} || echo status $?"));
+    assert!(said.contains("status 1"), "{said}");
+    assert!(said.contains("above the limit: crates, lines, release, small"), "{said}");
+}
