@@ -12,11 +12,10 @@ use crate::support::golden::say;
 use crate::support::server::{Options, Server, run};
 use crate::support::{Random, database, eventually};
 
-/// An address space limit of a few times an idle server's usage.
-const ADDRESS_SPACE: &str = "--as=400000000";
-
-fn small(flags: &[&str]) -> Server {
-    Options::default().starter(&["prlimit", ADDRESS_SPACE]).flags(flags).start()
+/// Starts a server under a limit on its address space.
+fn limited(bytes: u64) -> Server {
+    let limit = format!("--as={}", bytes + debug_bytes());
+    Options::default().starter(&["prlimit", &limit]).start()
 }
 
 fn insert(bytes: usize) -> Value {
@@ -268,7 +267,8 @@ fn sorts_spill_into_the_data_directory() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_crowd_of_large_requests_ends_no_node() {
-    let server = small(&[]);
+    let server = limited(400_000_000);
+    assert!(figure(&server, "value_max_bytes") > 10_000_000);
     server.execute(&["CREATE TABLE t(a)"]);
     let seen: Vec<BTreeMap<u16, u32>> = std::thread::scope(|scope| {
         let client = |seed: u64| {
@@ -305,8 +305,7 @@ fn a_crowd_of_large_requests_ends_no_node() {
 
 #[test]
 fn many_writers_stay_within_a_limit_on_the_address_space() {
-    let limit = format!("--as={}", (128 << 20) + debug_bytes());
-    let server = Options::default().starter(&["prlimit", &limit]).start();
+    let server = limited(128 << 20);
     server.execute(&["CREATE TABLE t(a)"]);
     let body = json!(vec![json!(["INSERT INTO t VALUES(?)", "x".repeat(50)]); 1000]).to_string();
     let write = || {
