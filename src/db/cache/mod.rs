@@ -32,6 +32,15 @@ pub(in crate::db) use stored::{OldReads, Stored};
 /// Cached pages by number. A clone shares them and costs nothing.
 pub(in crate::db) type Pages = page_map::PageMap<Arc<Page>>;
 
+/// Why a page is read.
+#[derive(Clone, Copy)]
+pub(in crate::db) enum Purpose {
+    /// Others may want it too, so the read counts towards a place on the shelf.
+    Lookup,
+    /// A new version replaces it, and the cache will have that.
+    Change,
+}
+
 /// The database after one entry.
 #[derive(Clone)]
 pub(in crate::db) struct Version {
@@ -65,9 +74,19 @@ impl Version {
             into.copy_from_slice(&page[from..from + into.len()]);
             return Ok(());
         }
+        self.read_for(Purpose::Lookup, number, into)
+    }
+
+    /// Reads a whole page.
+    pub(in crate::db) fn read_for(
+        &self,
+        purpose: Purpose,
+        number: u32,
+        into: &mut [u8],
+    ) -> io::Result<()> {
         match self.changed(number) {
             Some(page) => page.read(into),
-            None => self.stored.read(number, into),
+            None => self.stored.read(purpose, number, into),
         }
     }
 

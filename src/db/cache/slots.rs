@@ -119,9 +119,8 @@ impl Slots {
     /// Stores a page. Returns `None` if there is no room for it.
     pub(in crate::db) fn keep(self: &Arc<Self>, bytes: &[u8]) -> Option<Page> {
         let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire));
-        let spare = self.memory_bytes_max - self.entries_bytes();
         if left >= self.entries_bytes() + self.slot_bytes() + ENTRY_BYTES
-            && let Some((mapping, slot)) = os::lock(&self.memory).take(|| Mapping::new(spare, 0))
+            && let Some((mapping, slot)) = self.take_in_memory()
         {
             // SAFETY: this thread has just taken the slot.
             let into = unsafe {
@@ -133,7 +132,7 @@ impl Slots {
         if left < ENTRY_BYTES {
             return None;
         }
-        let (file, slot) = self.take_slot()?;
+        let (file, slot) = self.take_in_file()?;
         let page = self.page(Content::File(Arc::clone(&file), slot, seal::sum(bytes)));
         file.write_all_at(bytes, self.offset(slot)).ok().map(|()| page)
     }
@@ -143,7 +142,17 @@ impl Slots {
         Page { content, slots: Arc::clone(self) }
     }
 
-    fn take_slot(&self) -> Option<(Arc<File>, u32)> {
+    fn take_in_memory(&self) -> Option<(Arc<Mapping>, u32)> {
+        let mut memory = os::lock(&self.memory);
+        let (length, bytes) = (memory.length, self.memory_bytes_max - self.entries_bytes());
+        let (mapping, slot) = memory.take(|| Mapping::new(bytes, 0))?;
+        if slot == length {
+            mapping.note_grown(slot as usize * self.slot_bytes(), self.slot_bytes());
+        }
+        Some((mapping, slot))
+    }
+
+    fn take_in_file(&self) -> Option<(Arc<File>, u32)> {
         let mut spill = os::lock(&self.spill);
         let length = spill.length;
         let taken = spill.take(|| durable::unnamed(&self.folder.join("cache")).ok());
@@ -242,7 +251,7 @@ mod tests {
         let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
         let slots = Arc::new(Slots::new(folder.path(), page_bytes, 0));
         let spill = |_| {
-            let (file, slot) = slots.take_slot().unwrap();
+            let (file, slot) = slots.take_in_file().unwrap();
             file.set_len(slots.offset(os::lock(&slots.spill).length)).unwrap();
             slots.page(Content::File(file, slot, 0))
         };

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
+use super::Purpose;
 use crate::db::files::page_sums::{Place, Sums};
 use crate::db::files::resident::Shelf;
 use crate::db::files::seal::PageId;
@@ -177,7 +178,7 @@ impl Stored {
     }
 
     /// Reads a whole page, and checks it.
-    pub(super) fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+    pub(super) fn read(&self, purpose: Purpose, number: u32, into: &mut [u8]) -> io::Result<()> {
         let Files { main, wal, sums, .. } = &*self.files;
         if sums.is_unproven() {
             return Err(Damage::Unknown(sums.database().to_owned()).into());
@@ -202,7 +203,11 @@ impl Stored {
         let place = Place::Main(number);
         let id = sums.at(place)?.expect("each page of the main file has a checksum");
         sums.read(main, place, into)?;
-        sums.check_as(place, id, into).map(|()| sums.resident().note_read(id, into))
+        sums.check_as(place, id, into)?;
+        if matches!(purpose, Purpose::Lookup) {
+            sums.resident().note_read(id, into);
+        }
+        Ok(())
     }
 
     /// Returns the address of a page that is on the shelf.

@@ -5,14 +5,40 @@
 #![allow(unsafe_code, reason = "the standard library cannot map memory")]
 
 use std::ptr::{self, NonNull};
+use std::sync::{Arc, LazyLock};
 
+use crossbeam_channel::{Sender, bounded};
 use rustix::mm::{self, Advice, MapFlags, ProtFlags};
+
+use crate::os;
 
 /// SQLite may read a few bytes beyond a page that is malformed (os_unix.c, `unixFetch`).
 pub(in crate::db) const PADDING_BYTES: usize = 64;
 
 /// The size of a huge page of memory. Those spare the processor's TLB.
 const HUGE_BYTES: usize = 2 << 20;
+
+/// A mapping is prepared ahead only from here on, so that little use takes little memory.
+const PREPARED_FROM_BYTES: usize = 16 << 20;
+
+/// How many huge pages ahead of its use a mapping is prepared. Busy writes fill one in about 20 ms.
+const PREPARED_AHEAD: usize = 2;
+
+/// The thread that prepares memory only makes a system call.
+const STACK_BYTES: usize = 128 << 10;
+
+/// Takes the offsets of huge pages to prepare. Without its thread, their first use does that.
+static PREPARER: LazyLock<Sender<(Arc<Mapping>, usize)>> = LazyLock::new(|| {
+    let (queue, queued) = bounded::<(Arc<Mapping>, usize)>(PREPARED_AHEAD);
+    let work = move || {
+        for (mapping, from) in queued {
+            // SAFETY: this advice changes no byte.
+            unsafe { mapping.advise(from, HUGE_BYTES, Advice::LinuxPopulateWrite) };
+        }
+    };
+    os::spawn_with_stack("memory", STACK_BYTES, work).ok();
+    queue
+});
 
 /// Zeroed bytes that take memory once they are touched.
 #[derive(Debug)]
@@ -36,8 +62,8 @@ impl Mapping {
         let mapping = Self { start: NonNull::new(start.ok()?.cast())?, bytes };
         // SAFETY: this advice changes no byte.
         unsafe {
-            mapping.advise(0, Advice::LinuxNoHugepage);
-            mapping.advise(sparse + HUGE_BYTES, Advice::LinuxHugepage);
+            mapping.advise(0, bytes, Advice::LinuxNoHugepage);
+            mapping.advise(sparse + HUGE_BYTES, bytes, Advice::LinuxHugepage);
         }
         Some(mapping)
     }
@@ -48,21 +74,30 @@ impl Mapping {
         self.start.as_ptr().wrapping_add(offset)
     }
 
+    /// Notes the first use of a slot, in a mapping that is filled from its start. The kernel needs up
+    /// to milliseconds to clear a huge page, so another thread asks for the next ones.
+    pub(in crate::db) fn note_grown(self: &Arc<Self>, offset: usize, slot_bytes: usize) {
+        if offset >= PREPARED_FROM_BYTES && offset % HUGE_BYTES < slot_bytes {
+            let ahead = (offset / HUGE_BYTES + PREPARED_AHEAD) * HUGE_BYTES;
+            PREPARER.try_send((Arc::clone(self), ahead)).ok();
+        }
+    }
+
     /// Gives the memory behind `offset` back to the kernel.
     ///
     /// # Safety
     /// Nobody may use those bytes.
     pub(in crate::db) unsafe fn release_from(&self, offset: usize) {
         // SAFETY: the caller guarantees it.
-        unsafe { self.advise(offset, Advice::LinuxDontNeed) };
+        unsafe { self.advise(offset, self.bytes, Advice::LinuxDontNeed) };
     }
 
     /// # Safety
     /// The advice must not change bytes that are in use.
-    unsafe fn advise(&self, from: usize, advice: Advice) {
+    unsafe fn advise(&self, from: usize, length_max: usize, advice: Advice) {
         let from = from.next_multiple_of(HUGE_BYTES);
-        if let Some(length) = self.bytes.checked_sub(from) {
-            // SAFETY: the range is in the mapping. A kernel without huge pages refuses.
+        if let Some(length) = self.bytes.checked_sub(from).map(|left| left.min(length_max)) {
+            // SAFETY: the range is in the mapping. A kernel that lacks the advice refuses.
             unsafe { mm::madvise(self.at(from, length).cast(), length, advice).ok() };
         }
     }
@@ -72,5 +107,25 @@ impl Drop for Mapping {
     fn drop(&mut self) {
         // SAFETY: this is the whole mapping, and nobody holds it any more.
         unsafe { mm::munmap(self.start.as_ptr().cast(), self.bytes).ok() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preparing_changes_no_byte_and_stays_within_the_mapping() {
+        let bytes = PREPARED_FROM_BYTES + PREPARED_AHEAD * HUGE_BYTES + 100;
+        let mapping = Arc::new(Mapping::new(bytes, 0).unwrap());
+        let last = mapping.at(bytes - 1, 1);
+        // SAFETY: only this thread uses the byte.
+        unsafe { last.write(7) };
+        (0..bytes).step_by(4160).for_each(|offset| mapping.note_grown(offset, 4160));
+        while Arc::strong_count(&mapping) > 1 {
+            std::thread::yield_now();
+        }
+        // SAFETY: as above.
+        assert_eq!(unsafe { last.read() }, 7);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::base::{Base, Changed, Ending, Files as _, PENDING_BYTE, SCHEMA_COOKIE};
 use super::changes::{Decoder, without_counters};
-use crate::db::cache::{Page, Pages, Version};
+use crate::db::cache::{Page, Pages, Purpose, Version};
 use crate::db::files::wal;
 use crate::db::run::fault::Fault;
 use crate::os;
@@ -85,7 +85,7 @@ impl Base {
             }
             let Some(number) = next else { break };
             last = last.max(number);
-            version.read(number, 0, &mut page).ok()?;
+            version.read_for(Purpose::Change, number, &mut page).ok()?;
             without_counters(number, &mut page);
             let cookie = (number == 1).then(|| page[SCHEMA_COOKIE].to_vec());
             changes.patch(&mut page).ok()?;

@@ -18,6 +18,7 @@ use std::path::Path;
 
 use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use crate::db::cache::Cache;
+use crate::db::cache::Purpose::{self, Change, Lookup};
 use crate::{memory, os};
 
 pub(in crate::db) use file::{FILE_BYTES, Files, open};
@@ -195,10 +196,10 @@ impl Draft {
         for (number, old) in written.range(..=pages) {
             // The entry will patch the database's page, so damage there must fail it before the log.
             let old = old.filter(|version| version.batch >= self.first_unapplied);
-            self.read_version(*number, old, shared_before, &mut before)?;
+            self.read_version(Change, *number, old, shared_before, &mut before)?;
             let overwritten = self.written.get(number).copied();
             let new = overwritten.unwrap_or_else(|| self.versions.get(number).copied());
-            self.read_version(*number, new, shared_before.min(pages_min), &mut after)?;
+            self.read_version(Change, *number, new, shared_before.min(pages_min), &mut after)?;
             without_counters(*number, &mut before);
             without_counters(*number, &mut after);
             let is_changed = encoder.page(*number, &before, &after)?;
@@ -332,6 +333,7 @@ impl Draft {
 
     fn read_version(
         &self,
+        purpose: Purpose,
         number: u32,
         version: Option<Version>,
         shared: u32,
@@ -341,7 +343,7 @@ impl Draft {
             self.bytes.read_at(into, version.slot * self.page_bytes as u64)?;
         } else if number <= shared {
             let base = self.base.version();
-            base.read(number, 0, into)?;
+            base.read_for(purpose, number, into)?;
             if number == 1 {
                 // SQLite corrects a stale count when a write transaction begins.
                 into[PAGE_COUNT].copy_from_slice(&base.pages.to_be_bytes());
@@ -361,7 +363,7 @@ impl Draft {
     }
 
     fn read_page(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
-        self.read_version(number, self.versions.get(&number).copied(), self.shared(), into)
+        self.read_version(Lookup, number, self.versions.get(&number).copied(), self.shared(), into)
     }
 
     /// Reads from the virtual file. Returns the number of bytes read.
