@@ -44,7 +44,7 @@ struct Shelves {
 /// while no read wants its page.
 #[derive(Debug)]
 pub(in crate::db) struct Shelf {
-    mapping: Arc<Mapping>,
+    mapping: Mapping,
     page_bytes: usize,
     slots: usize,
     taken: AtomicUsize,
@@ -73,15 +73,7 @@ impl Shelf {
         let index_bytes = slots * ENTRIES_PER_SLOT * size_of::<u64>();
         let mapping = Mapping::new(slots * Self::bytes_per_slot(page_bytes), index_bytes)?;
         let (taken, refused, highest, is_closed) = Default::default();
-        Some(Self {
-            mapping: Arc::new(mapping),
-            page_bytes,
-            slots,
-            taken,
-            refused,
-            highest,
-            is_closed,
-        })
+        Some(Self { mapping, page_bytes, slots, taken, refused, highest, is_closed })
     }
 
     fn index(&self) -> &[AtomicU64] {
@@ -95,12 +87,9 @@ impl Shelf {
         index.get(place).unwrap_or_else(|| &index[place % index.len()])
     }
 
-    fn offset(&self, slot: usize) -> usize {
-        size_of_val(self.index()) + (slot - 1) * (self.page_bytes + PADDING_BYTES)
-    }
-
     fn address(&self, slot: usize) -> *mut u8 {
-        self.mapping.at(self.offset(slot), self.page_bytes + PADDING_BYTES)
+        let at = size_of_val(self.index()) + (slot - 1) * (self.page_bytes + PADDING_BYTES);
+        self.mapping.at(at, self.page_bytes + PADDING_BYTES)
     }
 
     /// The address of a page and its padding. It is valid as long as the shelf.
@@ -134,7 +123,6 @@ impl Shelf {
         {
             // SAFETY: this thread has just taken the slot, and the index does not name it yet.
             unsafe { self.fill(self.address(taken + 1), id.sum, bytes) };
-            self.mapping.note_grown(self.offset(taken + 1), self.page_bytes + PADDING_BYTES);
             self.highest.fetch_max(id.page, Ordering::Relaxed);
             replace(entry(id.page, taken + 1)).ok();
         } else {
