@@ -5,8 +5,8 @@ use super::{Finding, all, assert_tidy, each};
 /// Words of all pages together, as `wc -w` counts them.
 const WORDS_MAX: usize = 28_000;
 
-/// The pages that may speak of older releases. `performance.md` compares speeds with one.
-const WITH_RELEASES: [&str; 2] = ["upgrading.md", "performance.md"];
+/// The page that may speak of older releases.
+const WITH_RELEASES: &str = "upgrading.md";
 
 /// Words that speak of older releases without a number.
 const PHRASES: [&str; 5] =
@@ -14,7 +14,7 @@ const PHRASES: [&str; 5] =
 
 /// Finds the lines that name a release before the present one.
 fn old_releases(path: &str, text: &str) -> Vec<Finding> {
-    if WITH_RELEASES.contains(&path) {
+    if path == WITH_RELEASES {
         return Vec::new();
     }
     let present: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().expect("it is a number");
