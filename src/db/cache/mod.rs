@@ -35,9 +35,9 @@ pub(in crate::db) type Pages = page_map::PageMap<Arc<Page>>;
 /// Why a page is read.
 #[derive(Clone, Copy)]
 pub(in crate::db) enum Purpose {
-    /// Others may want it too, so the read counts towards a place on the shelf.
+    /// SQL reads the page. After two such reads it is kept in memory for all readers.
     Lookup,
-    /// A new version replaces it, and the cache will have that.
+    /// The writer is about to replace the page, so the old version is not worth keeping.
     Change,
 }
 

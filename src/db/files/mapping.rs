@@ -18,7 +18,7 @@ pub(in crate::db) const PADDING_BYTES: usize = 64;
 /// The size of a huge page of memory. Those spare the processor's TLB.
 const HUGE_BYTES: usize = 2 << 20;
 
-/// A mapping is prepared ahead only from here on, so that little use takes little memory.
+/// Preparing starts once this much of a mapping is in use, so a small cache takes no extra memory.
 const PREPARED_FROM_BYTES: usize = 16 << 20;
 
 /// How many huge pages ahead of its use a mapping is prepared. Busy writes fill one in about 20 ms.
@@ -27,13 +27,13 @@ const PREPARED_AHEAD: usize = 2;
 /// The thread that prepares memory only makes a system call.
 const STACK_BYTES: usize = 128 << 10;
 
-/// Takes the offsets of huge pages to prepare. Without its thread, their first use does that.
+/// The queue of a thread that prepares huge pages: it makes the kernel allocate and clear them.
+/// A page that the thread misses is prepared at its first use.
 static PREPARER: LazyLock<Sender<(Arc<Mapping>, usize)>> = LazyLock::new(|| {
     let (queue, queued) = bounded::<(Arc<Mapping>, usize)>(PREPARED_AHEAD);
     let work = move || {
         for (mapping, from) in queued {
-            // SAFETY: this advice changes no byte.
-            unsafe { mapping.advise(from, HUGE_BYTES, Advice::LinuxPopulateWrite) };
+            mapping.prepare(from);
         }
     };
     os::spawn_with_stack("memory", STACK_BYTES, work).ok();
@@ -83,6 +83,11 @@ impl Mapping {
         }
     }
 
+    fn prepare(&self, from: usize) {
+        // SAFETY: this advice changes no byte.
+        unsafe { self.advise(from, HUGE_BYTES, Advice::LinuxPopulateWrite) };
+    }
+
     /// Gives the memory behind `offset` back to the kernel.
     ///
     /// # Safety
@@ -116,15 +121,12 @@ mod tests {
 
     #[test]
     fn preparing_changes_no_byte_and_stays_within_the_mapping() {
-        let bytes = PREPARED_FROM_BYTES + PREPARED_AHEAD * HUGE_BYTES + 100;
-        let mapping = Arc::new(Mapping::new(bytes, 0).unwrap());
+        let bytes = HUGE_BYTES + 100;
+        let mapping = Mapping::new(bytes, 0).unwrap();
         let last = mapping.at(bytes - 1, 1);
         // SAFETY: only this thread uses the byte.
         unsafe { last.write(7) };
-        (0..bytes).step_by(4160).for_each(|offset| mapping.note_grown(offset, 4160));
-        while Arc::strong_count(&mapping) > 1 {
-            std::thread::yield_now();
-        }
+        (0..3).for_each(|page| mapping.prepare(page * HUGE_BYTES));
         // SAFETY: as above.
         assert_eq!(unsafe { last.read() }, 7);
     }
