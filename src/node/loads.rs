@@ -3,6 +3,7 @@
 //! This happens before anything is proposed, on the caller's thread and in bounded memory, while
 //! writes continue. A file that fails validation changes nothing.
 
+use std::convert::identity;
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ const NAME_BYTES: usize = 8;
 
 const COPY_BYTES: usize = 256 << 10;
 
-/// An upload is synced in steps of this size, so that the disk works while the rest arrives.
+/// A body is synced in steps of this size, so that the disk works while the rest arrives.
 const SYNC_BYTES: u64 = 16 << 20;
 
 /// How long to wait for another load of the same file. Enough for a few gigabytes.
@@ -64,7 +65,7 @@ impl Staged {
     /// Stores changes that are too large for a log entry as a detached body.
     pub(super) fn of_changes(claims: &Arc<Claims>, changes: &mut dyn Read) -> io::Result<Self> {
         let mut staging = claims.stage()?;
-        io::copy(changes, &mut staging)?;
+        copy(changes, &mut staging, identity, identity)?;
         let body = claims.finish(staging)?;
         Ok(Self { claims: Arc::clone(claims), body, kind: Kind::Script })
     }
@@ -117,7 +118,7 @@ impl Loads {
             (Kind::Database | Kind::Script, Accept::FileOrText | Accept::File) => {}
         }
         let mut staging = self.claims.stage().map_err(disk)?;
-        copy(&mut upload, &mut staging)?;
+        copy(&mut upload, &mut staging, |error| refuse(error.into()), disk)?;
         let body = match kind {
             Kind::Database => {
                 self.claims.finish_alone(staging, os::patience(SAME_FILE_WAIT_MAX)).map_err(disk)?
@@ -141,15 +142,20 @@ impl Loads {
     }
 }
 
-fn copy(upload: &mut Upload<'_>, staging: &mut Staging) -> Result<(), LoadError> {
+/// Fills a body. The two functions convert the errors of each side.
+fn copy<E>(
+    source: &mut dyn Read,
+    staging: &mut Staging,
+    unread: fn(io::Error) -> E,
+    unwritten: fn(io::Error) -> E,
+) -> Result<(), E> {
     let mut buffer = vec![0; COPY_BYTES];
     let mut synced = 0;
-    let unread = |error| refuse(FileError::from(error));
-    while let count @ 1.. = streams::read(upload, &mut buffer).map_err(unread)? {
-        staging.write_all(&buffer[..count]).map_err(disk)?;
+    while let count @ 1.. = streams::read(source, &mut buffer).map_err(unread)? {
+        staging.write_all(&buffer[..count]).map_err(unwritten)?;
         if staging.bytes() - synced >= SYNC_BYTES {
             synced = staging.bytes();
-            staging.sync_behind().map_err(disk)?;
+            staging.sync_behind().map_err(unwritten)?;
         }
     }
     Ok(())

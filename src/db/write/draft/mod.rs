@@ -27,6 +27,9 @@ pub(in crate::db) use scratch::Scratch;
 /// Already applied pages kept in the overlay, because later requests often change them again.
 const APPLIED_VERSIONS_MAX: usize = 256;
 
+/// Encoded changes are written in pieces of up to this size. Each may cost two system calls.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+
 /// The memory that a changed page takes in the overlay's maps.
 const VERSION_BYTES: usize = 104;
 
@@ -185,7 +188,9 @@ impl Draft {
         let Kept { mut written, pages_min, .. } =
             std::mem::replace(&mut self.kept, Kept::nothing(pages));
         let mark = self.mark.wrapping_add(self.batch);
-        let mut encoder = Encoder::new(BufWriter::new(into), from, (self.page_bytes, pages), mark)?;
+        let bytes = written.len().saturating_mul(self.page_bytes).min(BUFFER_BYTES_MAX);
+        let into = BufWriter::with_capacity(bytes, into);
+        let mut encoder = Encoder::new(into, from, (self.page_bytes, pages), mark)?;
         let (mut before, mut after) = (vec![0; self.page_bytes], vec![0; self.page_bytes]);
         // Pages that were truncated and then regrown are zero unless they were written.
         for number in pages_min + 1..=pages {
