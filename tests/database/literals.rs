@@ -65,6 +65,81 @@ fn a_failed_row_among_its_like_is_named_and_nothing_stays() {
     assert_eq!(db.execute(&["DELETE FROM u"]), ["error: no such table: u"]);
 }
 
+/// Runs each statement by itself in plain SQLite, and all as a script. Compares results and values.
+fn compare(schema: &str, statements: &[String]) {
+    let plain = Connection::open_in_memory().expect("it opens");
+    let schema = format!("{schema}; CREATE TABLE seen(a, b); CREATE TABLE exact(a);");
+    plain.execute_batch(&schema).expect("it is valid");
+    let mut expected = String::new();
+    for (sql, number) in statements.iter().zip(schema.matches(';').count() + 1..) {
+        match plain.execute(sql, []) {
+            Ok(0) => {}
+            Ok(rows) => expected = format!("id={} rows={rows}", plain.last_insert_rowid()),
+            Err(error) => {
+                expected = format!("error: {error} (statement {number})");
+                break;
+            }
+        }
+    }
+    let (mut db, script) = (Database::new(), schema.clone() + &statements.concat());
+    let applier = db.applier.as_mut().expect("it is open");
+    let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes());
+    assert_eq!(show(&[outcome.expect("no fault")]), [&*expected], "{schema} {}", statements[0]);
+    if expected.starts_with("error") {
+        assert_eq!(db.execute(&["DELETE FROM t"]), ["error: no such table: t"], "{schema}");
+    } else {
+        let found = stored(&Connection::open(db.path()).expect("it opens"));
+        assert!(found == stored(&plain), "{schema} {}", statements[0]);
+    }
+}
+
+#[test]
+fn joined_rows_have_the_values_of_plain_sqlite() {
+    let (plain, mut dice) = (Connection::open_in_memory().unwrap(), Dice(3));
+    let is_plain = |it: &String| {
+        it.parse::<f64>().is_ok() && !it.contains("-.") && !it.starts_with(['+', '.'])
+            || it.ends_with('\'') && !it.contains('|')
+    };
+    let values = std::iter::repeat_with(|| literal(&mut dice)).filter(is_plain);
+    let values = values.filter(|value| plain.prepare(&format!("VALUES({value})")).is_ok());
+    let rows =
+        values.map(|value| format!("INSERT INTO t VALUES({},NULL);", [&*value; 5].join(",")));
+    let rows: Vec<String> = rows.take(4000).collect();
+    for encoding in ["UTF-8", "UTF-16be"] {
+        let table =
+            "CREATE TABLE t(i INTEGER, r REAL, n NUMERIC, x TEXT, b, id INTEGER PRIMARY KEY)";
+        compare(&format!("PRAGMA encoding='{encoding}'; {table}"), &rows);
+    }
+}
+
+#[test]
+fn an_odd_row_among_its_like_ends_as_in_plain_sqlite() {
+    let mut dice = Dice(4);
+    for table in [
+        "(a INTEGER PRIMARY KEY AUTOINCREMENT, b NOT NULL DEFAULT 3 CHECK(b > 0))",
+        "(a INTEGER PRIMARY KEY, b REFERENCES t)",
+        "(a INT, b INT) STRICT",
+        "(a, b, c DEFAULT (changes()))",
+    ] {
+        for conflict in ["", "OR IGNORE", "OR REPLACE", "OR FAIL"] {
+            for odd in ["1,1", "NULL,1", "'x',1", "@,NULL", "@,0", "@,next"] {
+                let row =
+                    |values: String| format!("INSERT {conflict} INTO t(a,b) VALUES({values});");
+                let mut rows: Vec<String> = (1..=801).map(|a| row(format!("{a},1"))).collect();
+                let at = 1 + dice.roll(800);
+                let odd = odd.replace("next", &(at + 2).to_string());
+                rows[at] = row(odd.replace('@', &(at + 1).to_string()));
+                if dice.roll(2) == 0 {
+                    rows.push("INSERT INTO seen VALUES(changes(), last_insert_rowid());".into());
+                } else if conflict == "OR IGNORE" {
+                    rows.extend_from_within(..300);
+                }
+                compare(&format!("PRAGMA foreign_keys=ON; CREATE TABLE t{table}"), &rows);
+            }
+        }
+    }
+}
+
 #[test]
 fn every_value_and_every_error_is_that_of_plain_sqlite() {
     for (seed, encoding) in [(1, "UTF-8"), (2, "UTF-16be")] {

@@ -10,6 +10,7 @@ const KEPT_BYTES_MAX: usize = 1024;
 
 /// The parameters of one SQL text. Its statements consume positional values in order. Named values
 /// are available to all of them.
+#[derive(Clone)]
 pub(super) struct Values<'a> {
     parameters: &'a Parameters,
     taken: usize,

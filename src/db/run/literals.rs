@@ -1,5 +1,7 @@
 //! Runs the INSERTs that differ only in their literals with one compiled statement.
 
+use rusqlite::config::DbConfig;
+
 use super::authorizer::Access;
 use super::bind::Values;
 use super::compile;
@@ -8,8 +10,19 @@ use super::outcome::StatementResult;
 use super::rows::Held;
 use crate::command::{Parameters, Statement};
 use crate::db::sql::class::Class;
-use crate::db::sql::row;
+use crate::db::sql::row::{self, Shape};
 use crate::db::sql::splitter::Statements;
+use crate::memory;
+
+/// The most values in an INSERT that joins the rows of a script. More would hardly be faster.
+const JOINED_VALUES_MAX: usize = 160;
+
+/// Fewer such INSERTs in a row would not pay for the check that allows them.
+const JOINS_MIN: usize = 4;
+
+/// Words in a table's definition that rule those out. `changes()` and virtual tables can tell where a
+/// statement ends. ON CONFLICT may keep half of one. A table WITHOUT ROWID is an index.
+const KEEP_ROWS_APART: [&str; 4] = ["changes", "virtual", "conflict", "without"];
 
 impl Run<'_> {
     /// Returns the statement with parameters in place of its literals, if it may be kept so.
@@ -37,27 +50,119 @@ impl Run<'_> {
         statements: &mut Statements<'_>,
         number: &mut u64,
     ) -> Result<Option<StatementResult>, Stop> {
-        let Some(mut row) = self.as_row(done).filter(|row| compile::is_kept(&row.sql)) else {
+        let Some(row) = self.as_row(done).filter(|row| compile::is_kept(&row.sql)) else {
             return Ok(None);
         };
-        let (sql, mut sink, mut last) = (row.sql.clone(), Held::default(), None);
         self.prepare_to_compile()?;
-        let ran = self.connection.with_compiled(&sql, |compiled| {
+        let is_plain = self.connection.with_compiled(&row.sql, |_| {
             let is_plain = self.guard.take_concern().is_none();
-            let real = |text: &str| self.real(text);
-            while is_plain && statements.take(|text| row::read_like(&mut row, text, &real)) {
-                *number += 1;
-                let mut values = Values::of(&row.parameters);
-                match self.compiled(compiled, (&sql, Class::Insert), &mut values, &mut sink) {
-                    Ok(StatementResult::Written { rows_affected: 0, .. }) => {}
-                    Ok(written) => last = Some(written),
-                    Err(stop) => return (Err(stop), false),
-                }
-            }
-            compiled.clear_bindings();
-            (Ok(()), is_plain)
+            (is_plain, is_plain)
         });
-        ran.map_err(|error| self.stop(&error))??;
-        Ok(last.map(|written| written.map_rows(|()| sink.into_rows())))
+        if !is_plain.map_err(|error| self.stop(&error))? {
+            return Ok(None);
+        }
+        let (shape, mut values) = (Shape::of(&row.sql), Vec::new());
+        statements.take(|text| shape.read_rows(text, &|text| self.real(text), &mut values));
+        let mut left = values.len() / shape.columns;
+        let parameters = Parameters::Positional(values);
+        let (mut values, mut last) = (Values::of(&parameters), None);
+        let joined = memory::scaled(JOINED_VALUES_MAX) / shape.columns;
+        if joined > 1 && left > JOINS_MIN * joined && self.may_join(shape) {
+            let sql = shape.with_rows(joined);
+            // The last row runs alone, because `changes()` may follow.
+            while left > joined {
+                let mut again = values.clone();
+                if let Err(stop) = self.insert(&sql, 1, &mut values, (&mut 0, &mut last)) {
+                    if matches!(stop, Stop::Failed(_)) {
+                        // The script fails in any case. This finds the statement to blame.
+                        self.insert(&row.sql, joined, &mut again, (number, &mut last))?;
+                    }
+                    return Err(stop);
+                }
+                (left, *number) = (left - joined, *number + joined as u64);
+            }
+        }
+        self.insert(&row.sql, left, &mut values, (number, &mut last))?;
+        Ok(last.map(|last_insert_id| StatementResult::Written { last_insert_id, rows_affected: 1 }))
+    }
+
+    /// Runs an INSERT several times. Counts the runs, and notes the row id of each that adds a row.
+    fn insert(
+        &self,
+        sql: &str,
+        times: usize,
+        values: &mut Values<'_>,
+        (number, last): (&mut u64, &mut Option<i64>),
+    ) -> Result<(), Stop> {
+        let ran = self.connection.with_compiled(sql, |compiled| {
+            let mut sink = Held::default();
+            let ran = (0..times).try_for_each(|_| {
+                *number += 1;
+                let result = self.compiled(compiled, (sql, Class::Insert), values, &mut sink)?;
+                if let StatementResult::Written { last_insert_id, rows_affected: 1.. } = result {
+                    *last = Some(last_insert_id);
+                }
+                Ok(())
+            });
+            compiled.clear_bindings();
+            (ran, true)
+        });
+        ran.map_err(|error| self.stop(&error))?
+    }
+
+    /// Whether one INSERT of many rows does the same as an INSERT for each, and is faster.
+    ///
+    /// A trigger or a foreign key can tell where a statement ends. An index would copy a random page
+    /// to the statement's journal for each row.
+    fn may_join(&self, shape: Shape<'_>) -> bool {
+        // A temporary table may hide the table, and a temporary trigger may watch it.
+        let is_usual = self.recorder.is_none() && !self.guard.session_state.get();
+        let Some(table) = shape.plain_table().filter(|_| is_usual) else { return false };
+        let sql = "SELECT lower(sql) FROM main.sqlite_schema WHERE tbl_name=?1 COLLATE NOCASE";
+        let query = self.connection.prepare_cached(sql);
+        let only = query.and_then(|mut it| it.query_one([table], |row| row.get::<_, String>(0)));
+        let checks_keys =
+            self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) != Ok(false);
+        let mut words = KEEP_ROWS_APART.into_iter().chain(checks_keys.then_some("references"));
+        only.is_ok_and(|definition| !words.any(|word| definition.contains(word)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::Stamp;
+    use crate::db::run::connection::WriterSettings;
+    use crate::db::run::instruction_limit::Interrupter;
+    use crate::db::write::apply::Applier;
+
+    #[test]
+    fn only_rows_that_cannot_tell_are_joined() {
+        for (schema, is_joined) in [
+            ("TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b NOT NULL CHECK(b > 0))", true),
+            ("TABLE t(a, b); CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END", false),
+            ("TABLE t(a INTEGER PRIMARY KEY, b REFERENCES t)", false),
+            ("TABLE t(a, b, c DEFAULT (changes()))", false),
+            ("TABLE t(a, b CHECK(changes() >= 0))", false),
+            ("TABLE t(a UNIQUE, b)", false),
+            ("TABLE t(a, b); CREATE TEMP TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END", false),
+            ("TABLE t(a INTEGER PRIMARY KEY ON CONFLICT FAIL, b)", false),
+            ("TABLE t(a, b NOT NULL ON CONFLICT ROLLBACK)", false),
+            ("VIRTUAL TABLE t USING fts5(a, b)", false),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let (path, settings) =
+                (folder.path().join("db"), WriterSettings { foreign_keys: true });
+            let mut applier = Applier::open(&path, settings, Interrupter::default()).unwrap();
+            let mut script = format!("CREATE {schema};");
+            script.extend((1..=1000).map(|a| format!("INSERT INTO t(a, b) VALUES({a}, 1);")));
+            let mut pauses = 0;
+            // The writer pauses before each statement.
+            let outcome = super::super::meanwhile::with_pauses(&mut || pauses += 1, || {
+                applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap()
+            });
+            let written =
+                super::StatementResult::Written { last_insert_id: 1000, rows_affected: 1 };
+            assert_eq!((outcome.result, pauses < 1000), (written, is_joined), "{schema}");
+        }
     }
 }

@@ -2,9 +2,12 @@
 //! statement. Anything but plain literals stays with SQLite's parser.
 
 use super::class::Class;
-use super::lexer::{Kind, Tokens};
+use super::lexer::{self, Kind, Tokens};
 use crate::command::{Parameters, Statement, Value};
 use crate::hex;
+
+/// The most values that are read ahead of their statements. They take 256 KiB beside their text.
+const READ_VALUES_MAX: usize = 8192;
 
 /// Converts the text of a real. Only SQLite knows how it rounds.
 pub(in crate::db) type ReadReal<'a> = &'a dyn Fn(&str) -> Option<f64>;
@@ -19,25 +22,59 @@ pub(in crate::db) fn with_parameters(sql: &str, read_real: ReadReal<'_>) -> Opti
     matches!(rest.trim_ascii(), b"" | b";").then_some(Statement { sql, parameters })
 }
 
-/// If `text` begins with a whole statement that differs from `row` only in its values, gives those to
-/// `row` and returns the statement's length.
-pub(in crate::db) fn read_like(
-    row: &mut Statement,
-    text: &[u8],
-    read_real: ReadReal<'_>,
-) -> Option<usize> {
-    let Parameters::Positional(values) = &mut row.parameters else { return None };
-    let count = values.len();
-    let head = row.sql.as_bytes().get(..row.sql.len().checked_sub(2 * count + 1)?)?;
-    let rest = read_row(text.trim_ascii_start().strip_prefix(head)?, read_real, values)?;
-    let rest = rest.strip_prefix(b";").filter(|_| values.len() == count)?;
-    Some(text.len() - rest.len())
+/// What the INSERTs have in common that differ only in their literals.
+#[derive(Clone, Copy)]
+pub(in crate::db) struct Shape<'s> {
+    head: &'s str,
+    /// The parameters of one row, in parentheses.
+    row: &'s str,
+    pub(in crate::db) columns: usize,
+}
+
+impl<'s> Shape<'s> {
+    /// `sql` must come from [`with_parameters`].
+    pub(in crate::db) fn of(sql: &'s str) -> Self {
+        let (head, row) = sql.split_at(sql.rfind('(').expect("it ends with a row of parameters"));
+        Self { head, row, columns: row.len() / "?,".len() }
+    }
+
+    /// The table's name, unless the statement also names a schema or a way to resolve conflicts.
+    pub(in crate::db) fn plain_table(self) -> Option<String> {
+        let tokens: Vec<_> = lexer::solid(self.head).take(4).collect();
+        let [verb, into, name, next] = tokens[..] else { return None };
+        name.unquoted()
+            .filter(|_| verb.is_word("INSERT") && into.is_word("INTO") && !next.is_sign("."))
+    }
+
+    /// The INSERT with parameters for this many rows.
+    pub(in crate::db) fn with_rows(self, count: usize) -> String {
+        [self.head, &vec![self.row; count].join(",")].concat()
+    }
+
+    /// Adds the values of the whole statements of this shape that begin `text`. Returns their length.
+    pub(in crate::db) fn read_rows(
+        self,
+        text: &[u8],
+        real: ReadReal<'_>,
+        values: &mut Vec<Value>,
+    ) -> usize {
+        let (mut rest, mut count) = (text, values.len());
+        while count + self.columns <= READ_VALUES_MAX
+            && let Some(row) = rest.trim_ascii_start().strip_prefix(self.head.as_bytes())
+            && let Some([b';', behind @ ..]) = read_row(row, real, values)
+            && values.len() == count + self.columns
+        {
+            (rest, count) = (behind, values.len());
+        }
+        values.truncate(count);
+        text.len() - rest.len()
+    }
 }
 
 /// Reads literals in parentheses, and returns the text behind them.
 fn read_row<'t>(text: &'t [u8], real: ReadReal<'_>, values: &mut Vec<Value>) -> Option<&'t [u8]> {
     let mut rest = text.trim_ascii_start().strip_prefix(b"(")?;
-    values.clear();
+
     loop {
         let (value, after) = literal(rest.trim_ascii_start(), real)?;
         values.push(value);
@@ -146,8 +183,11 @@ mod tests {
     #[test]
     fn only_a_whole_statement_of_the_same_shape_is_read_like_a_row() {
         let like = |text: &[u8]| {
-            let mut row = split("INSERT INTO t VALUES(1,2)").unwrap();
-            read_like(&mut row, text, &|_| None).map(|length| (length, row))
+            let (sql, mut values) = (split("INSERT INTO t VALUES(1,2)").unwrap().sql, Vec::new());
+            let length = Shape::of(&sql).read_rows(text, &|_| None, &mut values);
+            assert_eq!(length == 0, values.is_empty());
+            (length > 0)
+                .then_some((length, Statement { sql, parameters: Parameters::Positional(values) }))
         };
         let next = "\r\nINSERT INTO t VALUES('a;''b', NULL);";
         assert_eq!(like(format!("{next} more").as_bytes()), Some(next.len()).zip(split(next)));

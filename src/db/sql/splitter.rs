@@ -312,13 +312,12 @@ impl<'r> Statements<'r> {
     }
 
     /// Shows `read` the text behind the last statement, as far as it is in memory. That returns the
-    /// length of the whole statements that it has taken. Returns whether it has taken any.
-    pub(in crate::db) fn take(&mut self, read: impl FnOnce(&[u8]) -> Option<usize>) -> bool {
+    /// length of the whole statements that it has taken.
+    pub(in crate::db) fn take(&mut self, read: impl FnOnce(&[u8]) -> usize) {
         let rest = &self.chunk[self.at..];
-        let Some(length) = read(rest) else { return false };
+        let length = read(rest);
         self.line_next += count_lines(&rest[..length]);
         self.at += length;
-        true
     }
 
     /// Validates a piece and strips shell commands. Returns `None` if the rest is blank.
