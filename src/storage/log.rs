@@ -39,7 +39,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// How far to zero-fill ahead of the records; 0 disables it. A sync then need not update the
     /// file length, which cuts the time of small batches by a third. Four times the default gains
-    /// nothing and doubles the latency of the batch that writes the zeros.
+    /// next to nothing, and makes the p99 of a lone writer half as long again.
     pub ahead_bytes: u64,
     /// The size of the cache of recent entries, which replication reads from.
     pub recent_bytes_max: usize,
@@ -47,7 +47,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { segment_bytes: 16 << 20, ahead_bytes: 256 << 10, recent_bytes_max: 2 << 20 }
+        Self { segment_bytes: 16 << 20, ahead_bytes: 64 << 10, recent_bytes_max: 2 << 20 }
     }
 }
 
