@@ -58,7 +58,6 @@ fn main() {
 }
 
 fn compile_sqlite() -> io::Result<()> {
-    let source = Path::new(&variable("DEP_SQLITE3_INCLUDE")).join("sqlite3.c");
     // Level 0 is too slow for the tests. Level 3 makes SQLite much larger and hardly faster.
     let level = match variable("OPT_LEVEL").as_str() {
         "0" | "1" => "1",
@@ -67,7 +66,8 @@ fn compile_sqlite() -> io::Result<()> {
     };
     let mut build = cc::Build::new();
     build
-        .file(&source)
+        .file("scripts/sqlite.c")
+        .include(variable("DEP_SQLITE3_INCLUDE"))
         .flags(SQLITE_OPTIONS.iter().map(|option| format!("-DSQLITE_{option}")))
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
         // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
@@ -79,10 +79,11 @@ fn compile_sqlite() -> io::Result<()> {
         .warnings(false)
         .link_lib_modifier("+whole-archive");
 
-    // Each commit runs this script again. The path of the source contains its version.
+    // Each commit runs this script again. The path of SQLite's source contains its version.
     let folder = variable("OUT_DIR");
     let stamp = Path::new(&folder).join("sqlite-command");
     let compiler = build.get_compiler();
+    let source = include_str!("sqlite.c");
     let command = format!("{:?} {:?} {source:?}", compiler.path(), compiler.args());
     if fs::read_to_string(&stamp).is_ok_and(|last| last == command) {
         println!("cargo::rustc-link-lib=static:+whole-archive=quorlite_sqlite");

@@ -17,7 +17,7 @@ use super::hooks::{self, Change, Observer, Step};
 use super::journal::{self, Journal, Table};
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::once;
-use crate::db::run::connection::Writer;
+use crate::db::run::raw;
 use crate::db::run::schema::Schema;
 use crate::db::sql::class::Class;
 use crate::db::sql::redefinition::Redefinition;
@@ -62,7 +62,7 @@ impl Recorder {
     /// Records the changes of `step`, which runs the one statement `sql`.
     pub(in crate::db) fn record<T, E>(
         &self,
-        Writer { connection, counters, .. }: &Writer,
+        connection: &Connection,
         sql: &str,
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<Result<T, E>> {
@@ -75,8 +75,9 @@ impl Recorder {
         if is_alone {
             lock(&self.journal).follow(Step::Begin);
         } else if (is_on || before.is_some()) && !lock(&self.journal).is_in_transaction() {
-            counters.keep_changes(connection.changes());
+            let changes = connection.changes();
             connection.prepare_cached(hooks::JOIN)?.execute([])?;
+            raw::set_changes(connection, changes);
         }
         self.is_on.store(is_on, Ordering::Relaxed);
         let result = step();
@@ -94,9 +95,7 @@ impl Recorder {
         if is_alone {
             lock(&self.journal).follow(Step::Commit);
         }
-        if is_of_rows {
-            counters.forget_changes();
-        } else {
+        if !is_of_rows {
             lock(&self.tables).clear();
         }
         Ok(result)

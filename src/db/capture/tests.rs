@@ -143,6 +143,12 @@ fn capture_does_not_show_in_changes() {
         DELETE FROM t WHERE 0; INSERT INTO t VALUES(changes()); COMMIT",
     );
     assert_eq!(leader.json("SELECT json_group_array(a) FROM t"), json!([7, 8, 2, 0]));
+    leader.run(
+        "CREATE TABLE u(a); CREATE TRIGGER g AFTER INSERT ON t BEGIN
+            DELETE FROM u WHERE 0; INSERT INTO u VALUES(changes()); END;
+        INSERT INTO t VALUES(1); BEGIN; INSERT INTO t VALUES(2); COMMIT",
+    );
+    assert_eq!(leader.json("SELECT json_group_array(a) FROM u"), json!([0, 0]));
 }
 
 const SCHEMA: &str = "

@@ -163,6 +163,7 @@ impl Reader {
     pub(super) fn tidy(&self) -> bool {
         self.watch.rest();
         raw::set_last_insert_rowid(&self.connection, 0);
+        raw::set_changes(&self.connection, 0);
         // A refusal may have left the schema half read.
         !self.guard.session_state.get()
             && memory::shortage().is_none()

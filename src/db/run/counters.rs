@@ -14,17 +14,14 @@ use crate::os::lock;
 #[derive(Default)]
 pub(in crate::db) struct Counters {
     changes_asked: AtomicBool,
-    /// The value of `changes()` before a statement of the server reset it.
-    changes_kept: AtomicU64,
     /// The connection's total when the request began.
     total_before: AtomicU64,
     carried: Mutex<Option<Carried>>,
 }
 
-/// A session's counts before its running statement.
+/// A session's total before its running statement.
 #[derive(Clone, Copy)]
 pub(super) struct Carried {
-    pub(super) changes: u64,
     pub(super) total_changes: u64,
     /// The connection's total at that time.
     pub(super) total_before: u64,
@@ -38,17 +35,12 @@ impl Counters {
         let source = Arc::clone(&counters);
         connection.create_scalar_function("changes", 0, flags, move |context| {
             source.changes_asked.store(true, Ordering::Relaxed);
-            let kept = source.changes_kept.load(Ordering::Relaxed);
-            let (count, total) = raw::changes(context)?;
-            if let Some(carried) = lock(&source.carried).filter(|it| it.total_before == total) {
-                return Ok(carried.changes.cast_signed());
-            }
-            Ok(if count == 0 { kept } else { count }.cast_signed())
+            Ok(raw::changes(context)?.0.cast_signed())
         })?;
         let source = Arc::clone(&counters);
         connection.create_scalar_function("total_changes", 0, flags, move |context| {
             let (_, total) = raw::changes(context)?;
-            if let Some(Carried { total_changes, total_before, .. }) = *lock(&source.carried) {
+            if let Some(Carried { total_changes, total_before }) = *lock(&source.carried) {
                 return Ok(total_changes.saturating_add(total - total_before).cast_signed());
             }
             Ok(total.saturating_sub(source.total_before.load(Ordering::Relaxed)).cast_signed())
@@ -60,7 +52,6 @@ impl Counters {
     pub(in crate::db) fn start(&self, connection: &Connection) {
         self.total_before.store(connection.total_changes(), Ordering::Relaxed);
         self.changes_asked.store(false, Ordering::Relaxed);
-        self.forget_changes();
     }
 
     pub(super) fn carry(&self, carried: Option<Carried>) {
@@ -70,15 +61,6 @@ impl Counters {
     /// The rows that the request has changed, with those of triggers and cascades.
     pub(in crate::db) fn total(&self, connection: &Connection) -> u64 {
         connection.total_changes().saturating_sub(self.total_before.load(Ordering::Relaxed))
-    }
-
-    /// Makes `changes()` return `count` in place of 0, until the user changes rows again.
-    pub(in crate::db) fn keep_changes(&self, count: u64) {
-        self.changes_kept.fetch_max(count, Ordering::Relaxed);
-    }
-
-    pub(in crate::db) fn forget_changes(&self) {
-        self.changes_kept.store(0, Ordering::Relaxed);
     }
 
     /// Whether the request has used `changes()`.

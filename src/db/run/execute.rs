@@ -10,7 +10,7 @@ use rusqlite::{Error, StatementStatus, ffi};
 
 use super::authorizer::{Access, Concern, Guard};
 use super::bind::{Unbound, Values, check_names};
-use super::connection::{Writer, without_foreign_keys};
+use super::connection::without_foreign_keys;
 use super::fault::{self, Fault, FaultKind};
 use super::kept::Keeping;
 use super::outcome::StatementResult;
@@ -103,7 +103,7 @@ pub(in crate::db) struct Run<'c> {
     /// Called before each compile or run, to reset the instruction limit or timeout.
     pub(in crate::db) before_each: &'c dyn Fn(),
     /// Set if changed rows are captured.
-    pub(in crate::db) recorder: Option<(&'c Recorder, &'c Writer)>,
+    pub(in crate::db) recorder: Option<&'c Recorder>,
     /// Set if a log entry records the SQL.
     pub(in crate::db) trail: Option<&'c RefCell<Trail>>,
 }
@@ -312,9 +312,9 @@ impl Run<'_> {
         let was_open = !self.connection.is_autocommit();
         self.guard.run(true);
         let result = match self.recorder {
-            Some((recorder, writer)) => {
-                recorder.record(writer, sql, step).unwrap_or_else(|error| Err(self.stop(&error)))
-            }
+            Some(recorder) => recorder
+                .record(self.connection, sql, step)
+                .unwrap_or_else(|error| Err(self.stop(&error))),
             None => step(),
         };
         self.guard.run(false);

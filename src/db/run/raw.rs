@@ -69,6 +69,16 @@ pub(in crate::db) fn set_last_insert_rowid(connection: &Connection, row_id: i64)
     unsafe { ffi::sqlite3_set_last_insert_rowid(connection.handle(), row_id) }
 }
 
+/// Makes `changes()` return `count` until the next statement that counts its rows.
+pub(in crate::db) fn set_changes(connection: &Connection, count: u64) {
+    unsafe extern "C" {
+        /// It is in `scripts/sqlite.c`.
+        fn quorlite_set_changes(handle: *mut ffi::sqlite3, count: u64);
+    }
+    // SAFETY: as above.
+    unsafe { quorlite_set_changes(connection.handle(), count) }
+}
+
 /// Empties the page cache. Call it between transactions, when no page is in use.
 pub(in crate::db) fn forget_pages(connection: &Connection) {
     // SAFETY: as above. The call always succeeds.

@@ -70,7 +70,8 @@ impl Run<'_> {
         let (class, total_before) = (step.class(), connection.total_changes());
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let Context { changes, total_changes, .. } = *context;
-        counters.carry(Some(Carried { changes, total_changes, total_before }));
+        raw::set_changes(connection, changes);
+        counters.carry(Some(Carried { total_changes, total_before }));
         self.guard.has_run.take();
         let counts = Cell::new(Counts::NONE);
         let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };

@@ -317,7 +317,7 @@ impl Applier {
             may_write_shadows: false,
             counts: &self.counts,
             before_each: &|| (),
-            recorder: self.place.recorder().zip(Some(&self.writer)),
+            recorder: self.place.recorder(),
             trail: None,
         }
     }

@@ -19,7 +19,7 @@ use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::refusal::Refusal;
-use crate::db::run::{authorizer, schema};
+use crate::db::run::{authorizer, raw, schema};
 use crate::db::sql::class::Class;
 use crate::db::sql::part::Part;
 use crate::db::sql::pragmas::{Pragma, Use};
@@ -76,6 +76,9 @@ impl Applier {
         self.start(stamp);
         self.limit_growth(stamp).map_err(Stop::Fault)?;
         let is_legacy = self.writer.guard.is_legacy();
+        if !is_legacy {
+            raw::set_changes(&self.writer.connection, 0);
+        }
         let mut statements = Statements::new(source);
         statements.is_legacy = is_legacy;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);

@@ -368,3 +368,10 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
     let expected = ["ok", "before", "ok", "before"].map(|text| Value::Text(text.to_owned()));
     assert_eq!(read.rows.values, expected);
 }
+
+#[test]
+fn a_script_does_not_see_the_changes_of_the_one_before() {
+    let mut database = Database::with("CREATE TABLE t(a); INSERT INTO t VALUES(0), (0);");
+    database.load("INSERT INTO t VALUES(changes());").unwrap();
+    assert_eq!(database.reader.query_row("SELECT sum(a) FROM t", [], |row| row.get(0)), Ok(0));
+}

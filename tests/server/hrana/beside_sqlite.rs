@@ -17,6 +17,8 @@ const SCHEMA: &str = "
     CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p ON DELETE CASCADE,
         q REFERENCES p DEFERRABLE INITIALLY DEFERRED);
     CREATE TABLE log(v);
+    CREATE TRIGGER counted AFTER INSERT ON p BEGIN
+        UPDATE log SET v=v+1 WHERE v=new.v; INSERT INTO log SELECT new.v WHERE changes()=0; END;
     CREATE TRIGGER noted AFTER UPDATE ON p BEGIN INSERT INTO log VALUES(new.v); END";
 
 /// They never need the right to write. `#` stands for a small number.
