@@ -39,7 +39,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// How far to zero-fill ahead of the records; 0 disables it. A sync then need not update the
     /// file length, which cuts the time of small batches by a third. Four times the default gains
-    /// next to nothing, and makes the p99 of a lone writer half as long again.
+    /// next to nothing, and makes the p99 of a lone writer 50 % longer.
     pub ahead_bytes: u64,
     /// The size of the cache of recent entries, which replication reads from.
     pub recent_bytes_max: usize,

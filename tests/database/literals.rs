@@ -134,10 +134,19 @@ fn an_odd_row_among_its_like_ends_as_in_plain_sqlite() {
                 } else if conflict == "OR IGNORE" {
                     rows.extend_from_within(..300);
                 }
-                compare(&format!("PRAGMA foreign_keys=ON; CREATE TABLE t{table}"), &rows);
+                for keys in ["ON", "OFF"] {
+                    compare(&format!("PRAGMA foreign_keys={keys}; CREATE TABLE t{table}"), &rows);
+                }
             }
         }
     }
+}
+
+#[test]
+fn a_parent_takes_rows_before_it_has_its_unique_index() {
+    let rows: Vec<_> = (0..1000).map(|a| format!("INSERT INTO t VALUES({a},{a});")).collect();
+    let tables = "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE c(x REFERENCES t(b))";
+    compare(&format!("PRAGMA foreign_keys=ON; {tables}"), &rows);
 }
 
 #[test]

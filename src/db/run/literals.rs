@@ -17,11 +17,12 @@ use crate::memory;
 /// The most values in an INSERT that joins the rows of a script. More would hardly be faster.
 const JOINED_VALUES_MAX: usize = 160;
 
-/// Fewer such INSERTs in a row would not pay for the check that allows them.
+/// Fewer joined INSERTs than this would not pay for the query in `may_join`.
 const JOINS_MIN: usize = 4;
 
-/// Words in a table's definition that rule those out. `changes()` and virtual tables can tell where a
-/// statement ends. ON CONFLICT may keep half of one. A table WITHOUT ROWID is an index.
+/// Rows are not joined if their table's definition has one of these words. `changes()` and virtual
+/// tables can tell where a statement ends. ON CONFLICT may keep some rows of a failed statement.
+/// A table WITHOUT ROWID is as slow as an index.
 const KEEP_ROWS_APART: [&str; 4] = ["changes", "virtual", "conflict", "without"];
 
 impl Run<'_> {
@@ -86,7 +87,7 @@ impl Run<'_> {
         Ok(last.map(|last_insert_id| StatementResult::Written { last_insert_id, rows_affected: 1 }))
     }
 
-    /// Runs an INSERT several times. Counts the runs, and notes the row id of each that adds a row.
+    /// Runs an INSERT several times. Counts the runs, and keeps the id of the last added row.
     fn insert(
         &self,
         sql: &str,
@@ -112,19 +113,20 @@ impl Run<'_> {
 
     /// Whether one INSERT of many rows does the same as an INSERT for each, and is faster.
     ///
-    /// A trigger or a foreign key can tell where a statement ends. An index would copy a random page
-    /// to the statement's journal for each row.
+    /// Triggers, foreign keys and CDC can tell where a statement ends. For many rows, SQLite also
+    /// checks the keys that refer to the table. An index would copy a random page to the statement's
+    /// journal for each row.
     fn may_join(&self, shape: Shape<'_>) -> bool {
-        // A temporary table may hide the table, and a temporary trigger may watch it.
-        let is_usual = self.recorder.is_none() && !self.guard.session_state.get();
+        let is_usual = self.recorder.is_none()
+            && self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false)
+            // A temporary table may hide the table, and a temporary trigger may watch it.
+            && !self.guard.session_state.get();
         let Some(table) = shape.plain_table().filter(|_| is_usual) else { return false };
+        // A trigger or an index is a second row, which makes `query_one` fail.
         let sql = "SELECT lower(sql) FROM main.sqlite_schema WHERE tbl_name=?1 COLLATE NOCASE";
         let query = self.connection.prepare_cached(sql);
         let only = query.and_then(|mut it| it.query_one([table], |row| row.get::<_, String>(0)));
-        let checks_keys =
-            self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) != Ok(false);
-        let mut words = KEEP_ROWS_APART.into_iter().chain(checks_keys.then_some("references"));
-        only.is_ok_and(|definition| !words.any(|word| definition.contains(word)))
+        only.is_ok_and(|definition| !KEEP_ROWS_APART.iter().any(|word| definition.contains(word)))
     }
 }
 
@@ -140,7 +142,8 @@ mod tests {
         for (schema, is_joined) in [
             ("TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b NOT NULL CHECK(b > 0))", true),
             ("TABLE t(a, b); CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END", false),
-            ("TABLE t(a INTEGER PRIMARY KEY, b REFERENCES t)", false),
+            ("TABLE t(a INTEGER PRIMARY KEY, b REFERENCES t)", true),
+            ("TABLE t(a INTEGER PRIMARY KEY, b REFERENCES t); PRAGMA foreign_keys=ON", false),
             ("TABLE t(a, b, c DEFAULT (changes()))", false),
             ("TABLE t(a, b CHECK(changes() >= 0))", false),
             ("TABLE t(a UNIQUE, b)", false),
@@ -151,7 +154,7 @@ mod tests {
         ] {
             let folder = tempfile::tempdir().unwrap();
             let (path, settings) =
-                (folder.path().join("db"), WriterSettings { foreign_keys: true });
+                (folder.path().join("db"), WriterSettings { foreign_keys: false });
             let mut applier = Applier::open(&path, settings, Interrupter::default()).unwrap();
             let mut script = format!("CREATE {schema};");
             script.extend((1..=1000).map(|a| format!("INSERT INTO t(a, b) VALUES({a}, 1);")));

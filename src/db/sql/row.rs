@@ -22,7 +22,7 @@ pub(in crate::db) fn with_parameters(sql: &str, read_real: ReadReal<'_>) -> Opti
     matches!(rest.trim_ascii(), b"" | b";").then_some(Statement { sql, parameters })
 }
 
-/// What the INSERTs have in common that differ only in their literals.
+/// The common part of INSERTs that differ only in their literals.
 #[derive(Clone, Copy)]
 pub(in crate::db) struct Shape<'s> {
     head: &'s str,
@@ -51,7 +51,8 @@ impl<'s> Shape<'s> {
         [self.head, &vec![self.row; count].join(",")].concat()
     }
 
-    /// Adds the values of the whole statements of this shape that begin `text`. Returns their length.
+    /// Adds the values of the whole statements of this shape that begin `text`. Returns how many bytes
+    /// they take.
     pub(in crate::db) fn read_rows(
         self,
         text: &[u8],
@@ -74,7 +75,6 @@ impl<'s> Shape<'s> {
 /// Reads literals in parentheses, and returns the text behind them.
 fn read_row<'t>(text: &'t [u8], real: ReadReal<'_>, values: &mut Vec<Value>) -> Option<&'t [u8]> {
     let mut rest = text.trim_ascii_start().strip_prefix(b"(")?;
-
     loop {
         let (value, after) = literal(rest.trim_ascii_start(), real)?;
         values.push(value);
