@@ -52,7 +52,7 @@ fn a_script_that_fails_leaves_nothing() {
         ("INSERT INTO t VALUES(2); nonsense", "near \"nonsense\": syntax error (statement 2)"),
         (
             "INSERT INTO t VALUES(2); INSERT OR ROLLBACK INTO t VALUES(1); INSERT INTO t VALUES(3)",
-            "the script was rolled back",
+            "the script was rolled back: UNIQUE constraint failed: t.a",
         ),
         (
             "INSERT INTO t VALUES(2); ROLLBACK; INSERT INTO t VALUES(3)",

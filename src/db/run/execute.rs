@@ -41,8 +41,8 @@ pub(in crate::db) enum Stop {
     Failed(String),
     /// The progress handler ended it.
     Interrupted,
-    /// The enclosing transaction is lost, for example through `OR ROLLBACK`.
-    Lost,
+    /// The enclosing transaction is lost, for example through `OR ROLLBACK`, with any error that did it.
+    Lost(Option<String>),
     /// A failure local to this node.
     Fault(Fault),
 }
@@ -58,7 +58,7 @@ impl Stop {
         match self {
             Self::Fault(fault) => fault,
             Self::Interrupted => Fault::stopped("interrupted"),
-            Self::Lost => unreachable!("only a transaction of ours can be lost"),
+            Self::Lost(_) => unreachable!("only a transaction of ours can be lost"),
             Self::Failed(message) => Fault::new(FaultKind::Unavailable, message),
         }
     }
@@ -322,8 +322,9 @@ impl Run<'_> {
         if self.is_enclosed && self.connection.is_autocommit() {
             // A fault also ends the transaction, and takes precedence.
             return Err(match result {
-                Err(stop @ (Stop::Fault(_) | Stop::Interrupted)) => stop,
-                Ok(_) | Err(Stop::Failed(_) | Stop::Lost) => Stop::Lost,
+                Err(Stop::Failed(why)) => Stop::Lost(Some(why)),
+                Err(stop) => stop,
+                Ok(_) => Stop::Lost(None),
             });
         }
         result
@@ -391,7 +392,7 @@ impl Run<'_> {
                     (true, _) => "ask for less at a time",
                     (false, true) => "the change was made",
                     // Rerun the request alone, so the error can say if the change was made.
-                    (false, false) if self.is_enclosed => return Err(Stop::Lost),
+                    (false, false) if self.is_enclosed => return Err(Stop::Lost(None)),
                     (false, false) => "return fewer columns, or change less at a time",
                 };
                 self.guard.note_code(ffi::SQLITE_TOOBIG);

@@ -277,7 +277,7 @@ impl Applier {
                 StatementResult::Failed(message.to_owned())
             }
             Err(stop @ Stop::Interrupted) => return Err(Stop::Fault(stop.into_fault())),
-            Err(stop @ (Stop::Lost | Stop::Fault(_))) => return Err(stop),
+            Err(stop @ (Stop::Lost(_) | Stop::Fault(_))) => return Err(stop),
         };
         self.note_rows(&statement.sql, total);
         let outcome = Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) };

@@ -63,7 +63,10 @@ impl Applier {
         let result = match result {
             Ok(result) => result,
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Lost) => StatementResult::Failed("the script was rolled back".to_owned()),
+            Err(Stop::Lost(why)) => {
+                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+                StatementResult::Failed(format!("the script was rolled back{why}"))
+            }
             Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
                 StatementResult::Failed("execute timeout".to_owned())
             }
