@@ -72,7 +72,9 @@ struct Column {
 pub(super) fn run(connection: &Connection, wish: &Redefinition, renew: &dyn Fn()) -> Result<()> {
     let (was_open, row_id) = (!connection.is_autocommit(), connection.last_insert_rowid());
     connection.execute_batch(&format!("SAVEPOINT {PARKED}"))?;
+    let changes = connection.changes();
     let done = rebuild(connection, wish);
+    raw::set_changes(connection, changes);
     raw::set_last_insert_rowid(connection, row_id);
     renew();
     let done = done.and_then(|()| connection.execute_batch(&format!("RELEASE {PARKED}")));

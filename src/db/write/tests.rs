@@ -375,3 +375,12 @@ fn a_script_does_not_see_the_changes_of_the_one_before() {
     database.load("INSERT INTO t VALUES(changes());").unwrap();
     assert_eq!(database.reader.query_row("SELECT sum(a) FROM t", [], |row| row.get(0)), Ok(0));
 }
+
+#[test]
+fn the_rows_that_alter_column_copies_do_not_show_in_changes() {
+    let mut database = Database::with("CREATE TABLE t(a); INSERT INTO t VALUES(0), (0);");
+    let script = "INSERT INTO t VALUES(0); ALTER TABLE t ALTER COLUMN a TO a INTEGER;
+        INSERT INTO t VALUES(changes());";
+    database.load(script).unwrap();
+    assert_eq!(database.reader.query_row("SELECT sum(a) FROM t", [], |row| row.get(0)), Ok(1));
+}
