@@ -102,6 +102,8 @@ fn choose(random: &mut Random, request: u64) -> Asked {
 struct Seen {
     /// The rows of each acknowledged request.
     written: BTreeMap<u64, u64>,
+    /// The rows of each write that may or may not have happened.
+    doubtful: BTreeMap<u64, u64>,
     /// Writes that were refused with a status that says that nothing was done.
     refused: BTreeSet<u64>,
     /// How often each status came. 0 is a closed connection, 1 a 200 with an error.
@@ -135,6 +137,8 @@ fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> Seen {
             seen.written.insert(request, rows);
         } else if rows > 0 && [413, 507].contains(&status) {
             seen.refused.insert(request);
+        } else if rows > 0 {
+            seen.doubtful.insert(request, rows);
         }
         connection = Some(client).filter(|_| status == 200);
     }
@@ -154,6 +158,7 @@ fn start(budget: u64, disk: Option<&Disk>, leader: Option<&Server>) -> Server {
 }
 
 /// Every acknowledged write is on this node once, and can be read. No refused one is there.
+/// Any other is there once and whole, or not at all.
 fn check_rows(node: &Server, seen: &Seen) {
     let ask = |sql: &str| node.post("/db/query?level=none", &json!([sql]));
     let counts = ask("SELECT request, count(*) FROM acks GROUP BY 1").json();
@@ -163,10 +168,13 @@ fn check_rows(node: &Server, seen: &Seen) {
     for (request, rows) in &seen.written {
         assert_eq!(found.get(request), Some(rows), "request {request}: {counts}");
     }
+    for (request, rows) in &seen.doubtful {
+        assert_eq!(found.get(request).unwrap_or(rows), rows, "doubtful request {request}");
+    }
     assert!(seen.refused.iter().all(|request| !found.contains_key(request)), "a refused write");
 }
 
-/// Runs the load on nodes with these budgets in MiB. The first one leads.
+/// Runs the load on nodes with these budgets in MiB. The first one leads at the start.
 fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     let seed = environment_number("SMALL_BOX_SEED", 1);
     let disks: Vec<_> = budgets.iter().map(|_| Disk::mount(disk_megabytes)).collect();
@@ -183,8 +191,10 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
             scope.spawn(move || client(node, seed * 1000 + number, requests))
         };
         for client in (0..clients).zip(nodes.iter().cycle()).map(spawn).collect::<Vec<_>>() {
-            let Seen { written, refused, statuses } = client.join().expect("no client panics");
+            let Seen { written, doubtful, refused, statuses } =
+                client.join().expect("no client panics");
             seen.written.extend(written);
+            seen.doubtful.extend(doubtful);
             seen.refused.extend(refused);
             statuses.iter().for_each(|(status, n)| *seen.statuses.entry(*status).or_default() += n);
         }
@@ -193,17 +203,16 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     assert!(!seen.written.is_empty(), "no write was acknowledged");
 
     let write = |sql: &str| {
-        let target = "/db/execute?use_reserve";
+        let target = "/db/execute?use_reserve&raft_index";
         eventually(sql, SILENCE_MAX, || {
-            leader.post(target, &json!([sql])).is_success().then_some(())
-        });
+            Some(leader.post(target, &json!([sql]))).filter(Reply::is_success)
+        })
     };
-    write("DELETE FROM ballast");
-    let applied = |node: &Server| node.get("/status?key=store.raft.applied_index").text();
+    // A leader with a full disk hands over, so the first node may lag like any other.
+    let last = write("DELETE FROM ballast").json()["raft_index"].as_u64().expect("an index");
+    let applied = |node: &Server| node.get("/status?key=store.raft.applied_index").json().as_u64();
     for node in &nodes {
-        eventually("all is applied", SILENCE_MAX, || {
-            (applied(node) == applied(leader)).then_some(())
-        });
+        eventually("all is applied", SILENCE_MAX, || applied(node).filter(|index| *index >= last));
         check_rows(node, &seen);
     }
     let everything = leader.post("/db/query", &json!(["SELECT * FROM acks"]));
