@@ -41,7 +41,7 @@ pub(in crate::db) enum Stop {
     Failed(String),
     /// The progress handler ended it.
     Interrupted,
-    /// The enclosing transaction is lost, for example through `OR ROLLBACK`, with any error that did it.
+    /// The enclosing transaction is lost, as through `OR ROLLBACK`. Holds the error, if any.
     Lost(Option<String>),
     /// A failure local to this node.
     Fault(Fault),

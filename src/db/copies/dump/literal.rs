@@ -143,24 +143,18 @@ pub(super) fn push_encoded(out: &mut Vec<u8>, text: &[u8]) {
 
 /// Appends a text literal. NUL and carriage return are encoded with `replace` and `char`.
 pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
-    let has_nul = memory_contains(text, 0);
-    // The sqlite3 shell drops a carriage return at the end of a line.
-    let has_return = memory_contains(text, b'\r');
-    if !text.is_ascii() && std::str::from_utf8(text).is_err() {
+    if is_plain(text) {
+        return push_quoted(out, text, b'\'');
+    }
+    let Ok(mut text) = String::from_utf8(text.to_vec()) else {
         out.extend_from_slice(b"CAST(");
         push_blob(out, text);
-        out.extend_from_slice(b" AS TEXT)");
-        return;
-    }
-    if !has_nul && !has_return {
-        push_quoted(out, text, b'\'');
-        return;
-    }
+        return out.extend_from_slice(b" AS TEXT)");
+    };
     let replaced: &[(u8, &str)] = &[(0, "char(0)"), (b'\r', "char(13)")];
-    let mut text = String::from_utf8_lossy(text).into_owned();
     let mut endings = String::new();
     for (byte, sql) in replaced {
-        if memory_contains(text.as_bytes(), *byte) {
+        if text.contains(char::from(*byte)) {
             let stand_in = stand_in(&text);
             text = text.replace(char::from(*byte), &stand_in);
             endings.push_str(&format!(",'{stand_in}',{sql})"));
@@ -221,13 +215,11 @@ fn push_inner(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
 
 /// Whether `text` can be written as a simple quoted literal.
 pub(super) fn is_plain(text: &[u8]) -> bool {
-    !memory_contains(text, 0)
-        && !memory_contains(text, b'\r')
-        && (text.is_ascii() || std::str::from_utf8(text).is_ok())
-}
-
-fn memory_contains(bytes: &[u8], wanted: u8) -> bool {
-    memchr::memchr(wanted, bytes).is_some()
+    // The sqlite3 shell drops a carriage return at the end of a line.
+    let is_special = |byte: &u8| (*byte == 0) | (*byte == b'\r') | !byte.is_ascii();
+    // A pass without an early end lets the compiler use vector instructions.
+    !text.iter().fold(false, |found, byte| found | is_special(byte))
+        || (memchr::memchr2(0, b'\r', text).is_none() && std::str::from_utf8(text).is_ok())
 }
 
 #[cfg(test)]
@@ -238,6 +230,19 @@ mod tests {
         let mut out = Vec::new();
         push_value(&mut out, value);
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn a_special_byte_is_found_at_any_place() {
+        for place in 0..70 {
+            for byte in 0..=u8::MAX {
+                let mut text = [b'a'; 70];
+                text[place] = byte;
+                let expected = matches!(byte, 1..=12 | 14..=127);
+                assert_eq!(is_plain(&text), expected, "{byte} at {place}");
+                assert_eq!(is_plain(&[&text, "é".as_bytes()].concat()), expected);
+            }
+        }
     }
 
     #[test]
