@@ -119,6 +119,9 @@ impl Copying {
     }
 
     pub(super) fn set_refusal(&self, why: &str) {
+        if self.refusal().is_none() {
+            log::error!("this node cannot take the leader's data, and falls behind: {why}");
+        }
         *lock(&self.refusal) = Some((os::now(), why.to_owned()));
     }
 
