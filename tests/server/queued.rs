@@ -127,3 +127,11 @@ fn who_waits_for_a_queued_write_learns_what_failed() {
         assert_eq!(leader.value("SELECT count(*) FROM t"), json!(rows));
     }
 }
+
+#[test]
+fn the_log_names_a_failure_that_nobody_waits_for() {
+    let server = Options::default().start();
+    queue(&server, &json!(["INSERT INTO gone VALUES(1)", "INSERT INTO gone VALUES(2)"]));
+    let warning = "a queued statement failed (2 so far): no such table: gone";
+    eventually("the warning", SOON, || server.log().contains(warning).then_some(()));
+}

@@ -18,6 +18,7 @@ mod deliver;
 mod enqueue;
 mod pending;
 
+use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -44,6 +45,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS_WHEN_STOPPING: u32 = 3;
 /// How long after a successful write the queue assumes that there is still a leader.
 const LEADER_MEMORY: Duration = Duration::from_secs(1);
+/// The least time between two warnings of failed statements. Each batch may have some.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How writes are queued.
 #[derive(Clone, Copy, Debug)]
@@ -117,7 +120,14 @@ pub(super) fn start(
     let instructions_max = limits.write_time_max.map_or(0, instructions);
     let is_transaction = settings.transaction;
     let delivery = Delivery { remote, apply_timeout, is_transaction, instructions_max };
-    let writer = Writer { delivery, settings, limits, messages: receiver, signs: signs.clone() };
+    let writer = Writer {
+        delivery,
+        settings,
+        limits,
+        messages: receiver,
+        signs: signs.clone(),
+        failed: Cell::default(),
+    };
     let thread = os::spawn("queue", move || writer.run())?;
     // Start above all sequence numbers of earlier runs, unless the clock went backwards.
     let first = u64::try_from(os::wall_clock().as_nanos()).unwrap_or(0) + 1;
@@ -176,6 +186,8 @@ struct Writer {
     limits: Limits,
     messages: Receiver<Message>,
     signs: Arc<Signs>,
+    /// How many statements have failed, and when the log last said so.
+    failed: Cell<(usize, Option<Instant>)>,
 }
 
 impl Writer {
@@ -265,6 +277,21 @@ impl Writer {
         pending.tell(&result, self.settings.transaction);
     }
 
+    /// A client that does not wait has only the log to learn of a failure.
+    fn warn_of(&self, failures: &[Failure]) {
+        let Some(Failure { why, .. }) = failures.first() else { return };
+        let (before, mut warned) = self.failed.get();
+        let count = before + failures.len();
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            let why = why.lines().next().unwrap_or_default();
+            log::warn!(
+                "a queued statement failed ({count} so far): {why:.200}; add wait to get each error"
+            );
+            warned = Some(Instant::now());
+        }
+        self.failed.set((count, warned));
+    }
+
     /// Writes a batch and returns its failed statements. Retries until success, shutdown, a
     /// permanent rejection or an unknown outcome.
     fn write(
@@ -288,6 +315,7 @@ impl Writer {
                     let age = u64::try_from(self.signs.started.elapsed().as_millis());
                     let age = age.unwrap_or(u64::MAX).max(1);
                     self.signs.last_written.store(age, Ordering::Relaxed);
+                    self.warn_of(&failures);
                     return Ok(failures);
                 }
                 Err(Undelivered::Unknown(why)) => {
