@@ -205,6 +205,45 @@ fn utf16_text_is_equal_in_either_encoding() {
 }
 
 #[test]
+fn a_lone_surrogate_stays_apart_from_the_next_letter() {
+    for (encoding, odd) in [("le", "61003DD86200"), ("be", "0061DC000062"), ("le", "00D800D800DC")]
+    {
+        let rows = format!("VALUES(2, 'z'), (1, CAST(x'{odd}' AS TEXT)), (3, x'{odd}'), (4, '')");
+        let text = assert_answers(
+            &format!(
+                "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(k, a); INSERT INTO t {rows};
+                 CREATE TABLE u(k PRIMARY KEY, a UNIQUE) WITHOUT ROWID; INSERT INTO u {rows}"
+            ),
+            &["SELECT * FROM t", "SELECT * FROM u"],
+        );
+        let copy = Connection::open_in_memory().unwrap();
+        copy.execute_batch(&text).unwrap();
+        let sql = "SELECT hex(t.a), hex(u.a) FROM t JOIN u USING(k) WHERE k = 1";
+        assert_eq!(query(&copy, sql), [format!("text {odd} | text {odd}")]);
+    }
+}
+
+#[test]
+fn a_long_text_comes_back_whichever_bytes_it_leaves_free() {
+    assert_answers(
+        "CREATE TABLE t(a);
+         WITH RECURSIVE n(i, used) AS (SELECT 127, '' UNION ALL
+           SELECT i - 1, used || char(i) FROM n WHERE i > 0)
+         INSERT INTO t SELECT printf('%.5000c', '~') || char(13, 10, 0, 10, 13) || used FROM n",
+        &["SELECT * FROM t"],
+    );
+}
+
+#[test]
+fn a_text_with_a_number_before_a_nul_stays_a_text() {
+    assert_answers(
+        "CREATE TABLE t(a); INSERT INTO t VALUES('12' || char(0) || 'abc'), ('1.5' || char(0));
+         PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a NUMERIC)'",
+        &[SCHEMA, "SELECT * FROM t"],
+    );
+}
+
+#[test]
 fn reals_are_exact_in_an_older_shell_too() {
     assert_answers(
         "CREATE TABLE t(a, b, c);

@@ -113,6 +113,24 @@ fn the_largest_values_come_back_from_a_backup_and_from_a_dump() {
 }
 
 #[test]
+fn the_largest_texts_with_returns_and_nuls_come_back_from_a_dump() {
+    let server = budgeted(48);
+    for line in ["12,3\r\n", "abc\0", "abcd\0\r"] {
+        let text = line.repeat((figure(&server, "value_max_bytes") - 16) / line.len());
+        let hex: String = line.bytes().map(|byte| format!("{byte:02x}")).collect();
+        let lines =
+            format!("replace(printf('%.{}c', 'x'), 'x', x'{hex}')", text.len() / line.len());
+        server.execute(&[&format!("CREATE TABLE t AS SELECT {lines} AS a")]);
+        let dump = server.get("/db/backup?fmt=sql").body;
+        server.execute(&["DROP TABLE t"]);
+        let loaded = server.post_bytes("/db/load", &dump);
+        assert!(loaded.is_success(), "{line:?}: {}", loaded.text());
+        assert!(server.value("SELECT a FROM t") == text, "{line:?}");
+        server.execute(&["DROP TABLE t"]);
+    }
+}
+
+#[test]
 fn a_schema_that_reads_cannot_hold_is_refused() {
     let server = budgeted(48);
     let create = |tables: std::ops::Range<usize>| -> String {
@@ -210,7 +228,11 @@ fn the_largest_value_can_be_read_in_every_form() {
             "{form}"
         );
     }
-    assert!(server.get("/db/backup?fmt=sql").text().len() > 4 * bytes);
+    let copy = rusqlite::Connection::open_in_memory().unwrap();
+    copy.execute_batch(&server.get("/db/backup?fmt=sql").text()).unwrap();
+    let whole =
+        format!("SELECT group_concat(typeof(a)) FROM t WHERE CAST(a AS BLOB) = zeroblob({bytes})");
+    assert_eq!(copy.query_row(&whole, [], |row| row.get(0)), Ok("text,blob".to_owned()));
     assert!(server.resident_peak() <= (48 << 20) + debug_bytes(), "{}", server.resident_peak());
 }
 

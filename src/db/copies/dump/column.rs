@@ -120,6 +120,8 @@ impl Rule {
 }
 
 fn is_number(text: &[u8]) -> bool {
+    // SQLite ends a number at a NUL. Older versions did not, and kept such a text.
+    let text = text.split(|byte| *byte == 0).next().unwrap_or(text);
     // Rust also reads words such as "inf".
     text.iter()
         .all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' | 9..=13 | b' '))

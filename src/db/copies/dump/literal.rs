@@ -20,6 +20,9 @@ const READABLE_SIZE_MIN: f64 = 1e-290;
 /// 2^128. It lifts the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
 const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
 
+/// Shorter texts are far from the limit on values, so their literals may be longer than they are.
+const LONG_TEXT_BYTES: usize = 4 << 10;
+
 pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
     let mut text = Vec::new();
     push_value(&mut text, value.into());
@@ -115,23 +118,17 @@ fn push_all_digits(out: &mut Vec<u8>, number: f64) {
 
 /// Whether a UTF-16 database would change this text in a literal. SQLite replaces a lone surrogate,
 /// U+FFFE and U+FFFF when it converts to UTF-16.
-pub(super) fn is_lost_in_utf16(text: &[u8]) -> bool {
-    !text.is_ascii()
-        && !std::str::from_utf8(text).is_ok_and(|text| !text.contains(['\u{fffe}', '\u{ffff}']))
+pub(super) fn is_lost_in_utf16(units: impl Iterator<Item = u16>) -> bool {
+    char::decode_utf16(units).any(|letter| matches!(letter, Err(_) | Ok('\u{fffe}' | '\u{ffff}')))
 }
 
 /// Appends a text of a UTF-16 database as its bytes. The encoding of the target chooses which.
-pub(super) fn push_encoded(out: &mut Vec<u8>, text: &[u8]) {
-    // SQLite gives a lone surrogate only at the end, as three bytes.
-    let (valid, surrogate) = match text {
-        [valid @ .., 0xed, high @ 0xa0..=0xbf, low] => {
-            (valid, Some(0xd000 | (u16::from(high & 63) << 6) | u16::from(low & 63)))
-        }
-        _ => (text, None),
-    };
-    let units: Vec<u16> = String::from_utf8_lossy(valid).encode_utf16().chain(surrogate).collect();
-    let bytes =
-        |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<_>>();
+pub(super) fn push_encoded(
+    out: &mut Vec<u8>,
+    units: &(impl Iterator<Item = u16> + Clone),
+    text: &[u8],
+) {
+    let bytes = |order: fn(u16) -> [u8; 2]| units.clone().flat_map(order).collect::<Vec<_>>();
     out.extend_from_slice(b"CAST(CASE hex('a') WHEN '6100' THEN ");
     push_blob(out, &bytes(u16::to_le_bytes));
     out.extend_from_slice(b" WHEN '0061' THEN ");
@@ -168,7 +165,12 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
 /// Returns a placeholder that does not occur in `text`.
 fn stand_in(text: &str) -> String {
     let is_free = |candidate: &String| !text.contains(candidate);
-    (0_u32..).map(|number| format!("<{number}>")).find(is_free).expect("a text is finite")
+    // A literal counts as a value, so that of a long text must not grow. Ctrl-Z ends a text file
+    // on Windows.
+    let bytes = ('\x01'..='~').rev().filter(|sign| !"'\r\n\x1a".contains(*sign));
+    let short = bytes.take_while(|_| text.len() >= LONG_TEXT_BYTES).map(String::from);
+    let numbered = (0_u32..).map(|number| format!("<{number}>"));
+    short.chain(numbered).find(is_free).expect("a text is finite")
 }
 
 /// Appends bytes in hexadecimal.
@@ -240,7 +242,7 @@ mod tests {
                 text[place] = byte;
                 let expected = matches!(byte, 1..=12 | 14..=127);
                 assert_eq!(is_plain(&text), expected, "{byte} at {place}");
-                assert_eq!(is_plain(&[&text, "é".as_bytes()].concat()), expected);
+                assert_eq!(is_plain(&[&text, "\u{e9}".as_bytes()].concat()), expected);
             }
         }
     }

@@ -5,8 +5,8 @@
 
 use std::io;
 
-use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Rows, Statement};
 
 use super::column::{self, Column, Rule, has_option};
 use super::literal::{
@@ -77,20 +77,21 @@ impl Form {
     }
 
     /// The names of the columns, after that of the row id.
-    fn list(&self, id: Option<&str>) -> String {
-        let columns = self.columns.iter().map(|column| quote_name(column));
+    fn list(&self, id: Option<&str>, show: fn(&str) -> String) -> String {
+        let columns = self.columns.iter().map(|column| show(column));
         id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>().join(",")
     }
 
-    fn select(&self, name: &str) -> String {
-        let list = self.list(self.id);
+    fn select(&self, name: &str, show: fn(&str) -> String) -> String {
+        let list = self.list(self.id, show);
         let not_indexed = if self.is_virtual { "" } else { " NOT INDEXED" };
         format!("SELECT {list} FROM main.{}{not_indexed}", quote_name(name))
     }
 
     /// Builds the INSERT prefix up to `VALUES(`, with or without the row id.
     fn beginning(&self, name: &str, id: Option<&str>) -> Vec<u8> {
-        let list = (self.is_virtual || id.is_some()).then(|| format!("({})", self.list(id)));
+        let list =
+            (self.is_virtual || id.is_some()).then(|| format!("({})", self.list(id, quote_name)));
         format!("INSERT INTO {}{} VALUES(", quote_name(name), list.unwrap_or_default()).into_bytes()
     }
 }
@@ -101,12 +102,18 @@ impl Writer<'_> {
     pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
-        let mut statement = connection.prepare(&form.select(name)).map_err(failed)?;
+        let prepare = |show| connection.prepare(&form.select(name, show)).map_err(failed);
+        let mut statement = prepare(quote_name)?;
+        // On the way to UTF-8, SQLite joins a lone surrogate with what follows it. So a second scan
+        // reads the texts as they are stored.
+        let mut stored = (self.encoding != "UTF-8").then(|| prepare(stored_text)).transpose()?;
+        let mut stored = stored.as_mut().map(Statement::raw_query);
         let plain = form.beginning(name, None);
         let (with_id, first) = (form.beginning(name, form.id), usize::from(form.id.is_some()));
         let (mut last_id, mut is_loose) = (0_i64, false);
         let mut rows = statement.query([]).map_err(failed)?;
         while let Some(row) = rows.next().map_err(failed)? {
+            let stored = stored.as_mut().map_or(Ok(None), Rows::next).map_err(failed)?;
             let id: Option<i64> = (first > 0).then(|| row.get(0)).transpose().map_err(failed)?;
             let is_next = |id: i64| last_id >= 0 && last_id.checked_add(1) == Some(id);
             let written = id.filter(|id| form.is_virtual || !is_next(*id));
@@ -136,7 +143,12 @@ impl Writer<'_> {
                         .splice(start..start, column::loosening(name, &sql).into_bytes());
                     is_loose = true;
                 }
-                self.value(value)?;
+                match (value, stored.map(|row| row.get_ref_unwrap(column))) {
+                    (ValueRef::Text(text), Some(ValueRef::Blob(bytes))) => {
+                        self.utf16(text, bytes)?;
+                    }
+                    _ => self.value(value)?,
+                }
             }
             self.sink.chunk().extend_from_slice(b");\n");
             self.sink.turn(self.may_go_on)?;
@@ -147,14 +159,22 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Writes a text that a UTF-16 database has `stored`.
+    fn utf16(&mut self, text: &[u8], stored: &[u8]) -> io::Result<()> {
+        let unit =
+            if self.encoding == "UTF-16be" { u16::from_be_bytes } else { u16::from_le_bytes };
+        let units = stored.as_chunks().0.iter().copied().map(unit);
+        if !is_lost_in_utf16(units.clone()) {
+            return self.value(ValueRef::Text(text));
+        }
+        push_encoded(self.sink.chunk(), &units, text);
+        Ok(())
+    }
+
     /// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
     fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
         type Push = fn(&mut Vec<u8>, &[u8]);
         let (begin, pieces, push_piece, end): (_, _, Push, _) = match value {
-            ValueRef::Text(text) if self.is_utf16 && is_lost_in_utf16(text) => {
-                push_encoded(self.sink.chunk(), text);
-                return Ok(());
-            }
             ValueRef::Blob(bytes) if is_large(value) => ("X'", bytes, push_digits, "'"),
             ValueRef::Text(text) if is_large(value) && is_plain(text) => {
                 ("'", text, push_doubled, "'")
@@ -175,6 +195,11 @@ impl Writer<'_> {
         self.sink.chunk().extend_from_slice(end.as_bytes());
         Ok(())
     }
+}
+
+/// The SQL for the bytes of a column's text. It does not read other values.
+fn stored_text(column: &str) -> String {
+    format!("CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) END", quote_name(column))
 }
 
 fn is_large(value: ValueRef<'_>) -> bool {
