@@ -284,9 +284,8 @@ impl Writer {
         let count = before + failures.len();
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             let why = why.lines().next().unwrap_or_default();
-            log::warn!(
-                "a queued statement failed ({count} so far): {why:.200}; add wait to get each error"
-            );
+            let undone = if self.settings.transaction { "; its whole batch is undone" } else { "" };
+            log::warn!("a queued statement failed ({count} so far): {why:.200}{undone}");
             warned = Some(Instant::now());
         }
         self.failed.set((count, warned));
