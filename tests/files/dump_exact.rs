@@ -212,7 +212,8 @@ fn a_lone_surrogate_stays_apart_from_the_next_letter() {
         let text = assert_answers(
             &format!(
                 "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(k, a); INSERT INTO t {rows};
-                 CREATE TABLE u(k PRIMARY KEY, a UNIQUE) WITHOUT ROWID; INSERT INTO u {rows}"
+                 CREATE TABLE u(k PRIMARY KEY, a UNIQUE) WITHOUT ROWID; INSERT INTO u {rows};
+                 CREATE INDEX i ON u(CASE typeof(a) WHEN 'text' THEN CAST(a AS BLOB) END)"
             ),
             &["SELECT * FROM t", "SELECT * FROM u"],
         );
@@ -229,7 +230,9 @@ fn a_long_text_comes_back_whichever_bytes_it_leaves_free() {
         "CREATE TABLE t(a);
          WITH RECURSIVE n(i, used) AS (SELECT 127, '' UNION ALL
            SELECT i - 1, used || char(i) FROM n WHERE i > 0)
-         INSERT INTO t SELECT printf('%.5000c', '~') || char(13, 10, 0, 10, 13) || used FROM n",
+         INSERT INTO t SELECT printf('%.5000c', '~') || char(13, 10, 0, 10, 13) || used FROM n
+           UNION ALL SELECT printf('%.5000c', '~') || replace(every.used, char(n.i), '') || char(0)
+           FROM n, n AS every WHERE every.i = 0",
         &["SELECT * FROM t"],
     );
 }

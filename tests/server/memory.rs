@@ -131,6 +131,22 @@ fn the_largest_texts_with_returns_and_nuls_come_back_from_a_dump() {
 }
 
 #[test]
+fn the_largest_utf16_text_can_be_dumped() {
+    let server = budgeted(64);
+    let letters = figure(&server, "value_max_bytes") / 2 - 16;
+    for order in ["le", "be"] {
+        let sql = format!(
+            "PRAGMA encoding='UTF-16{order}'; CREATE TABLE t AS SELECT printf('%.{letters}c', 'x') a"
+        );
+        let file = database::create(&server.scratch().join(order), &sql);
+        assert_eq!(server.post_bytes("/db/load", &file).status(), 200);
+        let dump = server.get("/db/backup?fmt=sql").text();
+        assert!(dump.contains("UTF-16"), "{dump:.300}");
+        assert!(dump.contains(&format!("('{}')", "x".repeat(letters))), "{dump:.300}");
+    }
+}
+
+#[test]
 fn a_schema_that_reads_cannot_hold_is_refused() {
     let server = budgeted(48);
     let create = |tables: std::ops::Range<usize>| -> String {

@@ -2,9 +2,9 @@
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::Path;
-use std::ptr::null_mut;
+use std::ptr::{NonNull, null_mut};
 
 use rusqlite::functions::Context;
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -77,6 +77,42 @@ pub(in crate::db) fn set_changes(connection: &Connection, count: u64) {
     }
     // SAFETY: as above.
     unsafe { quorlite_set_changes(connection.handle(), count) }
+}
+
+/// Maps the columns in the current row of the newest statement with this `sql`. `read` gets each
+/// UTF-16 text, and whether it is big-endian. A text that `rusqlite` has read is no longer UTF-16.
+pub(in crate::db) fn utf16_texts<T>(
+    connection: &Connection,
+    sql: &str,
+    read: fn(&[u8], bool) -> Option<T>,
+) -> Vec<Option<T>> {
+    unsafe extern "C" {
+        fn sqlite3_value_bytes16(value: *mut ffi::sqlite3_value) -> c_int;
+        fn sqlite3_value_text16be(value: *mut ffi::sqlite3_value) -> *const u8;
+        fn sqlite3_value_text16le(value: *mut ffi::sqlite3_value) -> *const u8;
+    }
+    // SAFETY: no other thread uses the connection, so its statements and their rows stay as they
+    // are. No text is converted, and `rusqlite` lends out only UTF-8, so no borrowed value moves.
+    unsafe {
+        let next = |at| NonNull::new(ffi::sqlite3_next_stmt(connection.handle(), at));
+        let all = std::iter::successors(next(null_mut()), |at| next(at.as_ptr()));
+        let has_sql = |it: *const c_char| !it.is_null() && CStr::from_ptr(it).to_str() == Ok(sql);
+        let found = all.map(NonNull::as_ptr).find(|it| has_sql(ffi::sqlite3_sql(*it)));
+        let statement = found.expect("the caller holds the statement");
+        let column = |at| {
+            let value = ffi::sqlite3_column_value(statement, at);
+            let kind = (ffi::sqlite3_value_type(value), ffi::sqlite3_value_encoding(value));
+            let (start, is_big_endian) = match kind {
+                (ffi::SQLITE_TEXT, ffi::SQLITE_UTF16BE) => (sqlite3_value_text16be(value), true),
+                (ffi::SQLITE_TEXT, ffi::SQLITE_UTF16LE) => (sqlite3_value_text16le(value), false),
+                _ => return None,
+            };
+            assert!(!start.is_null(), "SQLite has no memory for a text");
+            let count = sqlite3_value_bytes16(value).unsigned_abs() as usize;
+            read(std::slice::from_raw_parts(start, count), is_big_endian)
+        };
+        (0..ffi::sqlite3_data_count(statement)).map(column).collect()
+    }
 }
 
 /// Empties the page cache. Call it between transactions, when no page is in use.

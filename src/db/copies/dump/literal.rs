@@ -116,19 +116,19 @@ fn push_all_digits(out: &mut Vec<u8>, number: f64) {
     out.drain(end - zeros..end);
 }
 
-/// Whether a UTF-16 database would change this text in a literal. SQLite replaces a lone surrogate,
-/// U+FFFE and U+FFFF when it converts to UTF-16.
-pub(super) fn is_lost_in_utf16(units: impl Iterator<Item = u16>) -> bool {
-    char::decode_utf16(units).any(|letter| matches!(letter, Err(_) | Ok('\u{fffe}' | '\u{ffff}')))
+/// Returns the units of a stored text if a UTF-16 database would change it in a literal. SQLite
+/// replaces a lone surrogate, U+FFFE and U+FFFF when it converts to UTF-16.
+pub(super) fn lost_in_utf16(stored: &[u8], is_big_endian: bool) -> Option<Vec<u16>> {
+    let unit = if is_big_endian { u16::from_be_bytes } else { u16::from_le_bytes };
+    let units = || stored.as_chunks().0.iter().copied().map(unit);
+    let is_lost = |letter| matches!(letter, Err(_) | Ok('\u{fffe}' | '\u{ffff}'));
+    char::decode_utf16(units()).any(is_lost).then(|| units().collect())
 }
 
 /// Appends a text of a UTF-16 database as its bytes. The encoding of the target chooses which.
-pub(super) fn push_encoded(
-    out: &mut Vec<u8>,
-    units: &(impl Iterator<Item = u16> + Clone),
-    text: &[u8],
-) {
-    let bytes = |order: fn(u16) -> [u8; 2]| units.clone().flat_map(order).collect::<Vec<_>>();
+pub(super) fn push_encoded(out: &mut Vec<u8>, units: &[u16], text: &[u8]) {
+    let bytes =
+        |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<_>>();
     out.extend_from_slice(b"CAST(CASE hex('a') WHEN '6100' THEN ");
     push_blob(out, &bytes(u16::to_le_bytes));
     out.extend_from_slice(b" WHEN '0061' THEN ");
@@ -154,7 +154,8 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
         if text.contains(char::from(*byte)) {
             let stand_in = stand_in(&text);
             text = text.replace(char::from(*byte), &stand_in);
-            endings.push_str(&format!(",'{stand_in}',{sql})"));
+            // The last replacement is undone first, because its stand-in may contain the other.
+            endings.insert_str(0, &format!(",'{stand_in}',{sql})"));
             out.extend_from_slice(b"replace(");
         }
     }

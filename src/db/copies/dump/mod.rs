@@ -75,8 +75,8 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
         let mut job = Job::begin(buffers, Patience::USUAL).map_err(io::Error::other)?;
         let write = |connection: &Connection| {
             let plan = Plan::read(connection, &selection)?;
-            Writer { connection, sink, encoding: &plan.encoding, may_go_on: &may_go_on }
-                .write(&plan)
+            let is_utf16 = plan.encoding != "UTF-8";
+            Writer { connection, sink, is_utf16, may_go_on: &may_go_on }.write(&plan)
         };
         // rusqlite panics if SQLite has no memory for a value.
         let written = job.run(|| catch_unwind(AssertUnwindSafe(|| snapshot.read(write))));
@@ -92,7 +92,7 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
 struct Writer<'a> {
     connection: &'a Connection,
     sink: &'a mut Sink,
-    encoding: &'a str,
+    is_utf16: bool,
     may_go_on: &'a dyn Fn() -> io::Result<()>,
 }
 
@@ -120,7 +120,7 @@ impl Writer<'_> {
         // Newer shells allow writes to the schema table only in a text with these first two lines.
         self.line("PRAGMA foreign_keys=OFF;")?;
         self.line("BEGIN TRANSACTION;")?;
-        if self.encoding != "UTF-8" {
+        if self.is_utf16 {
             self.line(&format!("PRAGMA encoding='{}';", plan.encoding))?;
         }
         self.tables(&plan.tables)?;

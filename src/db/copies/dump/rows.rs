@@ -5,15 +5,16 @@
 
 use std::io;
 
+use rusqlite::Connection;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Rows, Statement};
 
 use super::column::{self, Column, Rule, has_option};
 use super::literal::{
-    is_lost_in_utf16, is_plain, push_digits, push_doubled, push_encoded, push_value, quote_name,
+    is_plain, lost_in_utf16, push_digits, push_doubled, push_encoded, push_value, quote_name,
 };
 use super::plan::Element;
 use super::{Writer, at};
+use crate::db::run::raw;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -77,21 +78,20 @@ impl Form {
     }
 
     /// The names of the columns, after that of the row id.
-    fn list(&self, id: Option<&str>, show: fn(&str) -> String) -> String {
-        let columns = self.columns.iter().map(|column| show(column));
+    fn list(&self, id: Option<&str>) -> String {
+        let columns = self.columns.iter().map(|column| quote_name(column));
         id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>().join(",")
     }
 
-    fn select(&self, name: &str, show: fn(&str) -> String) -> String {
-        let list = self.list(self.id, show);
+    fn select(&self, name: &str) -> String {
+        let list = self.list(self.id);
         let not_indexed = if self.is_virtual { "" } else { " NOT INDEXED" };
         format!("SELECT {list} FROM main.{}{not_indexed}", quote_name(name))
     }
 
     /// Builds the INSERT prefix up to `VALUES(`, with or without the row id.
     fn beginning(&self, name: &str, id: Option<&str>) -> Vec<u8> {
-        let list =
-            (self.is_virtual || id.is_some()).then(|| format!("({})", self.list(id, quote_name)));
+        let list = (self.is_virtual || id.is_some()).then(|| format!("({})", self.list(id)));
         format!("INSERT INTO {}{} VALUES(", quote_name(name), list.unwrap_or_default()).into_bytes()
     }
 }
@@ -102,18 +102,15 @@ impl Writer<'_> {
     pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
-        let prepare = |show| connection.prepare(&form.select(name, show)).map_err(failed);
-        let mut statement = prepare(quote_name)?;
-        // On the way to UTF-8, SQLite joins a lone surrogate with what follows it. So a second scan
-        // reads the texts as they are stored.
-        let mut stored = (self.encoding != "UTF-8").then(|| prepare(stored_text)).transpose()?;
-        let mut stored = stored.as_mut().map(Statement::raw_query);
+        let select = form.select(name);
+        let mut statement = connection.prepare(&select).map_err(failed)?;
         let plain = form.beginning(name, None);
         let (with_id, first) = (form.beginning(name, form.id), usize::from(form.id.is_some()));
         let (mut last_id, mut is_loose) = (0_i64, false);
         let mut rows = statement.query([]).map_err(failed)?;
         while let Some(row) = rows.next().map_err(failed)? {
-            let stored = stored.as_mut().map_or(Ok(None), Rows::next).map_err(failed)?;
+            // On the way to UTF-8, SQLite joins a lone surrogate with what follows it.
+            let lost = self.is_utf16.then(|| raw::utf16_texts(connection, &select, lost_in_utf16));
             let id: Option<i64> = (first > 0).then(|| row.get(0)).transpose().map_err(failed)?;
             let is_next = |id: i64| last_id >= 0 && last_id.checked_add(1) == Some(id);
             let written = id.filter(|id| form.is_virtual || !is_next(*id));
@@ -143,9 +140,9 @@ impl Writer<'_> {
                         .splice(start..start, column::loosening(name, &sql).into_bytes());
                     is_loose = true;
                 }
-                match (value, stored.map(|row| row.get_ref_unwrap(column))) {
-                    (ValueRef::Text(text), Some(ValueRef::Blob(bytes))) => {
-                        self.utf16(text, bytes)?;
+                match (value, lost.as_ref().and_then(|lost| lost[column].as_ref())) {
+                    (ValueRef::Text(text), Some(units)) => {
+                        push_encoded(self.sink.chunk(), units, text);
                     }
                     _ => self.value(value)?,
                 }
@@ -156,18 +153,6 @@ impl Writer<'_> {
         if is_loose {
             self.sink.chunk().extend_from_slice(column::loosening(name, &table.sql).as_bytes());
         }
-        Ok(())
-    }
-
-    /// Writes a text that a UTF-16 database has `stored`.
-    fn utf16(&mut self, text: &[u8], stored: &[u8]) -> io::Result<()> {
-        let unit =
-            if self.encoding == "UTF-16be" { u16::from_be_bytes } else { u16::from_le_bytes };
-        let units = stored.as_chunks().0.iter().copied().map(unit);
-        if !is_lost_in_utf16(units.clone()) {
-            return self.value(ValueRef::Text(text));
-        }
-        push_encoded(self.sink.chunk(), &units, text);
         Ok(())
     }
 
@@ -195,11 +180,6 @@ impl Writer<'_> {
         self.sink.chunk().extend_from_slice(end.as_bytes());
         Ok(())
     }
-}
-
-/// The SQL for the bytes of a column's text. It does not read other values.
-fn stored_text(column: &str) -> String {
-    format!("CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) END", quote_name(column))
 }
 
 fn is_large(value: ValueRef<'_>) -> bool {
