@@ -45,7 +45,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS_WHEN_STOPPING: u32 = 3;
 /// How long after a successful write the queue assumes that there is still a leader.
 const LEADER_MEMORY: Duration = Duration::from_secs(1);
-/// The least time between two warnings of failed statements. Each batch may have some.
+/// The least time between two warnings of failed statements. One a batch would flood the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How writes are queued.

@@ -20,7 +20,7 @@ const READABLE_SIZE_MIN: f64 = 1e-290;
 /// 2^128. It lifts the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
 const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
 
-/// Shorter texts are far from the limit on values, so their literals may be longer than they are.
+/// From this size, a stand-in has one byte if possible. Shorter texts are far below any limit.
 const LONG_TEXT_BYTES: usize = 4 << 10;
 
 pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
@@ -166,8 +166,8 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
 /// Returns a placeholder that does not occur in `text`.
 fn stand_in(text: &str) -> String {
     let is_free = |candidate: &String| !text.contains(candidate);
-    // A literal counts as a value, so that of a long text must not grow. Ctrl-Z ends a text file
-    // on Windows.
+    // SQLite limits the length of a literal, so a long text must not grow.
+    // Ctrl-Z is left out because it ends a text file on Windows.
     let bytes = ('\x01'..='~').rev().filter(|sign| !"'\r\n\x1a".contains(*sign));
     let short = bytes.take_while(|_| text.len() >= LONG_TEXT_BYTES).map(String::from);
     let numbered = (0_u32..).map(|number| format!("<{number}>"));

@@ -1,7 +1,7 @@
 //! Writes a table's rows as INSERTs, in row id order.
 //!
 //! A row id is omitted if a load would assign it anyway (the previous id plus one). All others are
-//! written, so the loaded table keeps its ids. The inner loop does not allocate.
+//! written, so the loaded table keeps its ids. A row of plain UTF-8 needs no allocation.
 
 use std::io;
 
