@@ -137,6 +137,40 @@ fn a_leader_whose_disk_keeps_failing_lets_another_lead() {
 }
 
 #[test]
+fn a_scrub_says_which_tables_and_nodes_it_has_left_out() {
+    let Some(mut cluster) = Cluster::start(plan()) else { return };
+    plant(&cluster);
+    let own = cluster.leader();
+    let [first, second] = cluster.others(own)[..] else { panic!("there are three") };
+    let port = cluster.node(own).http.port().to_string();
+    let warnings = |cluster: &Cluster| {
+        let ran =
+            quorlite_alone(cluster.scratch(), &["-H", "127.0.0.1", "-p", &port, "scrub"]).run();
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+        ran.stderr
+    };
+    eventually("a whole scrub is silent", WORK_MAX, || warnings(&cluster).is_empty().then_some(()));
+
+    let path = cluster.scratch().join("foreign.db");
+    let sql = "CREATE TABLE odd(a); CREATE INDEX i ON odd(a COLLATE rtrim);
+        PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = replace(sql, 'rtrim', 'absent')";
+    rusqlite::Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+    let loaded = cluster.node(own).request("POST", "/db/load", &std::fs::read(path).unwrap());
+    assert_eq!(loaded.status(), 200, "{}", loaded.text());
+
+    cluster.kill9(first);
+    let partial = format!("compared only with {}:", cluster.node(second).id());
+    eventually(&partial, WORK_MAX, || warnings(&cluster).contains(&partial).then_some(()));
+
+    cluster.kill9(second);
+    let said = warnings(&cluster);
+    assert!(said.contains("no other node was compared"), "{said}");
+    for said in [said, cluster.node(own).said()] {
+        assert!(said.contains("table odd was not checked"), "{said}");
+    }
+}
+
+#[test]
 fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader() {
     let Some(mut cluster) = Cluster::start(plan()) else { return };
     plant(&cluster);

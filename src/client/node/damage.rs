@@ -54,6 +54,7 @@ impl Scrub {
         if self.no_wait {
             return begin(session, "scrub");
         }
+        let members = session.client.fetch("status?key=store.nodes")?;
         let state = scrub(session)?;
         let report = &state["last"];
         writeln!(
@@ -67,6 +68,7 @@ impl Scrub {
             writeln!(session.output, "{}", finding_of(finding))?;
         }
         session.output.flush()?;
+        warn_of_gaps(report, members.as_array().map_or(0, Vec::len));
         damage(&state)?;
         others(&report["comparison"])
     }
@@ -188,10 +190,24 @@ fn damage(state: &Value) -> Result<(), Failure> {
         .map_or(Ok(()), |what| Err(Failure::not_ready(format!("the database is damaged: {what}"))))
 }
 
+/// Says what the scrub has left out. That is no failure: a node may be down, or being upgraded.
+fn warn_of_gaps(report: &Value, members: usize) {
+    for skipped in report["skipped"].as_array().into_iter().flatten() {
+        let (table, why) = (text(&skipped["table"]), text(&skipped["why"]));
+        terminal::warn(format_args!("the structure of table {table} was not checked: {why}"));
+    }
+    let (why, with) = (&report["comparison"]["why"], &report["comparison"]["with"]);
+    let again = "scrub again when all nodes are ready and run the same release";
+    if let Some(why) = why.as_str() {
+        terminal::warn(format_args!("no other node was compared ({why}): {again}"));
+    } else if with.as_array().is_some_and(|with| with.len() + 1 < members) {
+        terminal::warn(format_args!("this node was compared only with {}: {again}", names(with)));
+    }
+}
+
 /// Fails if the nodes' databases differ. Without a majority, the correct one is unknown.
 fn others(comparison: &Value) -> Result<(), Failure> {
-    let names = comparison["nodes"].as_array().into_iter().flatten().map(text);
-    let names = names.collect::<Vec<_>>().join(", ");
+    let names = names(&comparison["nodes"]);
     match text(&comparison["result"]) {
         "split" => Err(Failure::not_ready(format!(
             "no majority of the nodes holds the same ({names} were compared): do not repair any; \
@@ -202,6 +218,10 @@ fn others(comparison: &Value) -> Result<(), Failure> {
         ))),
         _ => Ok(()),
     }
+}
+
+fn names(nodes: &Value) -> String {
+    nodes.as_array().into_iter().flatten().map(text).collect::<Vec<_>>().join(", ")
 }
 
 fn finding_of(finding: &Value) -> Finding {
