@@ -3,7 +3,7 @@
 //! `libsqlite3-sys` takes options only from the environment, which `cargo install` does not set. So
 //! this script compiles that crate's source again. The linker gets our library first and as a
 //! whole, and so never needs the crate's. The crate's feature `in_gecko` would skip its own build,
-//! but then it does not say where the source is. `sqlite.c` includes it and adds one function.
+//! but then it does not say where the source is. `sqlite.c` includes it and says what we add.
 
 use std::path::Path;
 use std::process::Command;

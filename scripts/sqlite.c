@@ -1,4 +1,13 @@
-/* SQLite's source, unchanged, and one function that its API lacks. */
+/* SQLite's source, with one correction and one function that its API lacks. */
+
+/* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
+ * mistake, vdbeColumnFromOverflow does that to a stored text too, and the next UPDATE of the row
+ * stores the loss. No other UTF-16 text has the destructor sqlite3RCStrUnref.
+ * The first token of the argument tells the function's declarations from its one call. */
+#define sqlite3VdbeMemHandleBom(argument) QUORLITE_BOM_##argument)
+#define QUORLITE_BOM_Mem quorlite_strip_bom(Mem
+#define QUORLITE_BOM_pMem (xDel != sqlite3RCStrUnref && quorlite_strip_bom(pMem)
+
 #include "sqlite3.c"
 
 /* Sets the result of changes(), as sqlite3_set_last_insert_rowid does for the row id.

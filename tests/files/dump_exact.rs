@@ -205,6 +205,23 @@ fn utf16_text_is_equal_in_either_encoding() {
 }
 
 #[test]
+fn a_long_utf16_text_keeps_its_byte_order_mark() {
+    for (encoding, letter) in [("le", "6200"), ("be", "0062")] {
+        for mark in ["FFFE", "FEFF"] {
+            let bytes = format!("{mark}{}", letter.repeat(3000));
+            let sql = format!(
+                "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(a UNIQUE, n);
+                 INSERT INTO t VALUES(CAST(x'{bytes}' AS TEXT), 0); UPDATE t SET n = 1"
+            );
+            let text = assert_answers(&sql, &["SELECT * FROM t"]);
+            let copy = Connection::open_in_memory().unwrap();
+            copy.execute_batch(&text).unwrap();
+            assert_eq!(query(&copy, "SELECT hex(a) FROM t NOT INDEXED"), [format!("text {bytes}")]);
+        }
+    }
+}
+
+#[test]
 fn a_lone_surrogate_stays_apart_from_the_next_letter() {
     for (encoding, odd) in [("le", "61003DD86200"), ("be", "0061DC000062"), ("le", "00D800D800DC")]
     {
