@@ -161,12 +161,14 @@ fn a_scrub_says_which_tables_and_nodes_it_has_left_out() {
     cluster.kill9(first);
     let partial = format!("compared only with {}:", cluster.node(second).id());
     eventually(&partial, WORK_MAX, || warnings(&cluster).contains(&partial).then_some(()));
+    let log = cluster.node(own).said();
+    assert!(log.contains(&format!("not compared with {}: ", cluster.node(first).id())), "{log}");
 
     cluster.kill9(second);
     let said = warnings(&cluster);
     assert!(said.contains("no other node was compared"), "{said}");
     for said in [said, cluster.node(own).said()] {
-        assert!(said.contains("table odd was not checked"), "{said}");
+        assert!(said.contains("table odd was checked only by its checksums"), "{said}");
     }
 }
 

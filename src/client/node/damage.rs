@@ -194,14 +194,13 @@ fn damage(state: &Value) -> Result<(), Failure> {
 fn warn_of_gaps(report: &Value, members: usize) {
     for skipped in report["skipped"].as_array().into_iter().flatten() {
         let (table, why) = (text(&skipped["table"]), text(&skipped["why"]));
-        terminal::warn(format_args!("the structure of table {table} was not checked: {why}"));
+        terminal::warn(format_args!("table {table} was checked only by its checksums: {why}"));
     }
     let (why, with) = (&report["comparison"]["why"], &report["comparison"]["with"]);
-    let again = "scrub again when all nodes are ready and run the same release";
     if let Some(why) = why.as_str() {
-        terminal::warn(format_args!("no other node was compared ({why}): {again}"));
+        terminal::warn(format_args!("no other node was compared: {why}"));
     } else if with.as_array().is_some_and(|with| with.len() + 1 < members) {
-        terminal::warn(format_args!("this node was compared only with {}: {again}", names(with)));
+        terminal::warn(format_args!("compared only with {}: the node's log says why", names(with)));
     }
 }
 

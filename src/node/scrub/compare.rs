@@ -145,6 +145,8 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
         Err(why) => return Comparison::Unknown(format!("this node has no digest: {why}")),
     };
     let mut digests = BTreeMap::from([(own_id.to_owned(), own.sha256.clone())]);
+    // A write near the end of the wait can part sound nodes, so one more attempt is worth its cost.
+    let peers_min = if attempt == 1 { asked.len() } else { 1 };
     for (id, address) in asked {
         match fetch(handle, address, &question) {
             Ok((changed, sha256)) if changed == own.changed => {
@@ -154,9 +156,10 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
             Err(why) => failures.push(format!("{id}: {why}")),
         }
     }
-    if digests.len() == 1 {
+    if digests.len() <= peers_min {
         return Comparison::Unknown(failures.join("; "));
     }
+    failures.iter().for_each(|why| log::warn!("the database was not compared with {why}"));
     judge(own_id, &digests, others.len() + 1, own.id.index)
 }
 

@@ -72,7 +72,7 @@ pub(in crate::node) enum Declined {
     // The peer may ask again later.
     #[error("the leader has applied {own} entries so far, not {wanted}")]
     Behind { own: Index, wanted: Index },
-    #[error("this node is computing another digest; try again later")]
+    #[error("it is computing another digest, so scrub one node at a time")]
     Busy,
     #[error(transparent)]
     NoThread(io::Error),

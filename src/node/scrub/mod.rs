@@ -365,7 +365,7 @@ impl Scrub {
     fn conclude(&mut self, began: Instant, tally: Tally, comparison: Comparison) {
         let Tally { pages, bytes, mut findings, skipped, mut doubts } = tally;
         for (table, why) in &skipped {
-            log::warn!("the structure of table {table} was not checked: {why}");
+            log::warn!("table {table} was checked only by its checksums: {why}");
         }
         let difference = self.verdict(&comparison);
         doubts.differs = difference.is_some();
