@@ -2,8 +2,11 @@
 
 /* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
  * mistake, vdbeColumnFromOverflow does that to a stored text too, and the next UPDATE of the row
- * stores the loss. No other UTF-16 text has the destructor sqlite3RCStrUnref.
- * The first token of the argument tells the function's declarations from its one call. */
+ * stores the loss. These macros skip the stripping for a stored text. They know it by its
+ * destructor, sqlite3RCStrUnref, which no other UTF-16 text has.
+ *
+ * Where the function is declared or defined, its argument begins with `Mem`: that is only renamed.
+ * At its one call, the argument is `pMem`: that gets the condition. */
 #define sqlite3VdbeMemHandleBom(argument) QUORLITE_BOM_##argument)
 #define QUORLITE_BOM_Mem quorlite_strip_bom(Mem
 #define QUORLITE_BOM_pMem (xDel != sqlite3RCStrUnref && quorlite_strip_bom(pMem)

@@ -145,7 +145,8 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
         Err(why) => return Comparison::Unknown(format!("this node has no digest: {why}")),
     };
     let mut digests = BTreeMap::from([(own_id.to_owned(), own.sha256.clone())]);
-    // A write near the end of the wait can part sound nodes, so one more attempt is worth its cost.
+    // Healthy nodes can stop at different entries if a write arrives just as `ENTRY_WAIT` ends.
+    // So the first attempt counts only if it has the digest of every peer that accepted.
     let peers_min = if attempt == 1 { asked.len() } else { 1 };
     for (id, address) in asked {
         match fetch(handle, address, &question) {
