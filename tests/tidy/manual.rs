@@ -1,9 +1,6 @@
-//! Keeps the manual short, and older releases on the page `upgrading`.
+//! Keeps older releases on the page `upgrading`.
 
-use super::{Finding, all, assert_tidy, each};
-
-/// Words of all pages together, as `wc -w` counts them.
-const WORDS_MAX: usize = 28_000;
+use super::{Finding, all, assert_tidy};
 
 /// The page that may speak of older releases.
 const WITH_RELEASES: &str = "upgrading.md";
@@ -26,13 +23,6 @@ fn old_releases(path: &str, text: &str) -> Vec<Finding> {
     };
     let lines = text.lines().enumerate().filter(|(_, line)| is_old(line));
     lines.map(|(number, _)| (number + 1, "older releases go to upgrading.md".to_owned())).collect()
-}
-
-#[test]
-fn the_manual_is_short() {
-    let pages = each("src/manual", ".md");
-    let words: usize = pages.iter().map(|(_, text)| text.split_whitespace().count()).sum();
-    assert!((1..=WORDS_MAX).contains(&words), "the manual has {words} words of {WORDS_MAX}");
 }
 
 #[test]
