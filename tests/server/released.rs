@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::sync::Arc;
 
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
@@ -11,7 +12,10 @@ use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::{Options, START_MAX, Server};
 use crate::support::{database, eventually};
 
-const RELEASES: [&str; 1] = ["0.3.0"];
+const RELEASES: [&str; 2] = ["0.3.0", "0.4.0"];
+
+/// The releases that have `quorlited init`, idempotency keys, locks and mirrors.
+const WITH_INIT: [&str; 1] = ["0.4.0"];
 
 const FIRST: &str = include_str!("../releases/first.sql");
 const SECOND: &str = include_str!("../releases/second.sql");
@@ -92,5 +96,39 @@ fn backups_and_archives_restore() {
         let server = Server::fresh();
         quorlite(&server, &["restore", folder.join("first.db").to_str().unwrap()]).run().expect();
         assert_eq!(contents(&server), truth(folder, FIRST));
+    }
+}
+
+#[test]
+fn a_box_of_init_keeps_its_password_flags_keys_locks_and_mirror() {
+    for release in WITH_INIT {
+        let stored = unpack(release);
+        let (folder, directory) = (stored.path(), stored.path().join("secured"));
+        let server = Options::default().directory(&directory).ready(Arc::new(|_| true)).start();
+        let (host, options) = (server.http().to_string(), directory.join("client.conf"));
+        let client = |words: &[&str]| {
+            let call = quorlite_alone(folder, &[&["-H", &host], words].concat());
+            call.environment("QUORLITE_CONFIG", options.to_str().unwrap()).run()
+        };
+        client(&["ready", "--wait", "2m"]).expect();
+        let stranger = ["-s", "https", "--insecure", "query", "SELECT 1"];
+        quorlite(&server, &stranger).run().fails(5, "401");
+        client(&["execute", "INSERT INTO orders VALUES(99, 1)"]).fails(1, "FOREIGN KEY");
+
+        let payment = "INSERT INTO orders VALUES(1, 77)";
+        client(&["execute", "--once=payment", payment]).expect();
+        let payments = "SELECT count(*) FROM orders WHERE price = 77";
+        assert_eq!(client(&["query", "-f", "list", payments]).expect().trim(), "1");
+
+        assert_eq!(client(&["lock", "kept", "--at-least", "1h", "--", "true"]).status, Some(11));
+        let number = |text: String| text.trim().parse::<u64>().unwrap();
+        let fence = client(&["lock", "released", "--", "printenv", "QUORLITE_FENCE"]).expect();
+        assert!(number(fence) > number(fs::read_to_string(folder.join("fence")).unwrap()));
+
+        client(&["execute", payment]).expect();
+        client(&["mirror", "--once", "mirror/app.db"]).expect();
+        client(&["backup", "copy.db"]).expect();
+        let mirrored = database::contents(&folder.join("mirror/app.db"));
+        assert_eq!(mirrored, database::contents(&folder.join("copy.db")));
     }
 }
