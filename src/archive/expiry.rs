@@ -74,8 +74,12 @@ fn remove_series(store: &Store, pieces: &Run) -> Result<(), ArchiveError> {
 
 /// Removes from all timelines what only the `copies` need, and the merged pieces. It changes no
 /// index, because the leader does that when it misses the copies. It takes from `copies` those
-/// that an archive cannot do without.
-pub(crate) fn prune(store: &Store, copies: &mut BTreeSet<String>) -> Result<(), ArchiveError> {
+/// that an archive cannot do without, and adds those of `redundant` to which its log leads.
+pub(crate) fn prune(
+    store: &Store,
+    copies: &mut BTreeSet<String>,
+    redundant: &BTreeSet<String>,
+) -> Result<(), ArchiveError> {
     for timeline in store.timelines()? {
         let mut index = match store.index(&timeline)? {
             Ok(index) => index,
@@ -91,8 +95,31 @@ pub(crate) fn prune(store: &Store, copies: &mut BTreeSet<String>) -> Result<(), 
         for name in &*copies {
             index.forget_base(name, u64::MAX);
         }
+        copies.extend(confirm_redundant(store, &index, redundant)?);
         let expired = index.expired;
         remove_expired(store, &mut index, expired, usize::MAX)?;
     }
     Ok(())
+}
+
+/// Those of the named copies to which the log leads from a copy that exists.
+fn confirm_redundant(
+    store: &Store,
+    index: &Index,
+    names: &BTreeSet<String>,
+) -> Result<Vec<String>, ArchiveError> {
+    let mut confirmed = Vec::new();
+    if names.is_empty() || index.file_count() == 0 {
+        return Ok(confirmed);
+    }
+    let archived = store.summary(index, index.file_count() - 1)?.map_or(0, |file| file.last);
+    for [old, new] in index.bases.array_windows() {
+        if names.contains(&new.name)
+            && index.is_redundant(&new.name, archived)
+            && store.has(&old.name)?
+        {
+            confirmed.push(new.name.clone());
+        }
+    }
+    Ok(confirmed)
 }

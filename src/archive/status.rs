@@ -27,12 +27,12 @@ pub(crate) struct Status {
     pub(crate) copies: Option<Vec<(String, Base)>>,
     /// The entry of the newest copy that retention has begun to remove.
     pub(super) retired: u64,
+    /// The later copies of the index that retention has begun to remove. Their log stays.
+    redundant: Vec<String>,
     /// The size of the database in the newest copy.
     pub(crate) newest_bytes: u64,
     /// A backup is running.
     pub(crate) is_copying: bool,
-    /// The running backup was not due by the timetable.
-    pub(crate) is_unscheduled: bool,
     pub(crate) has_backup_failed: bool,
     /// A copy is gone, and the archive's thread has not looked for its index since.
     pub(crate) is_doubted: bool,
@@ -82,7 +82,9 @@ impl Status {
     /// Whether the index has this copy, and retention has not begun to remove it.
     pub(super) fn lists(&self, base: &Base) -> bool {
         let is_it = |copy: &Base| copy.name == base.name && copy.start == base.start;
-        self.index.iter().flat_map(|index| &index.bases).any(is_it) && base.entry() > self.retired
+        self.index.iter().flat_map(|index| &index.bases).any(is_it)
+            && base.entry() > self.retired
+            && !self.redundant.contains(&base.name)
     }
 
     pub(crate) fn timeline(&self) -> Option<String> {
@@ -136,6 +138,17 @@ impl Status {
         let mut own = self.copies.iter().flatten().filter(|(of, _)| *of == index.timeline);
         let entry = own.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
         self.retired = self.retired.max(entry);
+        false
+    }
+
+    /// Asks whether retention may remove a copy whose moments must stay.
+    pub(crate) fn refuses_redundant(&mut self, name: &str) -> bool {
+        let Some(index) = &self.index else { return true };
+        if !index.is_redundant(name, self.archived) {
+            return true;
+        }
+        self.redundant.retain(|old| old != name && index.bases.iter().any(|it| it.name == *old));
+        self.redundant.push(name.to_owned());
         false
     }
 

@@ -1,5 +1,9 @@
 //! The retention policy: decides from the catalogue alone which copies to remove.
 //!
+//! Only scheduled copies count, so `backups now` and restores push none of them out. The *recovery
+//! window* begins with the oldest copy that `count` or `daily` keeps. An archive keeps every moment
+//! since then, whichever copies are removed within the window.
+//!
 //! Copies are ordered by sequence number, because a clock may have been wrong by years. Times only
 //! group copies into days, weeks and months. A copy with a wrong time uses one such slot like any
 //! other, and the newest copies are kept regardless of their times.
@@ -12,6 +16,19 @@ use serde_json::Value;
 use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
 use crate::past::catalogue::{Catalogue, Entry};
+
+/// This many of the newest extra copies stay within the recovery window, whatever `keep` says. It
+/// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
+const EXTRA_COPIES_KEPT: u64 = 16;
+
+/// What the removal of a copy means for the archive's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// The log before the next copy expires with it.
+    Expired,
+    /// The log stays. So the copy may go only if the log leads to it from the copy before.
+    Redundant,
+}
 
 /// Maps a time to the first day of its period.
 type Span = fn(DateTime) -> Date;
@@ -56,32 +73,76 @@ impl Keep {
     }
 
     /// The copies to remove, oldest first. Never includes the newest or the newest verified copy.
-    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<&'c Entry> {
-        let counts = |entry: &&Entry| !entry.is_extra && !entry.is_broken;
-        let newest_first: Vec<&Entry> = catalogue.taken().rev().filter(counts).collect();
-        let mut kept = BTreeSet::new();
+    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c Entry, Removal)> {
+        let sound = catalogue.taken().rev().filter(|copy| !copy.is_broken);
+        let (extra, scheduled): (Vec<&Entry>, Vec<&Entry>) = sound.partition(|copy| copy.is_extra);
+        let mut kept = self.retained(&scheduled);
+        let log_start = self.log_start(&scheduled, &kept);
+        let for_extra = Self { count: self.count.max(EXTRA_COPIES_KEPT), ..*self };
+        kept.extend(for_extra.retained(&extra).range(log_start..));
         let spared = [catalogue.newest(), catalogue.newest_verified()];
-        kept.extend(spared.into_iter().flatten().map(|entry| entry.sequence));
-        kept.extend(newest_first.iter().take(wide(self.count)).map(|entry| entry.sequence));
+        kept.extend(spared.into_iter().flatten().map(|copy| copy.sequence));
+
+        let mut removable = Vec::new();
+        let mut previous: Option<&Entry> = None;
+        for copy in catalogue.taken() {
+            let can_replay =
+                previous.is_some_and(|it| !it.is_broken && it.encrypted_to == copy.encrypted_to);
+            previous = Some(copy);
+            if kept.contains(&copy.sequence) {
+                continue;
+            }
+            if copy.sequence < log_start || (copy.log.is_none() && !copy.is_broken) {
+                removable.push((copy, Removal::Expired));
+            } else if can_replay && !copy.is_broken {
+                removable.push((copy, Removal::Redundant));
+            }
+        }
+        removable
+    }
+
+    /// The sequence numbers of the copies that one of the rules keeps.
+    fn retained(&self, newest_first: &[&Entry]) -> BTreeSet<u64> {
+        let newest = newest_first.iter().take(wide(self.count));
+        let mut kept: BTreeSet<u64> = newest.map(|copy| copy.sequence).collect();
         let spans: [(u64, Span); 3] =
             [(self.daily, DateTime::date), (self.weekly, monday), (self.monthly, first)];
         for (number, span) in spans {
-            let mut seen = BTreeSet::new();
-            for entry in &newest_first {
-                if seen.len() >= wide(number) {
-                    break;
-                }
-                if seen.insert(civil(entry.taken_at).map(span)) {
-                    kept.insert(entry.sequence);
-                }
+            kept.extend(last_of_each(newest_first, span).take(wide(number)));
+        }
+        kept
+    }
+
+    /// The sequence number with which the recovery window begins. It is 0 while the target has
+    /// fewer copies or days than are to be kept.
+    fn window_start(&self, newest_first: &[&Entry]) -> u64 {
+        let counted = newest_first.get(wide(self.count.saturating_sub(1)));
+        let by_count = counted.map_or(0, |copy| copy.sequence);
+        if self.daily == 0 {
+            return by_count;
+        }
+        let by_day = last_of_each(newest_first, DateTime::date).nth(wide(self.daily - 1));
+        by_count.min(by_day.unwrap_or(0))
+    }
+
+    /// The sequence number of the copy after the newest one that goes before the recovery window.
+    /// The log and the extra copies before it expire. It is 0 if no such copy goes.
+    fn log_start(&self, newest_first: &[&Entry], kept: &BTreeSet<u64>) -> u64 {
+        let window_start = self.window_start(newest_first);
+        for [newer, older] in newest_first.array_windows() {
+            if older.sequence < window_start && !kept.contains(&older.sequence) {
+                return newer.sequence;
             }
         }
-        // An extra or broken copy stays as long as the log around it: up to the first expired copy.
-        let is_old = |entry: &&Entry| !kept.contains(&entry.sequence);
-        let unbroken = newest_first.iter().position(is_old).and_then(|at| at.checked_sub(1));
-        let log_from = unbroken.map_or(0, |at| newest_first[at].sequence);
-        catalogue.taken().filter(is_old).filter(|it| counts(it) || it.sequence < log_from).collect()
+        0
     }
+}
+
+/// The sequence number of the last copy of each period, the newest first.
+fn last_of_each(newest_first: &[&Entry], span: Span) -> impl Iterator<Item = u64> {
+    let mut seen = BTreeSet::new();
+    let period = move |copy: &Entry| civil(copy.scheduled_at.unwrap_or(copy.taken_at)).map(span);
+    newest_first.iter().filter(move |copy| seen.insert(period(copy))).map(|copy| copy.sequence)
 }
 
 fn monday(at: DateTime) -> Date {
@@ -125,7 +186,7 @@ mod tests {
     fn kept(keep: Value, times: &[i64], verified: &[u64]) -> Vec<u64> {
         let catalogue = catalogue(times, verified);
         let removed = Keep::parse(keep).unwrap().removable(&catalogue);
-        let removed: Vec<u64> = removed.iter().map(|entry| entry.sequence).collect();
+        let removed: Vec<u64> = removed.iter().map(|(entry, _)| entry.sequence).collect();
         catalogue.taken().map(|entry| entry.sequence).filter(|n| !removed.contains(n)).collect()
     }
 
@@ -147,7 +208,42 @@ mod tests {
         let mut all = catalogue(&[1, 2, 3, 4], &[]);
         all.entries[2].is_broken = true;
         let removed = Keep::parse(json!(2)).unwrap().removable(&all);
-        assert_eq!(removed.iter().map(|entry| entry.sequence).collect::<Vec<_>>(), [1]);
+        assert_eq!(removed.iter().map(|(entry, _)| entry.sequence).collect::<Vec<_>>(), [1]);
+    }
+
+    fn removed(keep: Value, catalogue: &Catalogue) -> Vec<(u64, Removal)> {
+        let removable = Keep::parse(keep).unwrap().removable(catalogue);
+        removable.into_iter().map(|(copy, removal)| (copy.sequence, removal)).collect()
+    }
+
+    #[test]
+    fn extra_copies_push_out_only_each_other() {
+        let mut all = catalogue(&[0; 20], &[]);
+        all.entries[2..].iter_mut().for_each(|copy| copy.is_extra = true);
+        assert_eq!(removed(json!(2), &all), [(3, Removal::Expired), (4, Removal::Expired)]);
+    }
+
+    #[test]
+    fn an_extra_copy_that_serves_for_the_next_night_counts_for_that_day() {
+        let mut all = catalogue(&[3 * HOUR, 14 * HOUR], &[]);
+        all.entries[1].is_extra = true;
+        all.count_newest_as_scheduled(DAY + 3 * HOUR);
+        assert_eq!(removed(json!({ "daily": 7 }), &all), []);
+    }
+
+    #[test]
+    fn the_log_expires_only_before_the_recovery_window() {
+        use Removal::{Expired, Redundant};
+        let golden = Catalogue::parse(include_bytes!("../past/catalogue/golden.json")).unwrap();
+        let log = golden.entries.into_iter().find_map(|copy| copy.log);
+        let twice_a_day: Vec<i64> = (0..6).map(|half| half * 12 * HOUR).collect();
+        let mut all = catalogue(&twice_a_day, &[]);
+        all.entries.iter_mut().for_each(|copy| copy.log.clone_from(&log));
+        assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant), (5, Redundant)]);
+        let two_days = [(1, Expired), (2, Expired), (3, Expired), (5, Redundant)];
+        assert_eq!(removed(json!({ "daily": 2 }), &all), two_days);
+        all.entries[4].encrypted_to = vec!["a new key".to_owned()];
+        assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant)]);
     }
 
     #[test]

@@ -5,9 +5,9 @@
 use super::error::BackupError;
 use super::run::{Runner, may_replace, stamp};
 use super::target::Found;
-use crate::os;
 use crate::past::catalogue::{Catalogue, Entry, Unreadable};
 use crate::stats::{self, Stat};
+use crate::{os, past};
 
 /// An append-only target gets a new copy of an unchanged database after 23 hours. A rule of the
 /// target that removes old files would otherwise remove the last one.
@@ -122,11 +122,45 @@ impl Runner {
             }
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
+        self.record_sign_of_life(&mut catalogue);
         self.known = Some(catalogue.clone());
         let replaced = self.origin.replaced();
         self.board.with(|it| it.replaced = replaced);
         self.board.read(&catalogue);
         Ok(catalogue)
+    }
+
+    /// Reads the catalogue between two backups, only to record a sign of life if one is needed.
+    pub(super) fn look_for_restores(&mut self) {
+        let Ok(term) = self.origin.confirm_lead() else { return };
+        self.term = term;
+        if let Ok(Some(bytes)) = self.target.catalogue()
+            && let Ok(catalogue) = Catalogue::parse(&bytes)
+        {
+            self.record_sign_of_life(&mut catalogue.of_history(&self.origin.position()));
+        }
+    }
+
+    /// Records that this cluster still runs, if another was restored from it, as in a drill.
+    fn record_sign_of_life(&mut self, catalogue: &mut Catalogue) {
+        let now = os::unix_milliseconds().unsigned_abs();
+        let Some(alive_at) = past::sign_of_life(catalogue, now) else { return };
+        if self.check_keys(catalogue).is_err() {
+            return;
+        }
+        let mut changed = catalogue.clone();
+        let saved = self.update(&mut changed, |now| {
+            if let Some(newest) = now.newest_mut() {
+                newest.alive_at = Some(alive_at);
+            }
+        });
+        match saved {
+            Ok(()) => *catalogue = changed,
+            Err(why) => log::warn!(
+                "another cluster was restored from this one, and the catalogue does not say yet \
+                 that this one still runs: {why}"
+            ),
+        }
     }
 
     /// Completes a begun entry if a file has its name and matches no other entry.

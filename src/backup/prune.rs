@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config;
-use super::keep::Keep;
+use super::keep::{Keep, Removal};
 use crate::encrypt::Keys;
 use crate::fields::Fields;
 use crate::past::catalogue::{Catalogue, Entry};
@@ -55,8 +55,8 @@ pub(crate) fn prune(
         return Err(unusable("give sub a \"remove\" command"));
     }
     let outdated = versions::outdated(&*place, as_of)?;
-    let mut copies = match places::optional(place.read(&format!("{}{CATALOGUE}", place.name())))? {
-        Some(bytes) => expired(&*place, &bytes, keep)?,
+    let removable = match places::optional(place.read(&format!("{}{CATALOGUE}", place.name())))? {
+        Some(bytes) => removable(&*place, &bytes, keep)?,
         None if as_of.is_some() && versions::has_versions(&*place) => {
             return Ok(Some(Pruned::default()));
         }
@@ -64,22 +64,36 @@ pub(crate) fn prune(
     };
     let mut store = Store::new(&address, Keys::default(), &stop).map_err(unusable)?;
     store.removes &= !how.is_dry_run;
-    archive::prune(&store, &mut copies)?;
+    let Removable { expired, redundant } = removable;
+    let mut copies = expired;
+    if has_log {
+        archive::prune(&store, &mut copies, &redundant)?;
+    } else {
+        copies.extend(redundant);
+        archive::prune(&store, &mut copies, &BTreeSet::new())?;
+    }
     outdated.iter().try_for_each(|name| store.remove(name))?;
     let other_files = store.removals();
     copies.iter().try_for_each(|name| store.remove(name))?;
     Ok(Some(Pruned { copies, other_files }))
 }
 
+/// The names of copies, by their kind of [`Removal`].
+#[derive(Default)]
+struct Removable {
+    expired: BTreeSet<String>,
+    redundant: BTreeSet<String>,
+}
+
 /// Names the copies that `keep` does not retain. Each history counts for itself.
-fn expired(
+fn removable(
     place: &dyn Place,
     catalogue: &[u8],
     keep: Option<Keep>,
-) -> Result<BTreeSet<String>, ArchiveError> {
+) -> Result<Removable, ArchiveError> {
     let all = Catalogue::parse(catalogue)
         .map_err(|why| refused(place, &format!("its catalogue is not understood ({why})")))?;
-    let mut names = BTreeSet::new();
+    let mut names = Removable::default();
     let Some(keep) = keep else { return Ok(names) };
     let mut rest = all.clone();
     while let Some(last) = rest.entries.last().map(Entry::position) {
@@ -99,7 +113,12 @@ fn expired(
             }
             present.forget(&copy.name);
         }
-        names.extend(keep.removable(&present).into_iter().map(|copy| copy.name.clone()));
+        for (copy, removal) in keep.removable(&present) {
+            match removal {
+                Removal::Expired => names.expired.insert(copy.name.clone()),
+                Removal::Redundant => names.redundant.insert(copy.name.clone()),
+            };
+        }
     }
     Ok(names)
 }

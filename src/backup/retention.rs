@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::error::BackupError;
-use super::keep::Keep;
+use super::keep::{Keep, Removal};
 use super::run::Runner;
 use super::target::Found;
 use crate::past;
@@ -61,17 +61,24 @@ impl Runner {
         if present.taken().count() < 2 {
             return Ok(());
         }
+        let is_complete = missing.is_empty();
         *removed = missing;
         // Nor must copies that were changed.
         for copy in present.entries.iter_mut().filter(|copy| copy.is_taken) {
             copy.is_broken = !self.is_stored(copy)?;
         }
-        for entry in keep.removable(&present) {
+        for (entry, removal) in keep.removable(&present) {
             let name = &entry.name;
             let is_stored = self.is_stored(entry)?;
-            if self.bears_rival(entry, &present)
-                || self.board.archive(|log| log.refuses_removal(name))
-            {
+            if self.bears_rival(entry, &present) {
+                continue;
+            }
+            let is_needed = self.board.archive(|log| match removal {
+                Removal::Expired => log.refuses_removal(name),
+                // The index still counts on the missing copies.
+                Removal::Redundant => !is_complete || log.refuses_redundant(name),
+            });
+            if is_needed {
                 continue;
             }
             if !is_stored {
@@ -121,7 +128,7 @@ impl Runner {
                 continue;
             }
             // The log around a copy that was merely lost must stay, to stand in for it.
-            let is_retired = is_oldest || expired.contains(&copy);
+            let is_retired = is_oldest || expired.contains(&(copy, Removal::Expired));
             if !(is_retired && self.board.archive(|log| log.refuses_removal(&copy.name))) {
                 removed.push(copy.name.clone());
             }

@@ -56,6 +56,8 @@ pub(super) struct Runner {
     pub(super) has_failed_removal: bool,
     /// A copy that could not be sent yet.
     pub(super) staged: Option<Staged>,
+    /// Whether this run is due by the timetable. Otherwise its copy is extra.
+    pub(super) is_scheduled: bool,
 }
 
 /// The result of a successful run.
@@ -89,6 +91,7 @@ impl Runner {
             sent_tag,
             has_failed_removal: false,
             staged,
+            is_scheduled: true,
         }
     }
 
@@ -124,10 +127,8 @@ impl Runner {
         if let Some(newest) = current.cloned()
             && self.is_good(&newest)?
         {
-            if newest.is_extra {
-                self.update(catalogue, |catalogue| catalogue.confirm(&now, &newest.lineage))?;
-            }
-            if newest.is_extra || self.has_failed_removal || self.plan.is_append_only {
+            let is_counted = self.count_newest_as_scheduled(catalogue)?;
+            if is_counted || self.has_failed_removal || self.plan.is_append_only {
                 self.clear_old(catalogue);
             }
             return Ok(self.skip(catalogue, &now));
@@ -138,6 +139,9 @@ impl Runner {
         self.clear_old(catalogue);
         let mut staged = self.staged(content, catalogue)?;
         if !is_needed && self.is_known(&staged.copy, catalogue)? {
+            if self.count_newest_as_scheduled(catalogue)? {
+                self.clear_old(catalogue);
+            }
             self.sent_tag = Some(staged.copy.tag.clone());
             return Ok(self.skip(catalogue, &staged.copy.tag));
         }
@@ -159,6 +163,18 @@ impl Runner {
         self.board.taken(&entry, spent);
         self.clear_old(catalogue);
         Ok(Outcome::Taken)
+    }
+
+    /// Lets an extra copy of the unchanged data serve a scheduled run. Returns whether one does.
+    fn count_newest_as_scheduled(
+        &mut self,
+        catalogue: &mut Catalogue,
+    ) -> Result<bool, BackupError> {
+        let serves = self.is_scheduled && catalogue.newest().is_some_and(|newest| newest.is_extra);
+        if serves {
+            self.update(catalogue, |now| now.count_newest_as_scheduled(os::unix_milliseconds()))?;
+        }
+        Ok(serves)
     }
 
     /// Records that the upload was skipped because the newest copy is current.
@@ -290,10 +306,12 @@ impl Runner {
             self.target.name().to_owned()
         };
         let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
+        let same_data = catalogue.newest().filter(|newest| newest.tag == copy.tag);
         Ok(Entry {
             sequence: catalogue.sequence + 1,
             log: log.map(|(timeline, start)| Log { timeline, start }),
-            is_extra: self.board.archive(|log| log.is_unscheduled),
+            is_extra: self.plan.timestamp && !self.is_scheduled,
+            alive_at: same_data.and_then(|newest| newest.alive_at),
             replaces: self.origin.replaced(),
             ..copy
         })
@@ -389,6 +407,12 @@ impl Runner {
         let time = stamp(taken_at);
         let mut name = format!("{time}_{plain}");
         let mut number = 1;
+        // A removed copy may have had that name, and a stale catalogue would take this one for it.
+        let mut listed = catalogue.entries.iter().chain(&catalogue.others);
+        if self.plan.timestamp && listed.any(|copy| stamp(copy.taken_at) > time) {
+            number = catalogue.sequence + 1;
+            name = format!("{time}_{number}_{plain}");
+        }
         while catalogue.is_known(&name) || matches!(self.target.find(&name)?, Found::Bytes(_)) {
             number += 1;
             name = format!("{time}_{number}_{plain}");

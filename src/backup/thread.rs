@@ -30,6 +30,9 @@ const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 /// The longest pause between a follower's attempts to read the catalogue. Each is one request.
 const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
 
+/// How often an idle leader reads the catalogue, to notice a drill. Each time is one request.
+const LOOK_EVERY: Duration = Duration::from_hours(1);
+
 /// The running threads; dropping this ends them.
 pub struct Thread(pub(super) Vec<Running>);
 
@@ -104,6 +107,9 @@ pub(super) struct Timed {
     since: Option<i64>,
     /// Monotonic time at which a follower next tries to read the catalogue.
     try_at: Duration,
+    /// Monotonic time at which the leader next looks for clusters that were restored from its own.
+    look_at: Duration,
+    tag_at_last_look: String,
 }
 
 impl Timed {
@@ -115,6 +121,8 @@ impl Timed {
             board,
             since: matches!(runner.plan.due, Due::At(_)).then(|| since(&runner, now.wall)),
             try_at: Duration::ZERO,
+            look_at: Duration::ZERO,
+            tag_at_last_look: String::new(),
             heartbeat: None,
             runner,
             table,
@@ -170,8 +178,9 @@ impl Timed {
         let is_lost = (self.board.lost().is_some() || self.runner.has_new_keys())
             && self.board.gauges().failures == 0
             && !self.board.archive(|log| log.is_closed());
-        let is_scheduled = self.table.is_due(self.now());
-        if is_scheduled || is_needed || is_lost {
+        let has_turn = self.table.is_due(self.now());
+        let is_scheduled = has_turn && !self.table.retries_only_extra(self.now());
+        if has_turn || is_needed || is_lost {
             let is_first = is_needed && self.board.gauges().kept == 0;
             if is_first {
                 // The archive's first copy takes the place of the first scheduled one.
@@ -179,6 +188,7 @@ impl Timed {
             }
             self.take_one(is_scheduled || is_first).ok();
         }
+        self.look_for_restores();
         let now = self.now();
         let wait = self.table.wait(now);
         self.board.with(|it| it.next_due = Some(now.wall.saturating_add(os::milliseconds(wait))));
@@ -200,6 +210,20 @@ impl Timed {
         if let Err(why) = self.runner.target.catalogue() {
             log::debug!("the catalogue cannot be read yet: {why}");
         }
+    }
+
+    /// Lets an idle cluster show that it is alive. The writes of a busy one show that.
+    fn look_for_restores(&mut self) {
+        let now = self.now().steady;
+        if now < self.look_at {
+            return;
+        }
+        self.look_at = now + LOOK_EVERY;
+        let tag = self.runner.origin.content_tag();
+        if tag == self.tag_at_last_look && self.runner.target.is_shared() {
+            self.runner.look_for_restores();
+        }
+        self.tag_at_last_look = tag;
     }
 
     /// Handles gaining or losing leadership, which makes the cached state of the target stale.
@@ -261,19 +285,18 @@ impl Timed {
     }
 
     /// Takes a backup that has all writes so far.
-    fn obey(&mut self) -> Report {
+    pub(super) fn obey(&mut self) -> Report {
         let goal = self.runner.origin.position().changed;
         // After a load, the archive first gets the database as the load left it.
-        let is_needed = self.board.archive(|log| log.needs_copy());
-        let first = self.take_one(!is_needed)?;
+        let first = self.take_one(false)?;
         let is_old = self.board.newest().is_some_and(|copy| copy.position().changed < goal);
-        if is_old { self.take_one(true) } else { Ok(first) }
+        if is_old { self.take_one(false) } else { Ok(first) }
     }
 
     /// An unscheduled backup leaves the timetable alone, or frequent loads would put it off.
     fn take_one(&mut self, is_scheduled: bool) -> Report {
         let now = self.now();
-        self.board.archive(|log| log.is_unscheduled = !is_scheduled);
+        self.runner.is_scheduled = is_scheduled;
         if is_scheduled {
             self.table.start(now);
         }
@@ -287,6 +310,8 @@ impl Timed {
                 }
                 if is_scheduled {
                     self.table.succeeded(self.now());
+                } else {
+                    self.table.extra_succeeded();
                 }
                 self.board.succeeded();
                 self.beat();
@@ -301,7 +326,11 @@ impl Timed {
                 stats::add(Stat::UploadsFailed, 1);
                 let place = self.runner.target.describe();
                 log::warn!("failed to upload to {place}: {why}");
-                self.table.failed(self.now());
+                if is_scheduled {
+                    self.table.failed(self.now());
+                } else {
+                    self.table.extra_failed(self.now());
+                }
                 self.board.failed(why);
             }
         }

@@ -51,6 +51,8 @@ pub(super) struct Timetable {
     /// The next due time of a schedule, on the wall clock, if there is one.
     next_wall: Option<i64>,
     retry: Option<Duration>,
+    /// Only backups outside the timetable have failed, so the retry is such a backup too.
+    is_retry_extra: bool,
     failures: u32,
     last_start: Option<Duration>,
 }
@@ -62,6 +64,7 @@ impl Timetable {
             next_steady: Duration::MAX,
             next_wall: None,
             retry: None,
+            is_retry_extra: false,
             failures: 0,
             last_start: None,
         };
@@ -116,6 +119,15 @@ impl Timetable {
         if let Some(retry) = self.retry {
             return retry <= now.steady;
         }
+        self.has_reached_next(now)
+    }
+
+    /// Whether a backup that is due only repeats one outside the timetable.
+    pub(super) fn retries_only_extra(&self, now: Now) -> bool {
+        self.is_retry_extra && !self.has_reached_next(now)
+    }
+
+    fn has_reached_next(&self, now: Now) -> bool {
         let is_early = self.last_start.is_some_and(|last| now.steady < last + GAP_MIN);
         self.next_steady <= now.steady
             || !is_early && self.next_wall.is_some_and(|next| next <= now.wall)
@@ -125,6 +137,7 @@ impl Timetable {
     pub(super) fn start(&mut self, now: Now) {
         self.last_start = Some(now.steady);
         self.retry = None;
+        self.is_retry_extra = false;
         self.advance(now);
     }
 
@@ -138,6 +151,21 @@ impl Timetable {
         let wait = os::backoff(RETRY_MIN, RETRY_MAX, self.failures);
         self.failures = self.failures.saturating_add(1);
         self.retry = Some(now.steady.saturating_add(wait).min(self.next_steady));
+        self.is_retry_extra = false;
+    }
+
+    /// Like [`Self::failed`], for a backup outside the timetable.
+    pub(super) fn extra_failed(&mut self, now: Now) {
+        let is_retry_extra = self.retry.is_none() || self.is_retry_extra;
+        self.failed(now);
+        self.is_retry_extra = is_retry_extra;
+    }
+
+    /// Ends the retries of a backup outside the timetable. A scheduled one is still retried.
+    pub(super) fn extra_succeeded(&mut self) {
+        if std::mem::take(&mut self.is_retry_extra) {
+            (self.retry, self.failures) = (None, 0);
+        }
     }
 
     /// Skips all due times up to `now`.

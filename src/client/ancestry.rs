@@ -8,7 +8,7 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use super::backup::cluster_in;
 use super::sidecar::Sidecar;
-use crate::db::lineage::{Forebear, Lineage};
+use crate::db::lineage::{Forebear, Lineage, Stretch};
 use crate::os;
 
 /// An extended attribute needs no second file, and follows a rename.
@@ -27,10 +27,21 @@ pub(super) fn of(file: &Path) -> Lineage {
     let mut text = [0; TEXT_BYTES_MAX];
     let length = getxattr(file, ATTRIBUTE, &mut text).unwrap_or(0);
     let mut origin = Lineage::parse(&String::from_utf8_lossy(&text[..length]));
-    let now = os::unix_milliseconds();
-    let cluster = Sidecar::read(file).and_then(|it| Some(cluster_in(it.etag()?)?.to_owned()));
-    origin.forebears.extend(cluster.map(|cluster| Forebear::File(cluster, now)));
+    let sidecar = Sidecar::read(file);
+    if let Some((cluster, stretch)) = sidecar.as_ref().and_then(|it| state_in(it.etag()?)) {
+        let now = os::unix_milliseconds().unsigned_abs();
+        origin.forebears.push(Forebear::Stretch(cluster.to_owned(), stretch));
+        origin.forebears.push(Forebear::Alive(cluster.to_owned(), now));
+    }
     origin
+}
+
+/// The cluster and the last change that the `ETag` of a backup names.
+fn state_in(tag: &str) -> Option<(&str, Stretch)> {
+    let cluster = cluster_in(tag)?;
+    let mut numbers = tag.split_once(cluster)?.1.split(['-', '.', '"']).skip(1);
+    let (term, last) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
+    Some((cluster, Stretch { term, id: 0, last }))
 }
 
 /// The target of a request that loads a file with this origin.

@@ -236,7 +236,7 @@ impl Past {
     pub(super) fn origin(&self, state: &PastState, session: &Session) -> Result<Lineage, Failure> {
         let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
         show_logged_warnings();
-        Ok(past::origin(&locations, timeline, state.is_named, &Stop::default()))
+        Ok(past::origin(&locations, timeline, state.point.entry, state.is_named, &Stop::default()))
     }
 
     /// Adds to a refusal where the user can see what there is.

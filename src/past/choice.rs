@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use super::error::FetchError;
 use super::location::Location;
 use super::moment::{Moment, Point, local_time};
-use super::plan::History;
+use super::plan::{self, History};
 use super::reader::Archive;
 use super::rebuild::{Step, empty};
 use super::shelf::Shelf;
 use super::store::ArchiveError;
-use super::survey::{Survey, Wish, timelines};
+use super::survey::{Survey, Wish, question, timelines};
 use super::takeover;
 use crate::stop::Stop;
 
@@ -71,8 +71,8 @@ impl Choice {
         has_one
     }
 
-    /// Leaves at each target the last timeline of the newest history, or of the named one.
-    fn keep_newest(&mut self) -> Result<(), FetchError> {
+    /// Reads the copies of the targets too.
+    fn survey(&self) -> (Vec<Shelf>, Survey) {
         let open = |(location, all): (&Location, &Vec<Archive>)| {
             Some((Shelf::of(location, &self.stop).ok()?, all.clone()))
         };
@@ -82,6 +82,31 @@ impl Choice {
             Some(_) => Survey::with_logs(&mut shelves, &self.stop),
             None => Survey::read(&mut shelves, opened, &self.stop),
         };
+        (shelves, survey)
+    }
+
+    /// Leaves out the drills that wrote nothing. Fails for a time at which one that has written ran
+    /// beside the cluster that it was restored from.
+    fn leave_out_drills(&mut self, moment: Moment) -> Result<(), FetchError> {
+        let (_, survey) = self.survey();
+        let has = |history: &History<'_>, archive: &Archive| {
+            history.logs().any(|end| end.timeline() == Some(archive.timeline()))
+        };
+        let idle = plan::idle_restores(&survey.states);
+        self.prefer(|archive| !idle.iter().any(|history| has(history, archive)));
+        let Moment::At(at) = moment else { return Ok(()) };
+        let rivals = plan::unbeaten(&survey.states);
+        for drill in rivals.iter().filter(|new| rivals.iter().any(|old| new.is_outlived_by(old))) {
+            if self.timelines().any(|archive| has(drill, archive) && archive.first().time <= at) {
+                return Err(question(&rivals, &self.wish));
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves at each target the last timeline of the newest history, or of the named one.
+    fn keep_newest(&mut self) -> Result<(), FetchError> {
+        let (shelves, survey) = self.survey();
         // An earlier timeline of a history is meant as it is.
         let is_meant = |it: &History<'_>| self.wish.timeline.iter().all(|name| *name == it.name());
         let Some(history) = survey.choose(&self.wish)?.filter(is_meant) else { return Ok(()) };
@@ -115,6 +140,8 @@ impl Choice {
     pub(crate) fn pick(mut self, moment: Moment, warn: Tell<'_>) -> Result<Archive, FetchError> {
         if moment == Moment::Latest && (!self.is_named || self.wish.timeline.is_some()) {
             self.keep_newest()?;
+        } else if !self.is_named && self.targets.iter().any(|all| all.len() > 1) {
+            self.leave_out_drills(moment)?;
         }
         // A replaced cluster may still write to a target that its successor has not reached.
         let in_force = takeover::in_force(&self.timelines().collect::<Vec<_>>(), moment)?;

@@ -9,6 +9,7 @@ use super::download::{Fault, Unfit, download};
 use super::error::FetchError;
 use super::location::Location;
 use super::moment::{Moment, Point};
+use super::origin;
 use super::plan::{History, Stored};
 use super::shelf::Shelf;
 use super::store::ArchiveError;
@@ -29,7 +30,7 @@ pub(crate) struct Copies {
     survey: Option<Survey>,
     /// The copy that was chosen last.
     chosen: Option<Stored>,
-    /// What the first choice descends from.
+    /// What the chosen copy descends from.
     origin: Lineage,
 }
 
@@ -87,10 +88,9 @@ impl Copies {
         }
         let survey = self.survey.as_mut().expect("it was just read");
         while let Some(history) = survey.choose(&self.wish)? {
-            if self.origin.is_empty() {
-                self.origin = survey.origin(&history.name(), self.wish.timeline.is_some());
-            }
             if let Some(best) = history.copies().find(|copy| !copy.is_spent) {
+                let is_named = self.wish.timeline.is_some();
+                self.origin = origin::of_state(&survey.states, &history.name(), best, is_named);
                 self.chosen = Some(best.clone());
                 break;
             }
@@ -254,11 +254,12 @@ impl Copies {
             );
         }
         if let Some(timeline) = copy.log.as_ref().map(|log| &log.timeline) {
-            // By then, the latest state of all is that of the cluster which is starting now.
+            // A cluster with data takes the state of another only by its name.
             log::warn!(
                 "the archive may have later writes than the copy that is restored. To get them, \
-                 give the client --at latest. For -auto-restore, add \"at\": \"latest\", \
-                 \"timeline\": \"{timeline}\" to the file and begin with a new data directory"
+                 give the client --at latest --timeline={timeline} before anything is written. \
+                 For -auto-restore, add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the \
+                 file and begin with a new data directory"
             );
         }
     }

@@ -253,6 +253,15 @@ impl Index {
         })
     }
 
+    /// Whether the log leads to this copy from the one before, so that no moment needs it. The
+    /// newest copy is never redundant.
+    pub(crate) fn is_redundant(&self, name: &str, archived: u64) -> bool {
+        self.bases.last().is_some_and(|newest| newest.name != name)
+            && self
+                .provable(archived)
+                .any(|[_, new]| new.name == name && !matches!(new.proof, Proof::Failed(_)))
+    }
+
     /// The newest copy that waits for its proof, and the copy before it.
     pub(crate) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
         self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)

@@ -162,12 +162,14 @@ impl Archive {
         let (lineage, copied) = (&self.index.lineage, copy.index);
         let noted = lineage.stretches.last().map(|it| EntryId { term: it.term, index: it.last });
         let mut changed = copy.position().changed.max(noted.unwrap_or_default());
-        let mut end = None;
+        let (mut end, mut may_be_later) = (None, false);
         for position in (0..self.index.file_count()).rev() {
             let Ok(Ok(entries)) = self.store.entries(&self.index, position) else {
                 // Whatever the file holds, the cluster must not pass for an empty one.
                 changed.index = changed.index.max(1);
-                match self.store.summary(&self.index, position) {
+                let summary = self.store.summary(&self.index, position);
+                may_be_later |= !matches!(&summary, Ok(Ok(file)) if file.last <= copied);
+                match summary {
                     Ok(Err(_)) => continue,
                     Ok(Ok(file)) => end = end.or(file.time.map(|time| (file.last, time))),
                     Err(_) => {}
@@ -186,7 +188,7 @@ impl Archive {
         let position = Position::at(self.cluster().unwrap_or_default(), changed, lineage);
         let name = self.timeline().to_owned();
         let copy = Entry { name, index, taken_at, replaces: copy.replaces, ..Entry::default() };
-        Stored { position, is_log: true, ..Stored::of(target, copy) }
+        Stored { position, is_log: true, may_be_later, ..Stored::of(target, copy) }
     }
 
     /// The spans in which every moment can be restored, the oldest first. It reads little of the

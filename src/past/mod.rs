@@ -22,6 +22,7 @@
 //! | `shelf` | the copies at a target and their labels, whatever the lists say |
 //! | `survey` | what all targets hold |
 //! | `plan` | which state is the newest; pure |
+//! | `origin` | what a restored database descends from |
 //! | `fetch`, `download` | getting the newest sound copy; unpacking one |
 //! | `moment`, `choice` | times as people write them; the timeline of a moment |
 //! | `takeover` | which timeline counts before and after a takeover |
@@ -40,6 +41,7 @@ mod inventory;
 mod location;
 pub(crate) mod log_file;
 mod moment;
+mod origin;
 mod plan;
 mod reader;
 mod rebuild;
@@ -56,9 +58,10 @@ pub(crate) use inventory::{inventory, pointer};
 pub(crate) use location::{Location, parse_targets};
 pub(crate) use moment::TimeError;
 pub use moment::{Moment, Point, local_time, parse_time};
-pub(crate) use plan::Position;
+pub(crate) use origin::origin;
+pub(crate) use plan::{Position, sign_of_life};
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use shelf::Shelf;
 pub(crate) use store::{ArchiveError, Store};
-pub(crate) use survey::{Wish, may_outrun, origin};
+pub(crate) use survey::{Wish, may_outrun};

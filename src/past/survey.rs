@@ -1,6 +1,5 @@
 //! Reads what the targets hold, for the plan, and words its question to the user.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::catalogue::Catalogue;
@@ -11,11 +10,7 @@ use super::plan::{self, History, Position, Stored};
 use super::reader::{Archive, add_later_copies};
 use super::shelf::Shelf;
 use super::store::ArchiveError;
-use crate::db::lineage::Lineage;
 use crate::stop::Stop;
-
-/// The histories that a restored database names as given up. Each has named those before it.
-const HEADS_MAX: usize = 32;
 
 /// How the caller wants rival histories to be handled.
 #[derive(Clone, Debug, Default)]
@@ -98,46 +93,6 @@ impl Survey {
         }
         Ok(best.into_iter().next())
     }
-
-    /// What a database descends from that is restored from the history with this name. Whoever
-    /// names a history gives up its rivals, so nobody is asked about them again.
-    pub(super) fn origin(&self, name: &str, is_named: bool) -> Lineage {
-        let (own, mut origin) = (History::named(name, &self.states), Lineage::default());
-        let is_newest = matches!(&plan::unbeaten(&self.states)[..], [only] if only.name() == name);
-        let others = if is_named || is_newest { History::all(&self.states) } else { Vec::new() };
-        if let Some(own) = &own
-            && let Some(later) =
-                others.iter().find(|it| it.head() != own.head() && it.outranks(own))
-        {
-            log::warn!(
-                "the history {} has taken the place of {name}, and its writes are left out. To get \
-                 them, give that name as the timeline",
-                later.name()
-            );
-        }
-        // A restore may later read one target alone.
-        let by_target = others.iter().flat_map(|history| {
-            let mut seen = BTreeSet::new();
-            history.0.iter().filter(move |state| seen.insert(state.target)).copied()
-        });
-        let heads = own.iter().map(History::head).chain(by_target);
-        let bequests: Vec<_> = heads.map(Stored::bequest).collect();
-        // The last stretch of a history stands for all of it, as long as a target has that state.
-        let heads = bequests.iter().filter_map(|all| all.first()).take(HEADS_MAX);
-        origin.adopt(heads.chain(bequests.iter().flatten()).cloned().collect());
-        origin
-    }
-}
-
-/// What a database descends from that is restored from this timeline. See [`Survey::origin`].
-pub(crate) fn origin(
-    locations: &[Location],
-    timeline: &str,
-    is_named: bool,
-    stop: &Stop,
-) -> Lineage {
-    let shelves = locations.iter().filter_map(|location| Shelf::of(location, stop).ok());
-    Survey::with_logs(&mut shelves.collect::<Vec<_>>(), stop).origin(timeline, is_named)
 }
 
 /// Whether the timeline may have a change that the state `own` lacks.
@@ -162,7 +117,7 @@ pub(super) fn timelines(
     Archive::all(&location.store(stop)?, timeline, stop)
 }
 
-fn question(rivals: &[History<'_>], wish: &Wish) -> FetchError {
+pub(super) fn question(rivals: &[History<'_>], wish: &Wish) -> FetchError {
     let mut text =
         "several clusters have written here, or one was set back, and none descends from \
         the others. Nothing was changed. Choose a history with --timeline:"

@@ -139,7 +139,7 @@ impl World {
                 };
                 let is_right = |got: &Key| {
                     sound.iter().all(|it| {
-                        family.descends(got, it) || !family.descends(it, got) && has_heir(got, it)
+                        family.includes(got, it) || !family.descends(it, got) && has_heir(got, it)
                     })
                 };
                 let is_right = sound.iter().any(|got| got.1 == version && is_right(got));
@@ -170,8 +170,10 @@ impl World {
         let restore = |name| self.version_of(from, &keys, Some(name)).ok();
         let found: Vec<u64> = names.into_iter().filter_map(restore).collect();
         let ((all, sound), site) = (states(from), os::lock(&self.site));
-        for head in os::lock(&site.family).heads(&all).iter().filter(|it| sound.contains(it)) {
-            assert!(found.contains(&head.1), "no name gives {head:?}, only {found:?}");
+        let family = os::lock(&site.family);
+        for head in family.heads(&all).iter().filter(|it| sound.contains(it)) {
+            let gives_it = |got: &Key| found.contains(&got.1) && family.includes(got, head);
+            assert!(sound.iter().any(gives_it), "no name gives {head:?}, only {found:?}");
         }
     }
 }

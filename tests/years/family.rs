@@ -14,6 +14,8 @@ pub(super) struct Family {
     blood: BTreeMap<Key, BTreeSet<Key>>,
     /// The clusters that a takeover has given up, with all that they write later.
     replaced: BTreeMap<String, String>,
+    /// The first state of each restored cluster, and the states that have the data which it loaded.
+    sources: BTreeMap<Key, Vec<Key>>,
 }
 
 impl Family {
@@ -25,6 +27,25 @@ impl Family {
         sources.for_each(|source| blood.extend(self.blood[source].iter().cloned()));
         self.blood.insert(child.clone(), blood);
         self.ancestors.insert(child, all);
+    }
+
+    /// Adds the first state of a cluster that was restored while the targets held `stored`.
+    pub(super) fn restore(&mut self, child: Key, mut stored: Vec<Key>) {
+        let sources: Vec<Key> = stored.iter().filter(|it| it.1 == child.1).cloned().collect();
+        let is_later = |state: &Key| {
+            let follows = |source: &Key| source.0 == state.0 && self.blood[state].contains(source);
+            state.1 != child.1 && sources.iter().all(follows)
+        };
+        stored.retain(|state| !is_later(state));
+        self.add(child.clone(), &stored);
+        self.sources.insert(child, sources);
+    }
+
+    /// Whether `new` descends from `old`, or from all that `old` has loaded without a write.
+    pub(super) fn includes(&self, new: &Key, old: &Key) -> bool {
+        let mut sources = self.sources.get(old).into_iter().flatten();
+        self.descends(new, old)
+            || (!self.descends(old, new) && sources.any(|source| self.includes(new, source)))
     }
 
     /// Whether these states have never had a rival among them.

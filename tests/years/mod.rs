@@ -16,8 +16,9 @@
 //! * the node changes and removes no file of an append-only target, and forgets removed copies.
 //!
 //! The seed decides on encryption, a second target, and who removes old files. `SIMULATE_TELL=1`
-//! prints each event.
+//! prints each event. `archive` plays years with a log, and knows what `keep` has promised.
 
+mod archive;
 mod checks;
 mod disks;
 mod family;
@@ -52,6 +53,18 @@ fn run(seed: u64, days: u32, events: &[&str]) {
     println!("year {seed}: {:?}", world.counts);
 }
 
+/// Like [`run`], with real nodes and their log.
+fn run_with_log(seed: u64, days: u32, events: &[&str]) {
+    let mut year = archive::Year::new(seed);
+    let mut played = 0;
+    while played < days || events.iter().any(|event| !year.counts.contains_key(*event)) {
+        assert!(played < DAYS_MAX, "seed {seed} lacks one of {events:?}: choose another");
+        year.day();
+        played += 1;
+    }
+    println!("year {seed} on real nodes: {:?}", year.counts);
+}
+
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
@@ -82,9 +95,25 @@ fn an_idle_database_keeps_a_copy_under_a_lifecycle_rule() {
 }
 
 #[test]
+fn every_promised_moment_stays() {
+    for seed in [0, 1, 5, 8, 10] {
+        run_with_log(seed, 15, &["backups now"]);
+    }
+}
+
+#[test]
+fn drills_and_restores_of_a_copy_hide_no_write() {
+    let drills = ["drills that wrote", "drills that wrote nothing"];
+    run_with_log(2, 15, &[&drills[..], &["the log was restored afterwards"]].concat());
+}
+
+#[test]
 #[ignore = "for scripts/simulate, which says how many"]
 fn no_copy_is_lost_in_years() {
     let first = setting("SIMULATE_YEARS_FROM").unwrap_or(1);
     let count = setting("SIMULATE_YEARS").unwrap_or(1);
-    (first..first + count).for_each(|seed| run(seed, 365, &[]));
+    for seed in first..first + count {
+        run(seed, 365, &[]);
+        run_with_log(seed, 365, &[]);
+    }
 }

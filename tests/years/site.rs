@@ -12,6 +12,7 @@ use crate::archive::NotLeading;
 use crate::backup::error::BackupError;
 use crate::backup::stage::Origin;
 use crate::chance::Random;
+use crate::command::Stamp;
 use crate::db::lineage::Lineage;
 use crate::db::mark::Standing;
 use crate::db::snapshot::{self, Limits, Pins};
@@ -63,14 +64,17 @@ impl Site {
             version: 0,
             family,
         };
-        site.run("CREATE TABLE t(version, filler)");
-        let mut parents = Vec::new();
         if let Some((file, origin, stored)) = restored {
             fs::copy(file, &site.path).expect("it can be copied");
-            site.standing.note_load(&origin.to_string());
-            (site.version, parents) = (version_in(file), stored);
+            let load = EntryId { term: site.term, index: 1 };
+            let stamp = Stamp { seed: site.random.next(), ..Stamp::default() };
+            site.standing = site.standing.after_load(load, stamp, &origin.to_string());
+            site.version = version_in(file);
+            os::lock(&site.family).restore(site.key(), stored);
+        } else {
+            site.run("CREATE TABLE t(version, filler)");
+            os::lock(&site.family).add(site.key(), &[]);
         }
-        os::lock(&site.family).add(site.key(), &parents);
         site
     }
 

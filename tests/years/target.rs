@@ -359,7 +359,7 @@ impl Target {
         self.check_kept(disk, &before, family);
         if steps.is_none() {
             let mut left = BTreeMap::<String, usize>::new();
-            for copy in self.listed(disk) {
+            for copy in self.listed(disk).into_iter().filter(|copy| copy["extra"] != true) {
                 let bytes = self.files.get(&self.path_of(disk, &copy)).map(|(stamp, _)| stamp.1);
                 let count = left.entry(cluster_of(&copy).to_owned()).or_default();
                 *count += usize::from(bytes == copy["stored_bytes"].as_u64());

@@ -29,7 +29,7 @@ pub(super) type Counts = BTreeMap<&'static str, u64>;
 type Threads = Vec<(Timed, TargetBoard)>;
 
 /// 2026-12-01, when the first year begins.
-const BEGIN: u64 = 1_796_083_200_000;
+pub(super) const BEGIN: u64 = 1_796_083_200_000;
 
 /// The time without writes under a lifecycle rule. It outlasts every earlier copy.
 const IDLE: std::ops::Range<u64> = BEGIN + 30 * DAY..BEGIN + 35 * DAY + LIFETIME;
@@ -164,6 +164,9 @@ impl World {
                 self.move_leadership();
             }
             self.tick(&mut threads);
+            if self.random.chance(5) {
+                self.backups_now(&mut threads);
+            }
             for (target, (_, board)) in self.targets.iter().zip(&threads) {
                 self.check_age(target, board);
                 if is_clock_right && target.calm > 0 {
@@ -190,6 +193,17 @@ impl World {
                 self.note(at);
             }
         }
+    }
+
+    fn backups_now(&mut self, threads: &mut Threads) {
+        for (at, (timed, _)) in threads.iter_mut().enumerate() {
+            if os::lock(&self.site).leader == 0 {
+                let report = timed.obey();
+                assert!(report.is_ok() || self.targets[at].calm == 0, "it fails: {report:?}");
+            }
+        }
+        self.tick(threads);
+        self.count("backups now");
     }
 
     /// Looks at what the node has done at a target.
@@ -343,7 +357,7 @@ impl World {
         let data = self.data();
         fs::create_dir(&data).expect("a folder can be made");
         let cluster = (format!("cluster-{}", self.founded), data.join("db"), self.random.next());
-        // One history descends from all these, or the owner has given up the others.
+        // Unless they are later than the loaded one, it descends from these or gives them up.
         let stored = self.targets.iter().flat_map(Target::states).map(|it| it.0).collect();
         let from = restored.as_ref().map(|(file, origin)| (file.as_path(), origin, stored));
         let site = Site::found(cluster, Arc::clone(&os::lock(&self.site).family), from);

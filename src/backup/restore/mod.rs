@@ -201,8 +201,8 @@ impl Restore {
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
         let is_named = wish.timeline.is_some();
         let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
-        let origin = past::origin(locations, archive.timeline(), is_named, stop);
         let (point, _) = archive.locate_asking(moment, |_, _| false)?;
+        let origin = past::origin(locations, archive.timeline(), point.entry, is_named, stop);
         archive.others().into_iter().for_each(&mut *warn);
         let place = archive.origin();
         log::info!("auto-restore: building the state after {point} from the archive{place}");

@@ -11,6 +11,8 @@
 //! | `born` | the lineage has been kept since the cluster's first change |
 //! | `TERM:ID:LAST` | a stretch of this cluster, with its last index |
 //! | `CLUSTER:TERM:ID:LAST` | a stretch that a load has brought in |
+//! | `alive-CLUSTER:0:0:TIME` | the last sign of life of that cluster which a restore knew |
+//! | `loaded-INDEX` | all changes were loads; the last was this entry, and loaded the first forebear |
 //! | `NAME:TIME` | a file was loaded then; NAME is its cluster, or the start of its SHA-256 |
 //!
 //! The text is a key in the JSON of [`Standing::membership`]. Every release stores that string and
@@ -31,6 +33,11 @@ const STRETCHES_MAX: usize = 200;
 /// Their text fits the extended attribute of a file. Older ones are found through the newer ones.
 const FOREBEARS_MAX: usize = 80;
 
+/// The word has the form of a stretch, so that release 0.4.0 keeps it.
+const ALIVE: &str = "alive-";
+
+const LOADED: &str = "loaded-";
+
 const KEY: &str = "{\"lineage\":\"";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +48,8 @@ pub(crate) struct Lineage {
     pub(crate) stretches: Vec<Stretch>,
     /// The newest comes first.
     pub(crate) forebears: Vec<Forebear>,
+    /// The entry of the last load, while the cluster has written nothing of its own.
+    pub(crate) only_loaded: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,6 +66,23 @@ pub(crate) enum Forebear {
     Stretch(String, Stretch),
     /// A file with this name was loaded at this time, in milliseconds since 1970.
     File(String, i64),
+    /// A restore knew that this cluster was alive at this time.
+    Alive(String, u64),
+}
+
+impl Forebear {
+    /// Whether it says all that `other` says.
+    fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Stretch(cluster, own), Self::Stretch(name, other)) => {
+                cluster == name && own.id == other.id && own.has(other)
+            }
+            (Self::Alive(cluster, own), Self::Alive(name, other)) => {
+                cluster == name && own >= other
+            }
+            _ => self == other,
+        }
+    }
 }
 
 impl Lineage {
@@ -71,15 +97,21 @@ impl Lineage {
         for word in text.split(',').filter(|word| word.bytes().all(is_plain)) {
             let forebear = match word.split(':').collect::<Vec<_>>()[..] {
                 [name, time] => time.parse().ok().map(|time| Forebear::File(name.into(), time)),
-                [cluster, term, id, last] => {
-                    stretch(term, id, last).map(|it| Forebear::Stretch(cluster.into(), it))
-                }
+                [name, term, id, last] => match name.strip_prefix(ALIVE) {
+                    Some(cluster) => {
+                        last.parse().ok().map(|at| Forebear::Alive(cluster.into(), at))
+                    }
+                    None => stretch(term, id, last).map(|it| Forebear::Stretch(name.into(), it)),
+                },
                 [term, id, last] => {
                     lineage.stretches.extend(stretch(term, id, last));
                     None
                 }
                 _ => None,
             };
+            if let Some(index) = word.strip_prefix(LOADED) {
+                lineage.only_loaded = index.parse().ok();
+            }
             lineage.is_born |= word == "born";
             lineage.forebears.extend(forebear);
         }
@@ -89,6 +121,7 @@ impl Lineage {
     /// The lineage as it was when `changed` was the last change. It has no stretches if an older
     /// release has applied that entry.
     pub(crate) fn up_to(mut self, changed: EntryId) -> Self {
+        self.only_loaded.take_if(|load| *load != changed.index);
         self.stretches.retain(|stretch| stretch.term <= changed.term);
         match self.stretches.last_mut() {
             Some(last) if last.term == changed.term => last.last = changed.index,
@@ -124,10 +157,11 @@ impl Lineage {
     /// Puts `forebears` before those that it has. Each stands once.
     pub(crate) fn adopt(&mut self, forebears: Vec<Forebear>) {
         let is_own = |it: &Stretch| self.stretches.iter().any(|own| own.has(it));
-        let mut all = Vec::new();
+        let mut all: Vec<Forebear> = Vec::new();
         for forebear in forebears.into_iter().chain(std::mem::take(&mut self.forebears)) {
             let is_own = matches!(&forebear, Forebear::Stretch(_, it) if it.id != 0 && is_own(it));
-            if !is_own && !all.contains(&forebear) && all.len() < FOREBEARS_MAX {
+            let is_known = all.iter().any(|known| known.covers(&forebear));
+            if !is_own && !is_known && all.len() < FOREBEARS_MAX {
                 all.push(forebear);
             }
         }
@@ -183,8 +217,21 @@ impl Standing {
         Self { applied: id, clock: stamp.unix_milliseconds, ..self }
     }
 
-    /// Notes what the file of a load descends from.
-    pub(crate) fn note_load(&mut self, origin: &str) {
+    /// The position after the load of a file that descends from `origin`.
+    pub(crate) fn after_load(self, id: EntryId, stamp: Stamp, origin: &str) -> Self {
+        let has_written = self.changed.index > 0 && self.lineage().only_loaded.is_none();
+        let mut after = self.after_change(id, stamp);
+        after.note_load(origin);
+        let loaded = Lineage::parse(origin).forebears.into_iter().next();
+        after.edit_lineage(None, |lineage| {
+            if !has_written && loaded.is_some() && lineage.forebears.first() == loaded.as_ref() {
+                lineage.only_loaded = Some(id.index);
+            }
+        });
+        after
+    }
+
+    fn note_load(&mut self, origin: &str) {
         let (told, changed) = (Lineage::parse(origin).forebears, self.changed);
         let (files, stretches): (Vec<_>, _) =
             told.into_iter().partition(|it| matches!(it, Forebear::File(..)));
@@ -208,8 +255,10 @@ impl fmt::Display for Lineage {
         let forebears = self.forebears.iter().map(|forebear| match forebear {
             Forebear::Stretch(cluster, stretch) => format!("{cluster}:{stretch}"),
             Forebear::File(name, time) => format!("{name}:{time}"),
+            Forebear::Alive(cluster, time) => format!("{ALIVE}{cluster}:0:0:{time}"),
         });
         let words = self.is_born.then(|| "born".to_owned()).into_iter();
+        let words = words.chain(self.only_loaded.map(|index| format!("{LOADED}{index}")));
         let words = words.chain(self.stretches.iter().map(Stretch::to_string)).chain(forebears);
         f.write_str(&words.collect::<Vec<_>>().join(","))
     }
@@ -259,6 +308,18 @@ mod tests {
         assert_eq!(standing.lineage().stretches, []);
         standing.note_change(EntryId { term: 5, index: 9 }, 1 << 40);
         assert_eq!(standing.lineage().to_string(), "born,3:0:7,5:1:9");
+    }
+
+    #[test]
+    fn a_cluster_has_only_loaded_until_its_first_write() {
+        let (entry, stamp) = (|index| EntryId { term: 2, index }, Stamp::default());
+        let loaded = changed(&[]).after_load(entry(3), stamp, "a:2:b:7,alive-a:0:0:9");
+        assert_eq!(loaded.lineage().to_string(), "born,loaded-3,0:0:0,2:0:3,a:2:b:7,alive-a:0:0:9");
+        let again = loaded.after_load(entry(4), stamp, "a:2:b:8");
+        assert_eq!(again.lineage().only_loaded, Some(4));
+        let written = again.after_change(entry(5), stamp);
+        assert_eq!(written.lineage().only_loaded, None);
+        assert_eq!(written.after_load(entry(6), stamp, "a:2:b:9").lineage().only_loaded, None);
     }
 
     #[test]

@@ -314,8 +314,8 @@ impl Writer {
 
     /// Replaces the database with a detached body. An empty result means success.
     fn load(&mut self, new: &NewEntry, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
-        let (id, mut after) = (new.entry.id, self.machine.standing_after(new.entry.id, stamp));
-        after.note_load(&Command::origin(&new.entry.body));
+        let (id, origin) = (new.entry.id, Command::origin(&new.entry.body));
+        let after = self.machine.standing().clone().after_load(id, stamp, &origin);
         self.save_outbox()?;
         let file = self.saver().bodies.use_up(sha256, id.index)?;
         let replaced = self.machine.replace_next(after, stamp, file.path());

@@ -115,8 +115,7 @@ impl Writer {
         for index in applied + 1..id.index {
             carry_over(&self.entry_at(index), &mut after);
         }
-        let mut after = after.after_change(id, stamp);
-        after.note_load(&Command::origin(&entry.body));
+        let after = after.after_load(id, stamp, &Command::origin(&entry.body));
         self.save_outbox()?;
         let file = self.saver().bodies.use_up(&sha256, id.index)?;
         let replaced = self.machine.replace_as(after, file.path());

@@ -97,9 +97,17 @@ pub(crate) struct Entry {
     pub(crate) encrypted_to: Vec<String>,
     #[serde(flatten)]
     pub(crate) log: Option<Log>,
-    /// Taken outside the timetable, after a load or a gap. It does not count for `keep`.
+    /// Taken outside the timetable, on an order or after a load or a gap. It does not count for
+    /// `keep`.
     #[serde(rename = "extra", default, deserialize_with = "lenient")]
     pub(crate) is_extra: bool,
+    /// When a scheduled backup found the data of this extra copy unchanged. It counts for that day.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) scheduled_at: Option<i64>,
+    /// When its cluster still ran although another had been restored from it, in milliseconds since
+    /// 1970. It is higher than the value which that restore knew, whatever the clocks say.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) alive_at: Option<u64>,
     /// The clusters that this copy's cluster has replaced by takeovers.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaces: Vec<String>,
@@ -229,10 +237,10 @@ impl Catalogue {
         crate::sorting::by_key(&mut copies, |entry| entry.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(Stored { version: VERSION, sequence, copies, place });
-        // Only a copy of an archive has this key.
+        // Without an archive, only an extra copy has this key.
         let copies = value["copies"].as_array_mut().into_iter().flatten();
         for copy in copies.filter_map(Value::as_object_mut) {
-            if !copy.contains_key("timeline") {
+            if !copy.contains_key("timeline") && copy["extra"] == false {
                 copy.remove("extra");
             }
         }
@@ -290,18 +298,28 @@ impl Catalogue {
         self.entries.push(entry);
     }
 
-    /// Gives the newest copy a newer tag that stands for the same content. It takes the place of
-    /// a scheduled copy, so it is no longer extra.
+    pub(crate) fn newest_mut(&mut self) -> Option<&mut Entry> {
+        self.entries.iter_mut().rfind(|entry| entry.is_taken)
+    }
+
+    /// Gives the newest copy a newer tag that stands for the same content.
     pub(crate) fn confirm(&mut self, tag: &str, lineage: &Lineage) {
-        if let Some(newest) = self.entries.iter_mut().rfind(|entry| entry.is_taken) {
+        if let Some(newest) = self.newest_mut() {
             tag.clone_into(&mut newest.tag);
-            (newest.lineage, newest.is_extra) = (lineage.clone(), false);
+            newest.lineage = lineage.clone();
+        }
+    }
+
+    /// Lets the newest copy take the place of the one that is scheduled `now`, if it is extra.
+    pub(crate) fn count_newest_as_scheduled(&mut self, now: i64) {
+        if let Some(newest) = self.newest_mut().filter(|newest| newest.is_extra) {
+            (newest.is_extra, newest.scheduled_at) = (false, Some(now));
         }
     }
 
     /// Corrects the time of the newest copy.
     pub(crate) fn restamp(&mut self, taken_at: i64) {
-        if let Some(newest) = self.entries.iter_mut().rfind(|entry| entry.is_taken) {
+        if let Some(newest) = self.newest_mut() {
             newest.taken_at = taken_at;
         }
     }

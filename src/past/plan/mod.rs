@@ -3,12 +3,22 @@
 //! There is one rule: a state outranks only the states that it descends from. A *history* is a
 //! series of states of one cluster, each of which descends from those before. Histories of which
 //! none descends from all others are *rivals*, and only the user can choose among them.
+//!
+//! A restored cluster descends only from the state that it has loaded. It does not outrank a
+//! cluster that was seen alive afterwards. `ranking` compares all histories with each other.
+
+mod ranking;
 
 use std::cmp::Reverse;
 
-use super::catalogue::Entry;
+use super::catalogue::{Catalogue, Entry};
 use crate::db::lineage::{Forebear, Lineage, Stretch};
 use crate::raft::EntryId;
+
+pub(crate) use ranking::{idle_restores, unbeaten};
+
+/// A takeover replaces a cluster however long that stays alive.
+const FOR_EVER: u64 = i64::MAX.unsigned_abs();
 
 /// Identifies the data of a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +44,8 @@ pub(crate) struct Stored {
     pub(crate) is_missing: bool,
     /// A restore has tried it in vain.
     pub(crate) is_spent: bool,
+    /// The last files of its log cannot be read, so it may have later changes than `position`.
+    pub(crate) may_be_later: bool,
 }
 
 /// States of one cluster, the newest first.
@@ -53,6 +65,16 @@ impl Position {
         Self { cluster: cluster.to_owned(), changed, lineage: lineage.clone().up_to(changed) }
     }
 
+    /// The state of the same history after an entry, which need not have changed data.
+    pub(crate) fn back_to(&self, entry: u64) -> Self {
+        if entry >= self.changed.index {
+            return self.clone();
+        }
+        let stretch = self.lineage.stretches.iter().find(|stretch| stretch.last >= entry);
+        let term = stretch.map_or(self.changed.term, |stretch| stretch.term);
+        Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
+    }
+
     fn stretch(&self) -> Stretch {
         let unnamed = Stretch { term: self.changed.term, id: 0, last: self.changed.index };
         self.lineage.stretches.last().copied().unwrap_or(unnamed)
@@ -66,24 +88,35 @@ impl Position {
     /// Whether `old` is an earlier state of the same history, or has the same data. If no ids tell,
     /// the numbers of the entries do, unless something else speaks against them: `is_doubted`.
     pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
-        self.cluster == old.cluster
-            && old.is_within(&self.stretches().collect::<Vec<_>>(), is_doubted)
+        self.cluster == old.cluster && self.includes(old.stretch(), is_doubted)
     }
 
-    fn is_within(&self, known: &[Stretch], is_doubted: bool) -> bool {
-        let own = self.stretch();
-        let is_sure = |it: &Stretch| it.id != 0 && own.id != 0 || it.last == own.last;
-        if known.iter().any(|it| it.term <= own.term) {
-            return known.iter().any(|it| it.has(&own) && (is_sure(it) || !is_doubted));
-        }
-        !is_doubted && known.iter().any(|it| own.last <= it.last)
+    fn includes(&self, stretch: Stretch, is_doubted: bool) -> bool {
+        is_within(stretch, &self.stretches().collect::<Vec<_>>(), is_doubted)
     }
+}
+
+/// Whether a database with the `known` stretches has all changes of `own`.
+fn is_within(own: Stretch, known: &[Stretch], is_doubted: bool) -> bool {
+    let is_sure = |it: &Stretch| it.id != 0 && own.id != 0 || it.last == own.last;
+    if known.iter().any(|it| it.term <= own.term) {
+        return known.iter().any(|it| it.has(&own) && (is_sure(it) || !is_doubted));
+    }
+    !is_doubted && known.iter().any(|it| own.last <= it.last)
 }
 
 impl Stored {
     pub(crate) fn of(target: usize, copy: Entry) -> Self {
         let position = copy.position();
-        Self { target, position, copy, is_log: false, is_missing: false, is_spent: false }
+        Self {
+            target,
+            position,
+            copy,
+            is_log: false,
+            is_missing: false,
+            is_spent: false,
+            may_be_later: false,
+        }
     }
 
     /// The timeline whose log it ends, or whose log continues it.
@@ -127,31 +160,40 @@ impl Stored {
         self.position.continues(&old.position, is_doubted) || is_one_log
     }
 
-    /// Whether a takeover or a restore has put it in the place of the history `old`.
-    fn succeeds(&self, old: &History<'_>) -> bool {
-        let (head, mut known) = (old.head(), Vec::new());
-        let is_foreign = head.position.cluster != self.position.cluster;
+    /// If a takeover or a restore has put it in the place of all that `old` holds, returns the time
+    /// up to which that took the signs of life of `old` into account.
+    fn succeeds_as_of(&self, old: &History<'_>) -> Option<u64> {
+        let head = old.head();
+        let cluster = &head.position.cluster;
+        if self.copy.replaces.contains(cluster) {
+            return Some(FOR_EVER);
+        }
+        let (mut stretches, mut alive_at, mut loaded_at) = (Vec::new(), 0, None);
         for forebear in &self.position.lineage.forebears {
             match forebear {
-                Forebear::Stretch(cluster, stretch) => {
-                    known.extend((*cluster == head.position.cluster).then_some(*stretch));
+                Forebear::Stretch(name, stretch) if name == cluster => stretches.push(*stretch),
+                Forebear::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
+                Forebear::File(name, time) if self.has_loaded_all(old, name, *time) => {
+                    loaded_at = loaded_at.max(Some(time.unsigned_abs()));
                 }
-                Forebear::File(name, time) => {
-                    let is_it =
-                        |it: &&&Stored| it.copy.sha256.iter().any(|it| it.starts_with(name));
-                    let file = old.0.iter().find(is_it);
-                    // A cluster that writes after the load still lives.
-                    let has_ended = is_foreign && head.copy.taken_at <= *time;
-                    if file.is_some_and(|it| has_ended || it.continues(head))
-                        || has_ended && *name == head.position.cluster
-                    {
-                        return true;
-                    }
-                }
+                Forebear::Stretch(..) | Forebear::Alive(..) | Forebear::File(..) => {}
             }
         }
-        self.copy.replaces.contains(&head.position.cluster)
-            || head.position.is_within(&known, head.copy.is_left || head.is_stored_after(self))
+        let is_doubted = head.copy.is_left || head.is_stored_after(self);
+        if is_within(head.position.stretch(), &stretches, is_doubted) {
+            return loaded_at.max(Some(alive_at));
+        }
+        loaded_at
+    }
+
+    /// Whether the file that was loaded under this name at this time had all changes of `old`.
+    fn has_loaded_all(&self, old: &History<'_>, name: &str, time: i64) -> bool {
+        let head = old.head();
+        if let Some(file) = old.file(name) {
+            return file.position.changed >= head.position.changed;
+        }
+        // Takeovers name only the cluster, and so does a client of release 0.4.0 for its backups.
+        name == head.position.cluster && name != self.position.cluster && head.copy.taken_at <= time
     }
 }
 
@@ -217,7 +259,33 @@ impl<'s> History<'s> {
         if [head, own].iter().any(|it| it.position.cluster.is_empty() || !rank(it).0) {
             return rank(own) > rank(head);
         }
-        self.0.iter().any(|state| state.succeeds(old)) || self.may_be_restored_from(old)
+        match self.succeeds_as_of(old) {
+            Some(time) => time >= old.alive_at(),
+            None => self.may_be_restored_from(old),
+        }
+    }
+
+    /// See [`Stored::succeeds_as_of`].
+    fn succeeds_as_of(&self, old: &Self) -> Option<u64> {
+        self.0.iter().filter_map(|state| state.succeeds_as_of(old)).max()
+    }
+
+    /// Whether it was restored from all of `old`, which was seen alive afterwards.
+    pub(crate) fn is_outlived_by(&self, old: &Self) -> bool {
+        self.succeeds_as_of(old).is_some_and(|time| time < old.alive_at())
+    }
+
+    /// The last sign of life of its cluster, or 0. One from before its newest copy's data is left
+    /// out, because whoever has that data came later.
+    pub(crate) fn alive_at(&self) -> u64 {
+        let newest = self.copies().next().map(|copy| copy.position.changed);
+        let current = self.copies().filter(|copy| Some(copy.position.changed) == newest);
+        current.filter_map(|state| state.copy.alive_at).max().unwrap_or(0)
+    }
+
+    /// Its copy whose SHA-256 begins like this.
+    fn file(&self, sha256: &str) -> Option<&'s Stored> {
+        self.copies().find(|state| state.copy.sha256.iter().any(|own| own.starts_with(sha256)))
     }
 
     /// Releases up to 0.3.0 did not record a restore. Their cluster counts as restored from an
@@ -242,18 +310,15 @@ fn short_name(state: &Stored) -> String {
     format!("{}-{:06x}", state.position.cluster, if id == 0 { last } else { id.into() })
 }
 
-/// The histories that no other outranks, the one that was stored last first. Several are rivals.
-pub(crate) fn unbeaten<'s>(states: &'s [Stored]) -> Vec<History<'s>> {
-    let best = |all: Vec<History<'s>>| {
-        let is_beaten =
-            |old: &History<'_>| all.iter().any(|new| !std::ptr::eq(new, old) && new.outranks(old));
-        let best: Vec<_> = all.iter().filter(|old| !is_beaten(old)).cloned().collect();
-        if best.is_empty() { all } else { best }
-    };
-    let listed = best(History::all(states));
-    // Whoever removes the copies of a rival has chosen.
-    let present = || best(History::all(states.iter().filter(|state| !state.is_missing)));
-    (listed.len() > 1).then(present).filter(|present| !present.is_empty()).unwrap_or(listed)
+/// The sign of life that a running cluster must add to its newest copy, if a cluster that was
+/// restored from it would outrank it otherwise.
+pub(crate) fn sign_of_life(catalogue: &Catalogue, now: u64) -> Option<u64> {
+    let newest = Stored::of(0, catalogue.newest()?.clone());
+    let own = History(vec![&newest]);
+    let foreign = catalogue.others.iter().filter(|copy| copy.cluster() != newest.copy.cluster());
+    let known =
+        foreign.filter_map(|copy| Stored::of(0, copy.clone()).succeeds_as_of(&own)).max()?;
+    (own.alive_at()..FOR_EVER).contains(&known).then(|| now.max(known + 1))
 }
 
 #[cfg(test)]

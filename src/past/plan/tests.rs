@@ -84,3 +84,52 @@ fn a_rival_ends_with_its_files_and_a_name_gives_the_shared_states_too() {
     states[1].is_missing = true;
     assert_eq!(heads(&states), "3");
 }
+
+const PRODUCTION: (&str, &str) = ("a-3-30", "born,0:0:0,2:1:5,3:2:30");
+
+#[test]
+fn a_restore_that_wrote_nothing_is_no_rival() {
+    let behind = ("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:20");
+    let level = ("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:30");
+    for (others, expected, case) in [
+        (&[behind][..], "1", "production has later writes"),
+        (&[level], "2", "it may be the successor"),
+        (&[("b-2-4", behind.1)], "21", "it has written"),
+        (&[behind, ("c-2-3", "born,loaded-3,0:0:0,2:8:3,b:2:7:3")], "1", "a drill of a drill"),
+        (&[level, ("c-2-3", level.1)], "3", "two drills of one state"),
+        (&[("c-2-9", "born,0:0:0,2:8:9,a:3:2:30"), level], "2", "production has moved"),
+        (&[("b-2-3", "born,loaded-3,0:0:0,2:7:3,z:3:2:20")], "21", "its source is not here"),
+    ] {
+        assert_eq!(heads(&stored(&[&[PRODUCTION], others].concat())), expected, "{case}");
+    }
+    let mut states = stored(&[PRODUCTION, behind]);
+    states[1].may_be_later = true;
+    assert_eq!(heads(&states), "21", "its log cannot be read");
+}
+
+#[test]
+fn a_restored_cluster_does_not_outrank_one_that_was_seen_alive_afterwards() {
+    for (drill, expected) in [
+        (("b-2-4", "born,0:0:0,2:7:4,a:3:2:30"), "21"),
+        (("b-2-4", "born,0:0:0,2:7:4,a:3:2:30,alive-a:0:0:900"), "21"),
+        (("b-2-4", "born,0:0:0,2:7:4,f1:900"), "21"),
+        (("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:30"), "1"),
+    ] {
+        let mut states = stored(&[PRODUCTION, drill]);
+        let sign = |states: &[Stored]| {
+            let [entries, others] =
+                [0, 1].map(|it| vec![Entry { is_taken: true, ..states[it].copy.clone() }]);
+            // The clock of production is behind that of the drill.
+            sign_of_life(&Catalogue { entries, others, ..Catalogue::default() }, 5)
+        };
+        assert_eq!(heads(&states), "2", "{drill:?}");
+        states[0].copy.alive_at = sign(&states);
+        assert_eq!((heads(&states).as_str(), sign(&states)), (expected, None), "{drill:?}");
+    }
+}
+
+#[test]
+fn histories_that_outrank_each_other_stay_rivals_of_a_third() {
+    let circle = [("a-2-4", "born,2:1:4,b:2:2:4"), ("b-2-4", "born,2:2:4,a:2:1:4")];
+    assert_eq!(heads(&stored(&[circle[0], circle[1], ("c-2-4", "born,2:3:4")])), "321");
+}

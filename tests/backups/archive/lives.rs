@@ -4,6 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
+use super::rivals::write;
 use super::{
     after, applied, archiving, assert_refused, await_archived, await_copy, await_log, contents,
     fields, fill_file, log_files,
@@ -95,6 +96,23 @@ fn restores_do_not_push_the_past_out() {
         await_copy(&server, applied(&server));
     }
     assert_eq!(after(&shelf, entry), Ok(state));
+}
+
+#[test]
+fn backups_now_does_not_push_the_past_out() {
+    let (shelf, mut more) = (Shelf::new(), fields());
+    more["keep"] = json!({ "daily": 7, "weekly": 4, "monthly": 12 });
+    let server = archiving(&shelf.config(&more));
+    let mut moments = Vec::new();
+    for _ in 0..20 {
+        server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+        moments.push((applied(&server), contents(&server)));
+        write(&server, &shelf);
+    }
+    assert!(shelf.catalogue()["copies"].as_array().unwrap().len() < 20, "some have gone");
+    for (entry, state) in moments {
+        assert_eq!(after(&shelf, entry), Ok(state));
+    }
 }
 
 #[test]

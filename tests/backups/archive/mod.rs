@@ -2,6 +2,8 @@
 
 mod damage;
 #[cfg(test)]
+mod drills;
+#[cfg(test)]
 mod encrypted;
 mod exact;
 mod groups;

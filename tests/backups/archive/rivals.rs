@@ -14,9 +14,9 @@ use crate::backups::restore::flags;
 use crate::backups::shelf::Shelf;
 use crate::support::server::{Options, Server, run};
 
-const LATEST: [&str; 2] = ["--at", "latest"];
+pub(super) const LATEST: [&str; 2] = ["--at", "latest"];
 
-fn on(server: &Server, shelf: &Shelf, words: &[&str]) -> String {
+pub(super) fn on(server: &Server, shelf: &Shelf, words: &[&str]) -> String {
     let (status, output, said) =
         client(shelf, &[&["-H", &server.http().to_string()], words].concat());
     assert_eq!(status, 0, "{words:?}: {said}");
@@ -24,7 +24,7 @@ fn on(server: &Server, shelf: &Shelf, words: &[&str]) -> String {
 }
 
 /// Adds a row, stores everything, and returns the contents.
-fn write(server: &Server, shelf: &Shelf) -> Vec<String> {
+pub(super) fn write(server: &Server, shelf: &Shelf) -> Vec<String> {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     on(server, shelf, &["backups", "now"]);
     contents(server)
@@ -35,7 +35,7 @@ fn listed(shelf: &Shelf) -> Value {
 }
 
 /// The names in a question, the history that was stored last first.
-fn names(question: &str) -> Vec<&str> {
+pub(super) fn names(question: &str) -> Vec<&str> {
     question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline=")).collect()
 }
 
@@ -50,7 +50,7 @@ fn after_empty_restart(shelf: &Shelf) -> (Vec<String>, Server) {
     (lost, archiving(&config))
 }
 
-fn restore_file(shelf: &Shelf, more: &Value) -> [String; 2] {
+pub(super) fn restore_file(shelf: &Shelf, more: &Value) -> [String; 2] {
     let mut config = json!({ "type": "file", "sub": { "dir": shelf.folder(), "name": "b.gz" } });
     config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     flags(&shelf.beside(""), &config)

@@ -1,0 +1,165 @@
+//! A real node with its archive. Only the timetable of its backups follows the simulated clock.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::archive::{self, Archiving, Peers, Progress};
+use crate::backup::board::TargetBoard;
+use crate::backup::config;
+use crate::backup::run::Runner;
+use crate::backup::thread::Timed;
+use crate::command::{Batch, Statement};
+use crate::db::lineage::Lineage;
+use crate::node::{Accept, Handle, Node, test_settings};
+use crate::os::simulated::{self, Machine};
+
+/// Only a fault makes a wait that long.
+const WAIT_MAX: Duration = Duration::from_mins(2);
+
+#[derive(Clone, Copy)]
+pub(super) struct Clock {
+    pub(super) zero: Instant,
+    /// Milliseconds since 1970.
+    pub(super) now: u64,
+}
+
+impl Clock {
+    fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        let wall_clock = Duration::from_millis(self.now);
+        simulated::set(Some(Machine {
+            now: self.zero + wall_clock,
+            wall_clock,
+            free_bytes: u64::MAX,
+        }));
+        let result = work();
+        simulated::set(None);
+        result
+    }
+}
+
+struct Alone;
+
+impl Peers for Alone {
+    fn others(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn ask(&self, _: &str, _: &Value) -> Result<Value, String> {
+        Err("there is no other node".to_owned())
+    }
+}
+
+pub(super) struct Cluster {
+    node: Option<Node>,
+    handle: Handle,
+    archiving: Option<Archiving>,
+    timed: Timed,
+    board: TargetBoard,
+    _folder: TempDir,
+}
+
+impl Cluster {
+    /// Starts a new cluster, with a restored file or an empty table.
+    pub(super) fn start(plan: &Value, from: Option<(&Path, &Lineage)>, clock: Clock) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut settings = test_settings(folder.path());
+        settings.backup_limits.wal_bytes_max = u64::MAX;
+        settings.checkpoint_entries = 100;
+        let node = Node::start(&settings).unwrap();
+        let handle = node.handle();
+        handle.recover_unarchived(usize::from(plan["log"].is_string()));
+        handle.keep_log_after(0);
+        wait("the node leads", || archive::is_on_duty(&handle));
+        match from {
+            Some((file, origin)) => load(&handle, file, origin),
+            None => execute(&handle, "CREATE TABLE t(version)"),
+        }
+        let (plan, target) =
+            config::parse(&plan.to_string(), &|_| None, folder.path()).unwrap().remove(0);
+        target.place.probe().unwrap();
+        let board = TargetBoard::new(target.describe(), &plan);
+        let progress = Progress::new(1);
+        let archiving =
+            archive::start(&board.archive, folder.path(), &handle, Arc::new(Alone), &progress)
+                .unwrap();
+        let runner = Runner::new(plan, target, Box::new(handle.clone()), board.clone());
+        let timed = clock.run(|| Timed::new(runner));
+        let mut cluster =
+            Self { node: Some(node), handle, archiving, timed, board, _folder: folder };
+        cluster.tick(clock);
+        cluster
+    }
+
+    pub(super) fn write(&self, version: u64) {
+        execute(&self.handle, &format!("INSERT INTO t VALUES({version})"));
+    }
+
+    pub(super) fn load(&mut self, file: &Path, origin: &Lineage, clock: Clock) {
+        load(&self.handle, file, origin);
+        self.tick(clock);
+    }
+
+    /// Sends the log, and takes the backup that is due.
+    pub(super) fn tick(&mut self, clock: Clock) {
+        self.await_archive();
+        clock.run(|| self.timed.tick());
+        assert_eq!(self.board.gauges().failures, 0, "a backup fails without a fault");
+        self.await_archive();
+    }
+
+    pub(super) fn backups_now(&mut self, clock: Clock) {
+        self.await_archive();
+        clock.run(|| self.timed.obey()).unwrap();
+        self.await_archive();
+    }
+
+    fn await_archive(&self) {
+        let Some(archiving) = &self.archiving else { return };
+        self.handle.wait_applied(WAIT_MAX).unwrap();
+        self.board.archive(|log| log.is_awaited = true);
+        archiving.send_now();
+        wait("the log is sent", || !self.board.archive(|log| log.is_awaited));
+        assert_eq!(self.board.archive(|log| log.alarm()), None, "the archive has no fault");
+    }
+
+    pub(super) fn timeline(&self) -> Option<String> {
+        self.board.archive(|log| log.timeline())
+    }
+
+    pub(super) fn archived(&self) -> u64 {
+        self.board.archive(|log| log.archived)
+    }
+
+    pub(super) fn copies(&self) -> usize {
+        self.board.gauges().kept
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        drop(self.archiving.take());
+        self.node.take().into_iter().for_each(Node::stop);
+    }
+}
+
+fn execute(node: &Handle, sql: &str) {
+    let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+    node.execute(batch, Value::from([sql]).to_string().as_bytes(), WAIT_MAX).unwrap();
+}
+
+fn load(node: &Handle, file: &Path, origin: &Lineage) {
+    node.load_from(&mut File::open(file).unwrap(), Accept::File, WAIT_MAX, Some(origin)).unwrap();
+}
+
+fn wait(what: &str, is_done: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !is_done() {
+        assert!(began.elapsed() < WAIT_MAX, "it does not happen that {what}");
+        std::thread::sleep(Duration::from_micros(200));
+    }
+}

@@ -1,0 +1,281 @@
+//! Plays years of ordinary actions on real nodes: `backups now`, drills, the loss of all disks, and
+//! restores of a copy without its log. The target has no faults here. After each day:
+//!
+//! * the oldest moment that `keep` has promised can be restored, and so can a random one,
+//! * each backup that `keep` has promised exists, and the number of backups is bounded,
+//! * the latest state is that of production,
+//! * a restore asks if two clusters have writes that the other lacks, and only then.
+
+mod cluster;
+mod promise;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::time::Instant;
+
+use flate2::read::MultiGzDecoder;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use self::cluster::{Clock, Cluster};
+use self::promise::{Promise, State};
+use super::checks::names_in;
+use super::site::version_in;
+use super::world::{BEGIN, Counts};
+use super::{DAY, HOUR};
+use crate::backup::{Pruning, prune};
+use crate::chance::Random;
+use crate::db::lineage::Lineage;
+use crate::fields::Fields;
+use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Wish};
+use crate::stop::Stop;
+
+/// More than any `keep` here retains, with the extra copies and those that wait for `prune`.
+const COPIES_MAX: usize = 60;
+
+pub(super) struct Year {
+    random: Random,
+    clock: Clock,
+    production: Cluster,
+    folder: TempDir,
+    plan: Value,
+    /// The hours between two scheduled backups.
+    period: u64,
+    promise: Promise,
+    /// The last number that any cluster has written, and the last that production has.
+    versions: u64,
+    version: u64,
+    /// The newest version of a cluster that has writes which production lacks.
+    rival: Option<u64>,
+    /// The version in each file that was unpacked.
+    files: BTreeMap<PathBuf, u64>,
+    pub(super) counts: Counts,
+}
+
+impl Year {
+    /// Twelve seeds in a row give all combinations of schedule, `keep` and kind of target.
+    pub(super) fn new(seed: u64) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let (schedule, period) = if seed & 1 == 0 { ("0 0 * * *", 24) } else { ("0 */6 * * *", 6) };
+        let keep = match seed & 2 {
+            0 => json!({ "daily": 7, "weekly": 4, "monthly": 12 }),
+            _ => json!({ "count": 8, "monthly": 6 }),
+        };
+        let mut plan = json!({
+            "type": "file", "min_free": 0, "schedule": schedule, "timestamp": true, "keep": keep,
+            "sub": { "dir": folder.path().join("target"), "name": "app.gz" },
+        });
+        let kind = seed / 4 % 3;
+        plan["append_only"] = json!(kind == 1);
+        if kind != 2 {
+            // A proof would remove the expired log later, in the middle of a check.
+            (plan["log"], plan["prove"]) = (json!("1h"), json!(false));
+        }
+        let clock = Clock { zero: Instant::now(), now: BEGIN + HOUR };
+        Self {
+            random: Random::new(seed),
+            production: Cluster::start(&plan, None, clock),
+            clock,
+            folder,
+            plan,
+            period,
+            promise: Promise::default(),
+            versions: 0,
+            version: 0,
+            rival: None,
+            files: BTreeMap::new(),
+            counts: Counts::new(),
+        }
+    }
+
+    fn count(&mut self, what: &'static str) {
+        if std::env::var_os("SIMULATE_TELL").is_some() {
+            println!("day {}: {what}", (self.clock.now - BEGIN) / DAY);
+        }
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    pub(super) fn day(&mut self) {
+        let has_log = self.plan["log"].is_string();
+        if has_log && self.random.chance(20) {
+            self.lose_all_disks();
+        } else if has_log && self.random.chance(60) {
+            self.drill();
+        }
+        let writes = if self.random.chance(300) { 0 } else { 250 };
+        let orders = if self.random.chance(300) { 150 } else { 0 };
+        (0..24).for_each(|_| self.hour(writes, orders));
+        let fields = Fields::new("in the file", self.plan.clone()).unwrap();
+        prune(&self.location(), fields, Pruning { delay: None, is_dry_run: false }).unwrap();
+        self.check_copies();
+        if has_log {
+            self.check_moments();
+            self.check_latest();
+        }
+    }
+
+    /// The chances of a write and of an order are in thousandths.
+    fn hour(&mut self, writes: u64, orders: u64) {
+        self.clock.now += HOUR;
+        if self.random.chance(writes) {
+            self.write();
+        }
+        self.production.tick(self.clock);
+        let (time, entry) = (self.clock.now, self.production.archived());
+        let state = State { time, entry, version: self.version };
+        self.promise.all.push(state);
+        if (time / HOUR).is_multiple_of(self.period) {
+            self.promise.scheduled.push(state);
+        }
+        if self.random.chance(orders) {
+            self.production.backups_now(self.clock);
+            self.promise.ordered.push(state);
+            self.count("backups now");
+        }
+    }
+
+    fn write(&mut self) {
+        self.versions += 1;
+        self.version = self.versions;
+        self.production.write(self.version);
+    }
+
+    /// Starts a cluster from the end of the log or from the newest copy. Also returns its version.
+    fn start_restored(&mut self, is_copy_alone: bool) -> (Cluster, u64) {
+        let (file, origin) = if is_copy_alone {
+            self.count("restores of a copy alone");
+            let file = self.scratch().join("copy");
+            let copies = Copies::of(&[self.location()], Wish::default(), &Stop::default());
+            let origin = copies.unwrap().fetch(&file).unwrap().origin;
+            (file, origin)
+        } else {
+            self.restore_with_origin(None)
+        };
+        (Cluster::start(&self.plan, Some((&file, &origin)), self.clock), version_in(&file))
+    }
+
+    /// Tries a restore with the configuration of production, which goes on.
+    fn drill(&mut self) {
+        let is_copy_alone = self.random.chance(500);
+        let (mut drill, _) = self.start_restored(is_copy_alone);
+        if self.random.chance(500) {
+            self.count("drills that wrote nothing");
+            return self.check_latest();
+        }
+        self.versions += 1;
+        drill.write(self.versions);
+        drill.tick(self.clock);
+        self.rival = Some(self.versions);
+        self.count("drills that wrote");
+    }
+
+    /// The last write is only in the log.
+    fn lose_all_disks(&mut self) {
+        self.write();
+        self.production.tick(self.clock);
+        let (lost, is_copy_alone) = (self.production.timeline(), self.random.chance(700));
+        let (restored, version) = self.start_restored(is_copy_alone);
+        (self.production, self.promise) = (restored, Promise::default());
+        self.count("all disks lost");
+        self.check_latest();
+        if version == self.version {
+            return;
+        }
+        if self.random.chance(500) {
+            self.restore_by_name(lost);
+            self.count("the log was restored afterwards");
+        } else {
+            self.rival = Some(self.version);
+            self.write();
+        }
+    }
+
+    fn restore_by_name(&mut self, timeline: Option<String>) {
+        let (file, origin) = self.restore_with_origin(timeline);
+        assert_eq!(version_in(&file), self.version, "the name gives another state");
+        self.production.load(&file, &origin, self.clock);
+    }
+
+    fn check_latest(&mut self) {
+        let found = self.version_at(Moment::Latest, None);
+        let Some(rival) = self.rival.take() else {
+            assert_eq!(found, Ok(self.version), "the latest state is not that of production");
+            return self.count("restores exact");
+        };
+        let question = found.expect_err("there are rivals");
+        let by_name = |name| self.version_at(Moment::Latest, Some(name)).unwrap();
+        let offered: BTreeSet<u64> = names_in(&question).into_iter().map(by_name).collect();
+        assert_eq!(offered, BTreeSet::from([self.version, rival]), "{question}");
+        self.count("restores refused");
+        self.restore_by_name(self.production.timeline());
+    }
+
+    fn check_moments(&mut self) {
+        let moments = self.promise.moments(&self.plan["keep"]);
+        for state in [moments[0], *self.random.pick(moments).unwrap()] {
+            let found =
+                self.version_at(Moment::Before(state.entry + 1), self.production.timeline());
+            assert_eq!(found, Ok(state.version), "a promised moment is lost: {state:?}");
+            self.count("promised moments restored");
+        }
+    }
+
+    fn check_copies(&mut self) {
+        let (unpacked, mut stored) = (self.scratch().join("copy"), BTreeSet::new());
+        for file in fs::read_dir(self.folder.path().join("target")).unwrap() {
+            let path = file.unwrap().path();
+            if path.extension().is_some_and(|ending| ending == "gz") {
+                stored.insert(*self.files.entry(path).or_insert_with_key(|path| {
+                    let mut content = MultiGzDecoder::new(File::open(path).unwrap());
+                    std::io::copy(&mut content, &mut File::create(&unpacked).unwrap()).unwrap();
+                    version_in(&unpacked)
+                }));
+            }
+        }
+        for state in self.promise.copies(&self.plan["keep"]) {
+            assert!(stored.contains(&state.version), "a promised backup is lost: {state:?}");
+            *self.counts.entry("promised backups found").or_default() += 1;
+        }
+        assert!(self.production.copies() <= COPIES_MAX, "old backups are not removed");
+    }
+
+    fn location(&self) -> Location {
+        Location::take(1, &mut Fields::new("in the file", self.plan.clone()).unwrap()).unwrap()
+    }
+
+    fn scratch(&self) -> PathBuf {
+        let scratch = self.folder.path().join("scratch");
+        fs::remove_dir_all(&scratch).ok();
+        fs::create_dir(&scratch).unwrap();
+        scratch
+    }
+
+    /// Returns the file, its timeline and its entry.
+    fn restore(
+        &self,
+        moment: Moment,
+        timeline: Option<String>,
+    ) -> Result<(PathBuf, String, u64), FetchError> {
+        let wish = Wish { timeline, ..Wish::default() };
+        let choice = Choice::open(&[self.location()], wish, &Stop::default(), &mut drop)?;
+        let archive = choice.pick(moment, &mut drop)?;
+        let entry = archive.locate_asking(moment, |_, _| false)?.0.entry;
+        Ok((
+            archive.build(entry, &self.scratch(), &mut drop)?,
+            archive.timeline().to_owned(),
+            entry,
+        ))
+    }
+
+    fn restore_with_origin(&self, name: Option<String>) -> (PathBuf, Lineage) {
+        let is_named = name.is_some();
+        let (file, timeline, entry) = self.restore(Moment::Latest, name).unwrap();
+        (file, past::origin(&[self.location()], &timeline, entry, is_named, &Stop::default()))
+    }
+
+    fn version_at(&self, moment: Moment, timeline: Option<String>) -> Result<u64, String> {
+        let restored = self.restore(moment, timeline).map_err(|why| why.to_string())?;
+        Ok(version_in(&restored.0))
+    }
+}
