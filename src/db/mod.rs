@@ -80,7 +80,7 @@ pub use query::readers;
 pub(crate) use query::view;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
 pub(crate) use run::{extensions, heap, stepping, trail};
-pub(crate) use sql::{class, pragmas};
+pub(crate) use sql::{class, nesting, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
 pub(crate) use write::{calls, mirror, once, redact};

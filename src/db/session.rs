@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Statement;
 use crate::db::run::outcome::Rows;
 use crate::db::sql::class::Class;
+use crate::db::sql::foreign_keys::Enforced;
 use crate::db::sql::pragmas::Pragma;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
@@ -277,7 +278,7 @@ impl Context {
     /// would then delete the rows of other tables.
     pub(in crate::db) fn spares_keys(&self, class: Class) -> bool {
         let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
-        is_default && matches!(class, Class::Drop | Class::Alter)
+        is_default && !Enforced::ForRows.covers(class)
     }
 
     /// The context after a statement that has failed before its first change.

@@ -3,11 +3,13 @@
 //! `grammar` and `generator` make the SQL from a seed, and `files` makes the first database.
 //! `plain` is the judge. `machines` is Quorlite within this process, where a seed repeats exactly.
 //! `servers` is a cluster of real processes. `play` compares every answer and the final data.
+//! `migrations` compares what `PRAGMA foreign_keys` does on each route.
 
 mod files;
 mod generator;
 mod grammar;
 mod machines;
+mod migrations;
 mod plain;
 mod play;
 mod servers;

@@ -30,6 +30,8 @@ export function plan(statements) {
   /** @type {{ at: number, name?: string }[]} The open savepoints. BEGIN has no name. */
   const open = [];
   let isWhole = false;
+  // The node must know whether that pragma stands in a transaction of the text.
+  const keepsBrackets = statements.some(setsKeys);
   for (const [at, sql] of statements.entries()) {
     const words = wordsOf(sql);
     const [first, line, name] = [words[0], words.join(" "), unquote(words.at(-1) ?? "")];
@@ -38,15 +40,16 @@ export function plan(statements) {
     if (BEGIN.test(line)) {
       if (open.length > 0) throw refusal(at, "begins a transaction inside another. Commit first");
       open.push({ at });
-      sent[at] = "-- BEGIN";
+      sent[at] = keepsBrackets ? "SAVEPOINT console_begin" : "-- BEGIN";
     } else if (END.test(line)) {
       const [begun] = open.splice(0);
       if (!begun) throw refusal(at, 'ends a transaction, but none is open. Put "BEGIN;" before it');
-      sent[at] = "-- COMMIT";
+      const release = keepsBrackets && begun.name === undefined ? "RELEASE console_begin" : "";
+      sent[at] = release || "-- COMMIT";
       if (first !== "ROLLBACK") continue;
       const own = begun.name === undefined ? "" : `; ${statements[begun.at]}`;
       sent[begun.at] = `SAVEPOINT console_begin${own}`;
-      sent[at] = "ROLLBACK TO console_begin";
+      sent[at] = `ROLLBACK TO console_begin${release && `; ${release}`}`;
       undone.fill(true, begun.at + 1, at);
     } else if (first === "SAVEPOINT") {
       open.push({ at, name });

@@ -31,7 +31,8 @@ const JSON: &str = "application/json";
 /// Bytes buffered per response before sending.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a new session enforces foreign keys: `on`, `off`, or as the `cluster` does.
+/// Whether a new session enforces foreign keys: `on`, `off`, as the `cluster` does, or at least
+/// for `rows`, which leaves DROP and ALTER to the cluster's setting.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 /// How the driver of knex, `@libsql/sqlite3`, begins its `User-Agent`.
@@ -184,9 +185,10 @@ fn caller<'a>(call: &Call<'a, '_>) -> Result<Caller<'a>, Reply> {
         has_committed: false,
         held: None,
     };
-    let foreign_keys = request.header(FOREIGN_KEYS).map(|wish| match wish {
-        "cluster" => api.node.has_foreign_keys(),
-        other => other != "off",
+    let foreign_keys = request.header(FOREIGN_KEYS).and_then(|wish| match wish {
+        "cluster" => Some(api.node.has_foreign_keys()),
+        "rows" if !api.node.has_foreign_keys() => None,
+        other => Some(other != "off"),
     });
     let is_knex = request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
     Ok(Caller { api, visit, may_read, foreign_keys, is_knex, held: api.requests.hold() })

@@ -288,6 +288,6 @@ impl Shell<'_> {
 /// Whether the statements begin a transaction and do not end it.
 fn stays_open(statements: &[Statement]) -> bool {
     let mut nesting = Nesting::default();
-    statements.iter().for_each(|it| nesting.follow(it));
+    statements.iter().for_each(|it| nesting.follow(it.class, &it.sql));
     nesting.is_open()
 }

@@ -26,7 +26,8 @@ use crate::client::inspect::scratch_folder;
 use crate::db::class::Class;
 use crate::os;
 
-pub(super) use statement::{Need, Nesting, Statement, Switch};
+pub(super) use crate::db::nesting::Nesting;
+pub(super) use statement::{Need, Statement, Switch};
 
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
@@ -51,6 +52,8 @@ pub(super) struct Stream {
     has_state: bool,
     /// The last `PRAGMA foreign_keys = ...` outside a transaction.
     pub(super) foreign_keys: Option<bool>,
+    /// Whether the user has asked for one transaction around all statements, that pragma included.
+    pub(super) is_wrapped: bool,
     /// Words an HTTP error from its status line and its text, instead of the usual way.
     word: Option<fn(&str, &str) -> String>,
     last_insert_id: Option<i64>,
@@ -155,7 +158,7 @@ impl Stream {
         self.has_met_loss = false;
         let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
         let effect = if is_read { Effect::None } else { Effect::Some };
-        let answer = post(client, &self.body(statements, on_error), effect, self.foreign_keys);
+        let answer = post(client, &self.body(statements, on_error), effect, self.keys_setting());
         let bytes = self.accept(answer.map_err(StreamError::Failed)?)?;
         let odd = || {
             let failure = Failure::not_of_this_api();
@@ -166,6 +169,7 @@ impl Stream {
         // A null baton would make the next statement begin a new session unnoticed.
         self.baton = Some(reply.baton.ok_or_else(odd)?);
         if !self.is_open
+            && autocommit.is_autocommit
             && let [.., Statement { class: Class::ForeignKeys(is_on), .. }] = statements
         {
             self.foreign_keys = Some(*is_on);
@@ -186,7 +190,17 @@ impl Stream {
         if baton.is_some() && (is_open || has_state) {
             let body = json!({"baton": baton, "requests": [{"type": "close"}]});
             // If this fails, the server ends the session when it has been idle for too long.
-            post(client, body.to_string().as_bytes(), Effect::None, None).ok();
+            post(client, body.to_string().as_bytes(), Effect::None, self.keys_setting()).ok();
+        }
+    }
+
+    /// The value of [`FOREIGN_KEYS`].
+    fn keys_setting(&self) -> &'static str {
+        match self.foreign_keys {
+            None => "cluster",
+            Some(false) => "off",
+            Some(true) if self.is_wrapped => "rows",
+            Some(true) => "on",
         }
     }
 
@@ -283,9 +297,8 @@ fn post(
     client: &mut Client,
     body: &[u8],
     effect: Effect,
-    foreign_keys: Option<bool>,
+    setting: &str,
 ) -> Result<Answer, Failure> {
-    let setting = foreign_keys.map_or("cluster", |is_on| if is_on { "on" } else { "off" });
     let call = Call::post("v3/pipeline", Body::Json(body), effect).waiting(Patience::Printing);
     client.send(call.with(&[(FOREIGN_KEYS, setting.to_owned())]))
 }

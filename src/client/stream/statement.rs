@@ -35,13 +35,6 @@ pub(in crate::client) enum Switch {
     ForInput,
 }
 
-/// Follows BEGIN and the savepoints of a script, to know where a transaction ends.
-#[derive(Clone, Default)]
-pub(in crate::client) struct Nesting {
-    has_begin: bool,
-    savepoints: Vec<String>,
-}
-
 impl Statement {
     pub(in crate::client) fn new(sql: String, line: u64) -> Statement {
         let (class, need) = (Class::of(&sql), need(&sql));
@@ -98,27 +91,6 @@ impl Need {
     }
 }
 
-impl Nesting {
-    pub(in crate::client) fn is_open(&self) -> bool {
-        self.has_begin || !self.savepoints.is_empty()
-    }
-
-    pub(in crate::client) fn follow(&mut self, Statement { class, sql, .. }: &Statement) {
-        match class {
-            _ if class.is_begin() => self.has_begin |= !self.is_open(),
-            Class::Commit | Class::Rollback => *self = Nesting::default(),
-            Class::Savepoint => self.savepoints.push(class::savepoint(sql)),
-            Class::Release | Class::RollbackTo => {
-                let name = class::savepoint(sql);
-                if let Some(place) = self.savepoints.iter().rposition(|it| *it == name) {
-                    self.savepoints.truncate(place + usize::from(*class == Class::RollbackTo));
-                }
-            }
-            _ => {}
-        }
-    }
-}
-
 /// Whether a token names one of `names`, with or without quotes.
 fn names(token: Token<'_>, names: &[&str]) -> bool {
     token.name().is_some_and(|name| names.iter().any(|it| name.eq_ignore_ascii_case(it)))
@@ -163,16 +135,5 @@ mod tests {
         ] {
             assert_eq!(need(sql), expected, "{sql}");
         }
-    }
-
-    #[test]
-    fn the_outermost_savepoint_ends_a_transaction() {
-        let mut nesting = Nesting::default();
-        for sql in ["SAVEPOINT a", "SAVEPOINT A", "RELEASE a", "SAVEPOINT b", "ROLLBACK TO a"] {
-            nesting.follow(&Statement::new(sql.to_owned(), 1));
-            assert!(nesting.is_open(), "{sql}");
-        }
-        nesting.follow(&Statement::new("RELEASE SAVEPOINT a;".to_owned(), 1));
-        assert!(!nesting.is_open());
     }
 }

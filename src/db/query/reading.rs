@@ -117,6 +117,7 @@ impl Reader {
         Run {
             recorder: None,
             trail: None,
+            keys: None,
             connection: &self.connection,
             guard: &self.guard,
             access: Access::Read,

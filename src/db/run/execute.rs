@@ -21,6 +21,7 @@ use super::{compile, raw, redefine, schema};
 use crate::command::Statement;
 use crate::db::capture::Recorder;
 use crate::db::sql::class::Class;
+use crate::db::sql::foreign_keys::ForeignKeys;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
@@ -106,6 +107,8 @@ pub(in crate::db) struct Run<'c> {
     pub(in crate::db) recorder: Option<&'c Recorder>,
     /// Set if a log entry records the SQL.
     pub(in crate::db) trail: Option<&'c RefCell<Trail>>,
+    /// Set in a request with `transaction`.
+    pub(in crate::db) keys: Option<&'c RefCell<ForeignKeys>>,
 }
 
 impl Run<'_> {
@@ -136,6 +139,7 @@ impl Run<'_> {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
         if (self.keep_compiled || row.is_some()) && compile::is_kept(sql) {
+            self.follow_keys(sql)?;
             self.prepare_to_compile()?;
             let ran = self.connection.with_compiled(sql, |compiled| {
                 if self.guard.take_concern().is_some() {
@@ -166,6 +170,7 @@ impl Run<'_> {
         values: &mut Values<'_>,
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
+        self.follow_keys(sql)?;
         self.prepare_to_compile()?;
         if self.access == Access::Write && Class::of(sql) == Class::Vacuum {
             self.ask_for_layout().map_err(|error| self.stop(&error))?;
@@ -183,6 +188,14 @@ impl Run<'_> {
             self.lay_out_if_empty().map_err(|error| self.stop(&error))?;
         }
         Ok(result)
+    }
+
+    /// SQLite compiles the actions of foreign keys into a statement, so this comes first.
+    fn follow_keys(&self, sql: &str) -> Result<(), Stop> {
+        let Some(keys) = self.keys else { return Ok(()) };
+        let is_on = keys.borrow_mut().follow(sql);
+        let set = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
+        set.map(drop).map_err(|error| self.stop(&error))
     }
 
     pub(super) fn prepare_to_compile(&self) -> Result<(), Stop> {
@@ -265,14 +278,6 @@ impl Run<'_> {
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
-        if self.guard.grouped.get()
-            && !self.guard.is_legacy()
-            && let Class::ForeignKeys(on) = class
-        {
-            // SQLite ignores this pragma in a transaction, so deletes could cascade unexpectedly.
-            let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-            self.connection.set_db_config(config, on).map_err(|error| self.stop(&error))?;
-        }
         let total = self.connection.total_changes();
         let result = self.watched(sql, || self.step(compiled, class, sink))?;
         // The total includes the rows of triggers.

@@ -21,7 +21,7 @@ pub(in crate::db) enum Part {
     Commit,
     /// An ignored statement.
     PassedOver,
-    /// `PRAGMA foreign_keys`. It takes effect at once, even inside the transaction.
+    /// `PRAGMA foreign_keys`, which SQLite would ignore inside the transaction.
     ForeignKeys(bool),
     /// A virtual table's schema row. Its shadow tables follow in the script.
     VirtualTable {

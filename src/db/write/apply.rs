@@ -24,6 +24,7 @@ use crate::db::run::rows::Held;
 use crate::db::run::schema::{self, SchemaSize};
 use crate::db::run::trail::Trail;
 use crate::db::sql::class::Class;
+use crate::db::sql::foreign_keys::ForeignKeys;
 use crate::db::sql::scan;
 use crate::raft::EntryId;
 use crate::{memory, os};
@@ -100,6 +101,8 @@ pub struct Applier {
     pub(super) foreign_keys: bool,
     /// A session's setting, if the connection still has that one.
     pub(super) lent_foreign_keys: Option<bool>,
+    /// Set while a request with `transaction` runs.
+    keys: Option<RefCell<ForeignKeys>>,
     pub(super) served: Served,
     pub(super) trail: RefCell<Trail>,
     /// Bytes of the rows that the request's statements have returned so far.
@@ -137,6 +140,7 @@ impl Applier {
             interrupter,
             foreign_keys: settings.foreign_keys,
             lent_foreign_keys: None,
+            keys: None,
             served: Served::default(),
             trail: RefCell::default(),
             held_bytes: Cell::new(0),
@@ -216,6 +220,9 @@ impl Applier {
     fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         self.begin()?;
         self.writer.guard.grouped.set(true);
+        if !self.writer.guard.is_legacy() {
+            self.keys = Some(ForeignKeys::of_transaction(self.foreign_keys).into());
+        }
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for statement in &batch.statements {
             outcomes.push(self.outcome(batch, statement, None));
@@ -224,6 +231,7 @@ impl Applier {
             }
         }
         self.writer.guard.grouped.set(false);
+        self.keys = None;
         self.enforce_foreign_keys(self.foreign_keys)?;
         let outcomes: Result<Vec<Outcome>, Stop> = outcomes.into_iter().collect();
         let mut outcomes = outcomes.map_err(Stop::into_fault)?;
@@ -319,6 +327,7 @@ impl Applier {
             before_each: &|| (),
             recorder: self.place.recorder(),
             trail: None,
+            keys: self.keys.as_ref(),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Statements are read one at a time, because a dump may exceed memory. The script's own BEGIN and
 //! COMMIT are skipped. A BEGIN without COMMIT indicates a truncated dump and fails the script.
-//! `PRAGMA foreign_keys` applies from its position to the end of the script.
+//! `PRAGMA foreign_keys` follows the rule of `sql::foreign_keys`, and ends with the script.
 
 use std::io::{self, Read};
 use std::time::Instant;
@@ -21,6 +21,7 @@ use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::refusal::Refusal;
 use crate::db::run::{authorizer, raw, schema};
 use crate::db::sql::class::Class;
+use crate::db::sql::foreign_keys::ForeignKeys;
 use crate::db::sql::part::Part;
 use crate::db::sql::pragmas::{Pragma, Use};
 use crate::db::sql::splitter::Statements;
@@ -88,17 +89,22 @@ impl Applier {
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut has_added, mut loosened) = (false, Loosened::default());
         let mut checks_keys_last = false;
+        let mut keys = ForeignKeys::of_load(self.foreign_keys);
         while let Some(sql) = next(&mut statements)? {
             number += 1;
+            if !is_legacy {
+                self.enforce_foreign_keys(keys.follow(&sql)).map_err(Stop::Fault)?;
+            }
             match if is_legacy { rules::part_of(&sql) } else { Part::of(&sql) } {
                 Part::Begin => is_open = true,
                 Part::Commit => is_open = false,
                 Part::PassedOver if !begun && !is_legacy && sets_layout(&sql) => {
                     self.lay_out(sql, stamp)?;
                 }
-                Part::PassedOver => {}
-                Part::ForeignKeys(_) if is_legacy && begun => {}
-                Part::ForeignKeys(on) => self.enforce_foreign_keys(on).map_err(Stop::Fault)?,
+                Part::ForeignKeys(on) if is_legacy && !begun => {
+                    self.enforce_foreign_keys(on).map_err(Stop::Fault)?;
+                }
+                Part::PassedOver | Part::ForeignKeys(_) => {}
                 part => {
                     if !begun {
                         self.begin().map_err(Stop::Fault)?;

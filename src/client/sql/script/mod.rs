@@ -3,8 +3,10 @@
 //! Only one request is in memory at a time. It holds statements that commit one by one, or as much
 //! of one transaction as fits. This file gathers the requests, and `sending` sends them.
 
+mod brackets;
 mod sending;
 
+use self::brackets::Brackets;
 use super::batch::{Levels, Once};
 use super::printing::Printing;
 use super::source::{self, Shown, Source};
@@ -36,6 +38,7 @@ Stops at the first error, with FILE:LINE and status 1: what came before it is
 done. A transaction is done whole or not at all. One that is left open is rolled
 back, with status 1.
 A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
+With --transaction, ON never makes DROP TABLE cascade: see `help sqlite`.
 A script with nothing but that pragma sets the cluster.
 ";
 
@@ -133,6 +136,7 @@ impl Script {
         };
         // A key belongs to one request, so the transaction must not go to a session.
         runner.stream.is_missing = self.once.is_on();
+        runner.stream.is_wrapped = self.transaction;
         let ran = runner.run().map_err(|failure| self.once.advise(failure));
         runner.stream.close(&mut runner.session.client);
         ran
@@ -142,6 +146,7 @@ impl Script {
 impl Runner<'_> {
     fn run(&mut self) -> Result<(), Failure> {
         let (mut last, mut switch) = (1, Switch::default());
+        let mut brackets = Brackets::default();
         while let Some(next) = self.input.next() {
             let (sql, line) = match next {
                 Ok(next) => next,
@@ -150,6 +155,11 @@ impl Runner<'_> {
             };
             let statement = Statement::new(sql, line);
             switch.follow(&statement);
+            if self.script.transaction
+                && let Some(sql) = brackets.follow(statement.class)
+            {
+                self.take(Statement::new(sql.to_owned(), line))?;
+            }
             self.take(statement)?;
             last = line;
         }
@@ -198,7 +208,7 @@ impl Runner<'_> {
 
     fn begin(&mut self, statement: Statement) -> Result<(), Failure> {
         // Sending may find a server without sessions, whose check must know what comes next.
-        self.nesting.follow(&statement);
+        self.nesting.follow(statement.class, &statement.sql);
         self.send()?;
         (self.begun, self.nesting) = (Some(statement.line), Nesting::default());
         if self.script.transaction {
@@ -224,7 +234,7 @@ impl Runner<'_> {
 
     /// Adds a statement to the transaction.
     fn gather(&mut self, statement: Statement) -> Result<(), Failure> {
-        self.nesting.follow(&statement);
+        self.nesting.follow(statement.class, &statement.sql);
         if !self.is_skipping {
             self.push(statement);
         }
@@ -270,7 +280,7 @@ impl Runner<'_> {
             let (sql, line) = next?;
             spool.push(&(&sql, line))?;
             let statement = Statement::new(sql, line);
-            nesting.follow(&statement);
+            nesting.follow(statement.class, &statement.sql);
             check(&statement, nesting.is_open())?;
         }
         self.input = Box::new(spool.read()?);

@@ -48,7 +48,7 @@ impl Runner<'_> {
             }
             if let Some(line) = switch {
                 let text = "with --transaction, a file this large must set PRAGMA foreign_keys \
-                            before all other statements; nothing of it was done";
+                            before BEGIN and all other statements; nothing of it was done";
                 return Err(self.at(line, &Failure::refused(text)));
             }
             unsent.len()
@@ -79,14 +79,23 @@ impl Runner<'_> {
         Ok(statements.len())
     }
 
-    /// The line of a `PRAGMA foreign_keys` that must act inside the transaction of `--transaction`.
-    /// A session ignores it there, and a DROP TABLE after it could cascade. `/db/request` obeys it.
+    /// The line of a `PRAGMA foreign_keys` that may act inside the transaction of `--transaction`.
+    /// A session ignores it there, and a DROP TABLE after an OFF could cascade.
     fn late_switch(&self, unsent: &[Statement]) -> Option<u64> {
-        let is_switch = |it: &&Statement| matches!(it.class, Class::ForeignKeys(is_on) if self.stream.foreign_keys != Some(is_on));
-        // Before the COMMIT alone, it has no statement to act on.
-        let before_others =
-            &unsent[..unsent.len().saturating_sub(2 * usize::from(!self.nesting.is_open()))];
-        before_others.iter().find(is_switch).filter(|_| self.script.transaction).map(|it| it.line)
+        if !self.script.transaction {
+            return None;
+        }
+        let is_switch = |it: &&Statement| match it.class {
+            Class::ForeignKeys(is_on) => self.stream.foreign_keys != Some(is_on),
+            _ => false,
+        };
+        let end = if self.nesting.is_open() {
+            unsent.len()
+        } else {
+            // At the end of the file, it has no statement to act on.
+            unsent.iter().rposition(|it| !it.class.is_control())?
+        };
+        unsent[..end].iter().find(is_switch).map(|it| it.line)
     }
 
     fn print_steps(&mut self, statements: &[Statement], steps: &[Step]) -> Result<(), Failure> {

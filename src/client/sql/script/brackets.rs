@@ -1,0 +1,32 @@
+//! What `--transaction` makes of a file's own BEGIN and COMMIT.
+//!
+//! They are left out. But the server must know whether a `PRAGMA foreign_keys` stands between them,
+//! so in that case they become a savepoint.
+
+use crate::db::class::Class;
+
+#[derive(Clone, Copy, Default)]
+pub(super) enum Brackets {
+    #[default]
+    Outside,
+    Inside,
+    InSavepoint,
+}
+
+impl Brackets {
+    /// Takes the next statement, and returns the SQL to send before it.
+    pub(super) fn follow(&mut self, class: Class) -> Option<&'static str> {
+        let (next, sql) = match (*self, class) {
+            (Self::Outside, class) if class.is_begin() => (Self::Inside, None),
+            // Ours must be the outermost savepoint, or a RELEASE of the file would end it.
+            (Self::Inside, Class::ForeignKeys(_) | Class::Savepoint) => {
+                (Self::InSavepoint, Some("SAVEPOINT quorlite_begin"))
+            }
+            (Self::Inside, Class::Commit) => (Self::Outside, None),
+            (Self::InSavepoint, Class::Commit) => (Self::Outside, Some("RELEASE quorlite_begin")),
+            (same, _) => (same, None),
+        };
+        *self = next;
+        sql
+    }
+}

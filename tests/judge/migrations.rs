@@ -1,0 +1,208 @@
+//! Table rebuilds with `PRAGMA foreign_keys` at every position, on every route.
+//!
+//! Where the server adds no transaction, the rows must be those of plain SQLite. Where it adds one,
+//! SQLite can run the text as written, or inside BEGIN and COMMIT. No row may be lost that either
+//! run keeps.
+
+use rusqlite::Connection;
+use serde_json::json;
+
+use crate::client::program::quorlite;
+use crate::support::hrana::execute;
+use crate::support::server::{Options, Server};
+
+const ON: &str = "PRAGMA foreign_keys=ON";
+const OFF: &str = "PRAGMA foreign_keys=OFF";
+
+/// `a` and `b` are rebuilt, and `c` loses its row.
+const TABLES: [&str; 3] = ["a", "b", "c"];
+const DELETE: &str = "DELETE FROM c";
+
+const CHILDREN: &str = "SELECT (SELECT count(up) FROM under_a), (SELECT count(up) FROM under_b),
+                               (SELECT count(up) FROM under_c)";
+
+/// For each of the tables, 1 if its child still refers to it.
+type Children = [i64; 3];
+
+#[derive(Clone, Copy, Debug)]
+enum Route {
+    /// Each statement is an element of the array.
+    Array(&'static str),
+    Text(&'static str),
+    Session,
+    Client(&'static [&'static str]),
+}
+
+/// The transaction that the server adds.
+#[derive(Clone, Copy, PartialEq)]
+enum Added {
+    None,
+    ForLoad,
+    OnRequest,
+}
+
+fn schema() -> String {
+    let pair = |(name, action)| {
+        format!(
+            "DROP TABLE IF EXISTS under_{name}; DROP TABLE IF EXISTS {name};
+             CREATE TABLE {name}(id INTEGER PRIMARY KEY); INSERT INTO {name} VALUES(1);
+             CREATE TABLE under_{name}(up REFERENCES {name} ON DELETE {action});
+             INSERT INTO under_{name} VALUES(1);"
+        )
+    };
+    TABLES.into_iter().zip(["SET NULL", "CASCADE", "CASCADE"]).map(pair).collect()
+}
+
+/// The statements of a migration. The name of a table stands for its rebuild.
+fn statements(migration: &[&str]) -> Vec<String> {
+    let expand = |step: &&str| {
+        if !TABLES.contains(step) {
+            return vec![format!("{step};")];
+        }
+        vec![
+            "CREATE TABLE next(id INTEGER PRIMARY KEY);".to_owned(),
+            format!("INSERT INTO next SELECT * FROM {step};"),
+            format!("DROP TABLE {step};"),
+            format!("ALTER TABLE next RENAME TO {step};"),
+        ]
+    };
+    migration.iter().flat_map(expand).collect()
+}
+
+/// The steps without the pragma, and with it at each position.
+fn with_pragma(steps: &[&'static str], pragma: &'static str) -> Vec<Vec<&'static str>> {
+    let at = |place| [&steps[..place], &[pragma], &steps[place..]].concat();
+    (0..steps.len()).map(at).chain([steps.to_vec()]).collect()
+}
+
+fn plain(migration: &[&str], setting: &str) -> Children {
+    let connection = Connection::open_in_memory().unwrap();
+    let sql = format!("{} {setting}; {}", schema(), statements(migration).concat());
+    connection.execute_batch(&sql).unwrap();
+    connection.query_row(CHILDREN, [], |row| Ok([0, 1, 2].map(|at| row.get_unwrap(at)))).unwrap()
+}
+
+/// Whether OFF is the last of the pragmas before `step`.
+fn is_turned_off(migration: &[&str], step: &str) -> bool {
+    let before = migration.iter().take_while(|it| **it != step);
+    before.filter(|it| [ON, OFF].contains(it)).last() == Some(&OFF)
+}
+
+/// The fewest and the most children that may stay.
+fn bounds(migration: &[&str], setting: &str, added: Added) -> [Children; 2] {
+    let mut fewest = plain(migration, setting);
+    if added == Added::None {
+        return [fewest; 2];
+    }
+    if added == Added::OnRequest {
+        let mut wrapped = migration.to_vec();
+        wrapped.retain(|it| !["BEGIN", "COMMIT"].contains(it));
+        let begun_at = |place| {
+            let (before, inside) = wrapped.split_at(place);
+            plain(&[before, &["BEGIN"], inside, &["COMMIT"]].concat(), setting)
+        };
+        // For a DELETE, an ON at the start counts as if it stood before BEGIN.
+        let first = migration.iter().take_while(|it| [ON, OFF].contains(it)).count();
+        let ([a, b, c], later) = (begun_at(0), begun_at(first));
+        let kept = [a.max(later[0]), b.max(later[1]), c.min(later[2])];
+        fewest = [0, 1, 2].map(|at| fewest[at].max(kept[at]));
+    }
+    let mut most = fewest;
+    for (at, step) in ["a", "b", DELETE].into_iter().enumerate() {
+        let follows_off = migration.iter().take_while(|it| **it != step).any(|it| *it == OFF);
+        if is_turned_off(migration, step) {
+            (fewest[at], most[at]) = (1, 1);
+        } else if follows_off && step != DELETE {
+            most[at] = 1;
+        }
+    }
+    [fewest, most]
+}
+
+fn send(server: &Server, route: Route, statements: &[String]) {
+    let text = statements.join("\n");
+    let reply = match route {
+        Route::Array(target) => server.post(target, &json!(statements)),
+        Route::Text(target) => {
+            server.request("POST", target, &[("Content-Type", "text/plain")], text.as_bytes())
+        }
+        Route::Session => {
+            let requests: Vec<_> = statements.iter().map(|sql| execute(sql)).collect();
+            let body = json!({ "requests": requests }).to_string();
+            let headers = [("X-QUORLITE-FOREIGN-KEYS", "cluster")];
+            server.request("POST", "/v3/pipeline", &headers, body.as_bytes())
+        }
+        Route::Client(arguments) => {
+            quorlite(server, arguments).input(text).run().expect();
+            return;
+        }
+    };
+    assert!(reply.status() == 200 && !reply.text().contains("error"), "{text}: {}", reply.text());
+}
+
+fn compare(routes: &[Route], added: Added, frames: &[&[&'static str]]) {
+    let migrations = frames.iter().flat_map(|steps| with_pragma(steps, OFF));
+    let migrations: Vec<_> = migrations.flat_map(|steps| with_pragma(&steps, ON)).collect();
+    for (flag, setting) in [("-fk=false", OFF), ("-fk", ON)] {
+        let queue = format!("-write-queue-tx={}", added == Added::OnRequest);
+        let server = Options::default().flags(&[flag, &queue, "-write-queue-timeout=1ms"]).start();
+        for migration in &migrations {
+            let [fewest, most] = bounds(migration, setting, added);
+            for route in routes {
+                server.execute(&[&schema()]);
+                send(&server, *route, &statements(migration));
+                let ours: Children = serde_json::from_value(server.query(CHILDREN)[0].take()).unwrap();
+                assert!(
+                    (0..3).all(|at| (fewest[at]..=most[at]).contains(&ours[at])),
+                    "{route:?} {flag} {migration:?} leaves {ours:?}, not {fewest:?} to {most:?}"
+                );
+                // Only here does the pragma outlast its request.
+                if added == Added::None && matches!(route, Route::Array(_) | Route::Text(_)) {
+                    server.execute(&[setting]);
+                }
+            }
+        }
+    }
+}
+
+const BARE: &[&str] = &["a", "b", DELETE];
+const IN_BEGIN: &[&str] = &["BEGIN", "a", DELETE, "COMMIT", "b"];
+const IN_SAVEPOINT: &[&str] = &["SAVEPOINT s", "a", "RELEASE s", DELETE, "b"];
+
+#[test]
+fn requests_sessions_and_scripts_migrate_as_plain_sqlite_does() {
+    let routes = [
+        Route::Array("/db/execute"),
+        Route::Array("/db/request"),
+        Route::Text("/db/execute?queue&wait"),
+        Route::Session,
+        Route::Client(&["script", "-"]),
+        Route::Client(&["--batch"]),
+    ];
+    compare(&routes, Added::None, &[BARE, IN_BEGIN]);
+}
+
+#[test]
+fn a_load_keeps_the_rows_that_plain_sqlite_keeps() {
+    compare(&[Route::Text("/db/load")], Added::ForLoad, &[BARE, IN_BEGIN, IN_SAVEPOINT]);
+}
+
+#[test]
+fn a_request_with_transaction_keeps_the_rows_that_plain_sqlite_keeps() {
+    let routes = [
+        Route::Array("/db/execute?transaction"),
+        Route::Text("/db/execute?transaction"),
+        Route::Array("/db/request?transaction"),
+        Route::Array("/db/execute?queue&wait"),
+    ];
+    compare(&routes, Added::OnRequest, &[BARE, IN_SAVEPOINT]);
+}
+
+#[test]
+fn a_script_with_transaction_keeps_the_rows_that_plain_sqlite_keeps() {
+    let routes = [
+        Route::Client(&["script", "--transaction", "-"]),
+        Route::Client(&["script", "--transaction", "--once", "-"]),
+    ];
+    compare(&routes, Added::OnRequest, &[BARE, IN_BEGIN, IN_SAVEPOINT]);
+}
