@@ -11,6 +11,7 @@
 //! The leader serves every request, and runs all of it before it answers.
 
 mod baton;
+mod closing;
 mod encode;
 pub(super) mod parse;
 pub(super) mod routes;

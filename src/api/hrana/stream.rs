@@ -1,20 +1,14 @@
 //! Runs the requests of one body in its session.
 //!
 //! All requests become steps before the first runs. So a body that is refused has done nothing.
-//!
-//! Refuses state that a request sets and loses at once, because it also closes its session.
-//!
-//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as if
-//! the state were there: a rename breaks foreign keys, or a table is dropped whose copy is gone.
 
 use super::baton::{Baton, Kept};
+use super::closing::{self, Loss};
 use super::parse::{Pipeline, Request, Sql, Statement};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
-use crate::db::class::{self, Class};
-use crate::db::connection::has_recursive_triggers;
-use crate::db::pragmas::{Pragma, Use, is_on};
+use crate::db::class::Class;
 use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
 use crate::db::splitter::Splitter;
 use crate::memory::{Held, Short};
@@ -32,9 +26,6 @@ const STEP_BYTES: u64 = 400;
 
 const GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
                     has changed, or the node had too many";
-
-const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
-                              need it";
 
 /// Who may do what in one request.
 pub(super) struct Caller<'a> {
@@ -74,6 +65,12 @@ enum Prepared {
     Steps(Vec<Step>, fn(Vec<Done>) -> Response),
     Autocommit,
     Done(Response),
+}
+
+/// A request that has run. The results of its steps may still change.
+enum Ran {
+    Steps(Vec<Done>, fn(Vec<Done>) -> Response),
+    Other(Response),
 }
 
 /// Runs a batch of a session.
@@ -178,6 +175,53 @@ impl Caller<'_> {
         Ok(Session::lost(context, Failure::new(LOST, &message)))
     }
 
+    fn run_prepared(
+        &mut self,
+        session: &mut Session,
+        mut prepared: Vec<Prepared>,
+        closes: bool,
+        run: Runner<'_>,
+    ) -> Result<Vec<Response>, StreamError> {
+        let (count, mut losses) = (prepared.len(), Vec::new());
+        if closes {
+            let steps = prepared.iter_mut().flat_map(|request| match request {
+                Prepared::Steps(steps, _) => steps.as_mut_slice(),
+                Prepared::Autocommit | Prepared::Done(_) => &mut [],
+            });
+            let steps: Vec<_> = steps.collect();
+            losses.extend(steps.iter().map(|step| Loss::of(step)));
+            closing::refuse_lost_state(steps, count == 2);
+        }
+        let mut ran = Vec::with_capacity(count);
+        for request in prepared {
+            // The Rust crate remembers this answer for its next session. After a COMMIT that has
+            // failed, it would send no BEGIN there.
+            let is_closing = closes && ran.len() + 2 == count;
+            ran.push(match request {
+                Prepared::Steps(steps, respond) => {
+                    let done = run(session, steps, &mut self.visit);
+                    Ran::Steps(done.map_err(StreamError::Session)?, respond)
+                }
+                Prepared::Autocommit => {
+                    Ran::Other(Response::Autocommit(is_closing || session.is_autocommit()))
+                }
+                Prepared::Done(response) => Ran::Other(response),
+            });
+        }
+        if closes {
+            let results = ran.iter_mut().flat_map(|request| match request {
+                Ran::Steps(done, _) => done.as_mut_slice(),
+                Ran::Other(_) => &mut [],
+            });
+            closing::fail_rolled_back(results, &losses, session.uncommitted_steps());
+        }
+        let respond = |request| match request {
+            Ran::Steps(done, respond) => respond(done),
+            Ran::Other(response) => response,
+        };
+        Ok(ran.into_iter().map(respond).collect())
+    }
+
     fn run_requests(
         &mut self,
         mut session: Session,
@@ -188,28 +232,8 @@ impl Caller<'_> {
         let statements_left = self.api.settings.limits.statements_max;
         let mut preparing = Preparing { session: &mut session, statements_left, caller: self };
         let prepared = requests.into_iter().map(|request| preparing.request(request));
-        let mut prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
-        if closes {
-            let is_alone = prepared.len() == 2;
-            let steps = prepared.iter_mut().flat_map(|request| match request {
-                Prepared::Steps(steps, _) => steps.as_mut_slice(),
-                Prepared::Autocommit | Prepared::Done(_) => &mut [],
-            });
-            refuse_lost_state(steps.collect(), is_alone);
-        }
-        let (count, mut responses) = (prepared.len(), Vec::with_capacity(prepared.len()));
-        for request in prepared {
-            // The Rust crate remembers this answer for its next session. After a COMMIT that has
-            // failed, it would send no BEGIN there.
-            let is_closing = closes && responses.len() + 2 == count;
-            responses.push(match request {
-                Prepared::Steps(steps, respond) => respond(
-                    run(&mut session, steps, &mut self.visit).map_err(StreamError::Session)?,
-                ),
-                Prepared::Autocommit => Response::Autocommit(is_closing || session.is_autocommit()),
-                Prepared::Done(response) => response,
-            });
-        }
+        let prepared = prepared.collect::<Result<_, _>>()?;
+        let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
         if closes {
             session.close(&self.api.node, &mut self.visit, wait_max);
@@ -289,7 +313,8 @@ impl Preparing<'_, '_> {
             }
             Request::Sequence(sql) => Prepared::Steps(self.script(sql)?, |done| {
                 let failed = |it| if let Done::Failed(failure) = it { Some(failure) } else { None };
-                let failure = done.into_iter().find_map(failed);
+                // The last error has ended the script. Any before it only report the rollback.
+                let failure = done.into_iter().rev().find_map(failed);
                 failure.map_or(Response::Plain("sequence"), Response::Failed)
             }),
             Request::Describe(sql) => {
@@ -369,50 +394,5 @@ impl Preparing<'_, '_> {
         let Caller { held, visit, .. } = &mut *self.caller;
         let short = |short: Short| StreamError::Session(SessionError::Memory(short));
         held.grow_to(held.bytes() + bytes, &visit.patience).map_err(short)
-    }
-}
-
-/// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
-fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
-    if !steps.iter().all(|step| only_prepares(step)) {
-        return;
-    }
-    let is_alone = is_alone && steps.len() == 1;
-    for step in steps {
-        let (what, way_out) = match (step.class(), Pragma::of(&step.statement.sql)) {
-            (Class::Create, _) => ("temporary object", IN_ONE_SESSION),
-            (Class::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
-                if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
-                    continue;
-                }
-                ("setting", "send it with the statements that need it, or set -recursive-triggers")
-            }
-            (Class::Pragma, Some(Pragma { used: Use::Steer, value: Some(value), .. }))
-                if is_on(value) =>
-            {
-                ("setting", IN_ONE_SESSION)
-            }
-            (class, _) if class.begins() && is_alone => {
-                ("transaction", "use the client's transaction() or batch()")
-            }
-            _ => continue,
-        };
-        let message = format!(
-            "the client closes its session with this request, so the {what} would be lost before \
-             any statement could use it: {way_out}"
-        );
-        step.kind = Kind::invalid("SESSION_CLOSES", &message);
-    }
-}
-
-/// Whether the step neither reads nor writes the database.
-fn only_prepares(step: &Step) -> bool {
-    let sql = &step.statement.sql;
-    match step.class() {
-        Class::Create => class::creates_temporary(sql),
-        Class::Pragma => {
-            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.used != Use::Ask)
-        }
-        class => class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_)),
     }
 }

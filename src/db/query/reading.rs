@@ -118,6 +118,7 @@ impl Reader {
             recorder: None,
             trail: None,
             keys: None,
+            uncommitted: None,
             connection: &self.connection,
             guard: &self.guard,
             access: Access::Read,

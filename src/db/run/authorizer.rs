@@ -160,6 +160,11 @@ impl Guard {
         self.code.store(code, Ordering::Relaxed);
     }
 
+    /// Whether the last error was that of a constraint.
+    pub(super) fn has_failed_constraint(&self) -> bool {
+        self.code.load(Ordering::Relaxed) & 0xff == rusqlite::ffi::SQLITE_CONSTRAINT
+    }
+
     pub(in crate::db) fn take_code(&self) -> i32 {
         self.code.swap(0, Ordering::Relaxed)
     }

@@ -17,6 +17,7 @@ use super::outcome::StatementResult;
 use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Sink, too_large};
 use super::trail::Trail;
+use super::uncommitted::Uncommitted;
 use super::{compile, raw, redefine, schema};
 use crate::command::Statement;
 use crate::db::capture::Recorder;
@@ -109,6 +110,8 @@ pub(in crate::db) struct Run<'c> {
     pub(in crate::db) trail: Option<&'c RefCell<Trail>>,
     /// Set in a request with `transaction`.
     pub(in crate::db) keys: Option<&'c RefCell<ForeignKeys>>,
+    /// Set in a request that may have transactions of its own.
+    pub(in crate::db) uncommitted: Option<&'c RefCell<Uncommitted>>,
 }
 
 impl Run<'_> {
@@ -337,6 +340,9 @@ impl Run<'_> {
 
     /// Notes a statement that has succeeded, and has taken this many values.
     fn follow(&self, sql: &str, has_written: bool, taken: usize) {
+        if has_written && !self.connection.is_autocommit() {
+            self.uncommitted.inspect(|it| it.borrow_mut().note_write());
+        }
         let Some(mut trail) = self.trail.map(RefCell::borrow_mut) else { return };
         trail.note(sql, has_written, taken);
         if self.connection.is_autocommit() {

@@ -30,4 +30,5 @@ mod shortage;
 pub(super) mod slices;
 pub(crate) mod stepping;
 pub(crate) mod trail;
+pub(super) mod uncommitted;
 pub(super) mod vfs;

@@ -1,4 +1,4 @@
-//! What a statement's caller learns when the memory budget refuses it.
+//! What a statement's caller learns when the memory budget or another limit ends it.
 
 use rusqlite::{Error, ffi};
 
@@ -15,6 +15,14 @@ impl Run<'_> {
         memory::next_statement();
         // A request with `transaction` ends at its first failure anyway.
         let is_lost = was_open && self.connection.is_autocommit() && !self.guard.grouped.get();
+        if is_lost && let Some(uncommitted) = self.uncommitted {
+            match &result {
+                Ok(_) => uncommitted.borrow_mut().settle(),
+                // The SQL has asked for it, with OR ROLLBACK or RAISE.
+                Err(_) if self.guard.has_failed_constraint() => uncommitted.borrow_mut().settle(),
+                Err(_) => uncommitted.borrow_mut().is_aborted = true,
+            }
+        }
         match &result {
             Err(Stop::Failed(why)) if is_lost && self.access == Access::Write => {
                 Short::named_in(why)

@@ -16,13 +16,14 @@ use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::Access;
 use crate::db::run::connection::{Writer, WriterSettings};
 use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
-use crate::db::run::fault::{self, Fault, FaultKind};
+use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::raw;
 use crate::db::run::rows::Held;
 use crate::db::run::schema::{self, SchemaSize};
 use crate::db::run::trail::Trail;
+use crate::db::run::uncommitted::Uncommitted;
 use crate::db::sql::class::Class;
 use crate::db::sql::foreign_keys::ForeignKeys;
 use crate::db::sql::scan;
@@ -34,8 +35,6 @@ pub(super) const SWEEPING_ROWS: u64 = 100;
 
 /// The same for the rows that one UPDATE or DELETE names, because those are the usual mistakes.
 const SWEEPING_ROWS_AT_ONCE: u64 = 5;
-
-const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
 
 /// One request to run.
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +101,9 @@ pub struct Applier {
     /// A session's setting, if the connection still has that one.
     pub(super) lent_foreign_keys: Option<bool>,
     /// Set while a request with `transaction` runs.
-    keys: Option<RefCell<ForeignKeys>>,
+    pub(super) keys: Option<RefCell<ForeignKeys>>,
+    /// Set while a request without it runs alone.
+    pub(super) uncommitted: Option<RefCell<Uncommitted>>,
     pub(super) served: Served,
     pub(super) trail: RefCell<Trail>,
     /// Bytes of the rows that the request's statements have returned so far.
@@ -141,6 +142,7 @@ impl Applier {
             foreign_keys: settings.foreign_keys,
             lent_foreign_keys: None,
             keys: None,
+            uncommitted: None,
             served: Served::default(),
             trail: RefCell::default(),
             held_bytes: Cell::new(0),
@@ -190,20 +192,14 @@ impl Applier {
         let result = if task.batch.transaction {
             self.as_one(task.batch)
         } else {
-            let statements = task.batch.statements.iter();
-            let outcomes = statements.map(|statement| self.outcome(task.batch, statement, None));
-            outcomes.collect::<Result<Vec<Outcome>, Stop>>().map_err(Stop::into_fault)
+            self.one_by_one(task.batch)
         };
-        let left_open = !self.writer.connection.is_autocommit();
         let is_sweeping = self.is_sweeping();
         self.rollback()?;
         // An ALTER or a CREATE INDEX that has failed may have changed the planner's row counts.
         self.schema_version.take_if(|_| result.iter().flatten().any(has_failed));
         self.clean_up()?;
-        let mut outcomes = result?;
-        if left_open {
-            fail_last(&mut outcomes, LEFT_OPEN);
-        }
+        let outcomes = result?;
         let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
         let trails = vec![self.trail.get_mut().finish()];
         Ok(Committed { applied, trails, called: Vec::new(), is_sweeping })
@@ -214,37 +210,6 @@ impl Applier {
         self.has_swept.get()
             || self.writer.guard.reshaped.get()
             || self.writer.counters.total(&self.writer.connection) >= SWEEPING_ROWS
-    }
-
-    /// Runs all statements of a request in one transaction.
-    fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
-        self.begin()?;
-        self.writer.guard.grouped.set(true);
-        if !self.writer.guard.is_legacy() {
-            self.keys = Some(ForeignKeys::of_transaction(self.foreign_keys).into());
-        }
-        let mut outcomes = Vec::with_capacity(batch.statements.len());
-        for statement in &batch.statements {
-            outcomes.push(self.outcome(batch, statement, None));
-            if !matches!(outcomes.last(), Some(Ok(outcome)) if !has_failed(outcome)) {
-                break;
-            }
-        }
-        self.writer.guard.grouped.set(false);
-        self.keys = None;
-        self.enforce_foreign_keys(self.foreign_keys)?;
-        let outcomes: Result<Vec<Outcome>, Stop> = outcomes.into_iter().collect();
-        let mut outcomes = outcomes.map_err(Stop::into_fault)?;
-        if outcomes.last().is_some_and(has_failed) {
-            self.rollback()?;
-            self.forget_written();
-        } else if let Err(error) = self.commit() {
-            self.rollback()?;
-            self.trail.get_mut().roll_back();
-            self.forget_written();
-            fail_last(&mut outcomes, &fault::classify(&error)?);
-        }
-        Ok(outcomes)
     }
 
     /// A rollback of a whole request leaves its data in free pages, which must not reach its entry.
@@ -328,6 +293,7 @@ impl Applier {
             recorder: self.place.recorder(),
             trail: None,
             keys: self.keys.as_ref(),
+            uncommitted: self.uncommitted.as_ref(),
         }
     }
 
@@ -475,12 +441,4 @@ impl Applier {
 
 pub(super) fn has_failed(outcome: &Outcome) -> bool {
     matches!(outcome.result, StatementResult::Failed(_))
-}
-
-fn fail_last(outcomes: &mut [Outcome], message: &str) {
-    let Some(last) = outcomes.last_mut() else { return };
-    last.result = StatementResult::Failed(match &last.result {
-        StatementResult::Failed(why) => format!("{why} ({message})"),
-        _ => message.to_owned(),
-    });
 }

@@ -13,6 +13,7 @@ pub(super) mod place;
 pub(crate) mod redact;
 mod resize;
 mod script;
+mod statements;
 mod sharing;
 pub(super) mod size_limit;
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub(crate) struct Session {
     /// The SQL that the client has stored, by its number.
     pub(crate) texts: BTreeMap<i32, String>,
     transaction: Transaction,
+    /// The steps that were answered since the last one began outside a transaction, with that one.
+    latest_steps: usize,
     /// Keeps the leadership here during a request, and between those of a transaction.
     pub(in crate::node) pass: Option<Pass>,
 }
@@ -72,7 +74,7 @@ struct Snapshot {
 
 impl Session {
     pub(crate) fn new(context: Context) -> Self {
-        Self { context, texts: BTreeMap::new(), transaction: Transaction::None, pass: None }
+        Self { context, texts: BTreeMap::new(), transaction: Transaction::None, latest_steps: 0, pass: None }
     }
 
     /// Stands for a session that this leader does not have, until its client ends the transaction.
@@ -83,6 +85,11 @@ impl Session {
     /// False also for a lost transaction, so that its client does not take it for committed.
     pub(crate) fn is_autocommit(&self) -> bool {
         matches!(self.transaction, Transaction::None)
+    }
+
+    /// How many of its latest steps belong to a transaction that the client has not ended.
+    pub(crate) fn uncommitted_steps(&self) -> usize {
+        if self.is_autocommit() { 0 } else { self.latest_steps }
     }
 
     pub(crate) fn loss(&self) -> Option<&Failure> {
@@ -179,8 +186,9 @@ impl Session {
         let steps = Arc::clone(&progress.steps);
         while let [step, later @ ..] = &steps[progress.done.len()..] {
             self.notice_loss(readers);
+            self.latest_steps = self.uncommitted_steps();
             if !step.is_due(&progress.succeeded, self.is_autocommit()) {
-                progress.push(Done::Skipped);
+                self.finish_step(progress, Done::Skipped);
                 continue;
             }
             let done = match self.route(step, later) {
@@ -196,9 +204,14 @@ impl Session {
             let Some(done) = done.or_else(|| self.refuse_write(step, visit)) else {
                 return Ok(Need::Writer(Arc::new(self.errand(progress, visit))));
             };
-            progress.push(done);
+            self.finish_step(progress, done);
         }
         Ok(Need::Nothing)
+    }
+
+    fn finish_step(&mut self, progress: &mut Progress, done: Done) {
+        self.latest_steps = self.latest_steps.saturating_add(1);
+        progress.push(done);
     }
 
     fn notice_loss(&mut self, readers: &Readers) {
@@ -392,7 +405,7 @@ impl Session {
         called: Called,
     ) {
         let Called { done, context, results, end, .. } = called;
-        done.into_iter().for_each(|done| progress.push(done));
+        done.into_iter().for_each(|done| self.finish_step(progress, done));
         (self.context, visit.results) = (context, results);
         visit.charge_results();
         visit.has_committed |= end == End::Committed;

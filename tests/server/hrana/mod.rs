@@ -5,6 +5,8 @@ mod beside_sqlite;
 mod limits;
 mod migrations;
 mod protocol;
+#[cfg(test)]
+mod rollbacks;
 mod transactions;
 
 use std::time::Duration;

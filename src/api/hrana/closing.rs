@@ -1,0 +1,109 @@
+//! Reports what a request would lose unnoticed, because it also closes its session.
+//!
+//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as if
+//! the state were there: a rename breaks foreign keys, a table is dropped whose copy is gone, or the
+//! second half of a transaction commits without the first.
+
+use crate::db::class::{self, Class};
+use crate::db::connection::has_recursive_triggers;
+use crate::db::pragmas::{Pragma, Use, is_on};
+use crate::db::session::{Done, Failure, Kind, Step};
+
+const CODE: &str = "SESSION_CLOSES";
+
+const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \
+                           so all of that transaction was rolled back: send COMMIT first, or use \
+                           the client's transaction() or batch()";
+
+const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
+                              need it";
+
+/// What a rollback takes from a step that has succeeded.
+#[derive(Clone, Copy)]
+pub(super) enum Loss {
+    Nothing,
+    Savepoint,
+    Write,
+}
+
+impl Loss {
+    pub(super) fn of(step: &Step) -> Self {
+        match step.class() {
+            class if class.is_write() => Self::Write,
+            class if class.names_savepoint() => Self::Savepoint,
+            Class::Pragma => match Pragma::of(&step.statement.sql) {
+                Some(Pragma { used: Use::Set, value: Some(_), .. } | Pragma { used: Use::Act, .. }) => {
+                    Self::Write
+                }
+                _ => Self::Nothing,
+            },
+            _ => Self::Nothing,
+        }
+    }
+}
+
+/// Takes back the success of what the close rolls back. `results` and `losses` have an element for
+/// each step of the request. The open transaction has the session's last `uncommitted` steps.
+pub(super) fn fail_rolled_back<'d>(
+    results: impl Iterator<Item = &'d mut Done>,
+    losses: &[Loss],
+    uncommitted: usize,
+) {
+    let has_begun_earlier = uncommitted > losses.len();
+    for (done, loss) in results.zip(losses).skip(losses.len().saturating_sub(uncommitted)) {
+        let misleads = match loss {
+            Loss::Nothing => false,
+            // Its client believes that the transaction goes on.
+            Loss::Savepoint => has_begun_earlier,
+            Loss::Write => true,
+        };
+        if misleads && done.has_succeeded() {
+            *done = Done::Failed(Failure::new(CODE, ROLLED_BACK));
+        }
+    }
+}
+
+/// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
+pub(super) fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
+    if !steps.iter().all(|step| only_prepares(step)) {
+        return;
+    }
+    let is_alone = is_alone && steps.len() == 1;
+    for step in steps {
+        let (what, way_out) = match (step.class(), Pragma::of(&step.statement.sql)) {
+            (Class::Create, _) => ("temporary object", IN_ONE_SESSION),
+            (Class::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
+                if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
+                    continue;
+                }
+                ("setting", "send it with the statements that need it, or set -recursive-triggers")
+            }
+            (Class::Pragma, Some(Pragma { used: Use::Steer, value: Some(value), .. }))
+                if is_on(value) =>
+            {
+                ("setting", IN_ONE_SESSION)
+            }
+            (class, _) if class.begins() && is_alone => {
+                ("transaction", "use the client's transaction() or batch()")
+            }
+            _ => continue,
+        };
+        let message = format!(
+            "the client closes its session with this request, so the {what} would be lost before \
+             any statement could use it: {way_out}"
+        );
+        step.kind = Kind::invalid(CODE, &message);
+    }
+}
+
+/// Whether the step neither reads nor writes the database.
+fn only_prepares(step: &Step) -> bool {
+    let sql = &step.statement.sql;
+    match step.class() {
+        Class::Create => class::creates_temporary(sql),
+        Class::Pragma => {
+            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.used != Use::Ask)
+        }
+        class => class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_)),
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs the statements of a request that has the connection to itself.
+
+use std::cell::RefCell;
+
+use super::apply::{Applier, has_failed};
+use crate::command::Batch;
+use crate::db::run::execute::Stop;
+use crate::db::run::fault::{self, Fault};
+use crate::db::run::outcome::{Outcome, StatementResult};
+use crate::db::sql::foreign_keys::ForeignKeys;
+
+const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
+
+const ABORTED: &str = "rolled back, because a later statement of its transaction exceeded a limit";
+
+const NOT_RUN: &str = "not run, because an earlier statement exceeded a limit in a transaction";
+
+impl Applier {
+    /// Runs a request without `transaction`. The caller rolls back what it leaves open.
+    pub(super) fn one_by_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
+        // SQL from the log must do what its release did.
+        self.uncommitted = (!self.writer.guard.is_legacy()).then(RefCell::default);
+        let outcomes = self.until_aborted(batch);
+        let uncommitted = self.uncommitted.take().unwrap_or_default().into_inner();
+        let mut outcomes = outcomes.map_err(Stop::into_fault)?;
+        if uncommitted.is_aborted {
+            uncommitted.fail(&mut outcomes, ABORTED);
+            let result = StatementResult::Failed(NOT_RUN.to_owned());
+            outcomes.resize(batch.statements.len(), Outcome { result, seconds: None });
+        } else if self.is_in_transaction() {
+            fail_last(&mut outcomes, LEFT_OPEN);
+            uncommitted.fail(&mut outcomes, LEFT_OPEN);
+        }
+        Ok(outcomes)
+    }
+
+    /// After an abort, the rest of the transaction would commit statement by statement.
+    fn until_aborted(&self, batch: &Batch) -> Result<Vec<Outcome>, Stop> {
+        let mut outcomes = Vec::with_capacity(batch.statements.len());
+        for statement in &batch.statements {
+            outcomes.push(self.outcome(batch, statement, None)?);
+            match self.uncommitted.as_ref().map(RefCell::borrow_mut) {
+                Some(uncommitted) if uncommitted.is_aborted => break,
+                Some(mut uncommitted) => uncommitted.end_text(),
+                None => {}
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Runs all statements of a request in one transaction.
+    pub(super) fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
+        self.begin()?;
+        self.writer.guard.grouped.set(true);
+        if !self.writer.guard.is_legacy() {
+            self.keys = Some(ForeignKeys::of_transaction(self.foreign_keys).into());
+        }
+        let mut outcomes = Vec::with_capacity(batch.statements.len());
+        for statement in &batch.statements {
+            outcomes.push(self.outcome(batch, statement, None));
+            if !matches!(outcomes.last(), Some(Ok(outcome)) if !has_failed(outcome)) {
+                break;
+            }
+        }
+        self.writer.guard.grouped.set(false);
+        self.keys = None;
+        self.enforce_foreign_keys(self.foreign_keys)?;
+        let outcomes: Result<Vec<Outcome>, Stop> = outcomes.into_iter().collect();
+        let mut outcomes = outcomes.map_err(Stop::into_fault)?;
+        if outcomes.last().is_some_and(has_failed) {
+            self.rollback()?;
+            self.forget_written();
+        } else if let Err(error) = self.commit() {
+            self.rollback()?;
+            self.trail.get_mut().roll_back();
+            self.forget_written();
+            fail_last(&mut outcomes, &fault::classify(&error)?);
+        }
+        Ok(outcomes)
+    }
+}
+
+fn fail_last(outcomes: &mut [Outcome], message: &str) {
+    let Some(last) = outcomes.last_mut() else { return };
+    last.result = StatementResult::Failed(match &last.result {
+        StatementResult::Failed(why) => format!("{why} ({message})"),
+        _ => message.to_owned(),
+    });
+}
