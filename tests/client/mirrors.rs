@@ -1,13 +1,14 @@
 //! `mirror`, judged by plain SQLite connections.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags};
 
-use crate::client::program::{Running, quorlite};
+use crate::client::program::{Ran, Running, quorlite};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::{START_MAX, Server};
@@ -192,4 +193,117 @@ fn on_a_full_disk_it_stays_whole_and_catches_up_later() {
     await_value(&reader, "SELECT count(*) FROM t", 1000);
     disk.release();
     await_value(&reader, "SELECT count(*) FROM t", 2000);
+}
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+/// The copies of the mirror whose names go on with `word`.
+fn copies(path: &Path, word: &str) -> Vec<PathBuf> {
+    let start = format!("{}.{word}", path.display());
+    let is_copy = |name: &str| name.starts_with(&start) && name.ends_with(char::is_numeric);
+    let all = fs::read_dir(path.parent().unwrap()).unwrap().map(|it| it.unwrap().path());
+    all.filter(|it| is_copy(it.to_str().unwrap())).collect()
+}
+
+fn only_copy(path: &Path, word: &str) -> PathBuf {
+    assert_eq!(copies(path, "").len(), 1);
+    copies(path, word).pop().expect(word)
+}
+
+fn once(server: &Server, path: &Path) -> Ran {
+    quorlite(server, &["mirror", "--once", path.to_str().unwrap()]).run()
+}
+
+fn start_empty(server: &mut Server) {
+    server.kill9();
+    fs::remove_dir_all(server.directory()).unwrap();
+    server.start();
+}
+
+#[test]
+fn the_rows_outlive_a_node_that_restarts_empty_and_can_be_restored() {
+    let mut server = Server::fresh();
+    let (_mirror, path) = start(&server, server.scratch());
+    let reader = Connection::open(&path).unwrap();
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    await_value(&reader, COUNT, 1000);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    start_empty(&mut server);
+    await_value(&reader, "SELECT count(*) FROM sqlite_schema", 0);
+    start_empty(&mut server);
+    let copy = only_copy(&path, "of-another-cluster");
+    assert!(errors(&server).contains(copy.to_str().unwrap()), "{}", errors(&server));
+    assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    quorlite(&server, &["restore", copy.to_str().unwrap()]).run().expect();
+    await_value(&reader, COUNT, 1000);
+    assert_eq!(copies(&path, ""), [copy]);
+}
+
+#[test]
+fn a_restarted_mirror_notices_a_node_that_was_set_back_and_has_written_more() {
+    let mut server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)"]);
+    let (mirror, path) = start(&server, server.scratch());
+    let (reader, image) = (Connection::open(&path).unwrap(), server.scratch().join("image"));
+    server.kill9();
+    let copied = Command::new("cp").arg("-a").args([server.directory(), &image]).status();
+    assert!(copied.unwrap().success());
+    server.start();
+    server.execute(&[FILL]);
+    await_value(&reader, COUNT, 1000);
+    drop(mirror);
+    server.kill9();
+    fs::remove_dir_all(server.directory()).unwrap();
+    fs::rename(image, server.directory()).unwrap();
+    server.start();
+    (0..9).for_each(|_| server.execute(&["INSERT INTO t VALUES(1)"]));
+    once(&server, &path).expect();
+    await_value(&reader, COUNT, 9);
+    await_value(&Connection::open(only_copy(&path, "with-lost-writes")).unwrap(), COUNT, 1000);
+}
+
+/// Release 0.4.0 wrote no origin.
+#[test]
+fn a_mirror_without_an_origin_is_kept_once_and_ordinary_events_keep_nothing() {
+    let mut server = Server::fresh();
+    let path = server.scratch().join("mirror.db");
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    once(&server, &path).expect();
+    fs::remove_file(path.with_extension("db-mirror-origin")).unwrap();
+    for page_bytes in [4096, 1024, 1024] {
+        restore(&server, &format!("PRAGMA page_size={page_bytes}; CREATE TABLE t(a)"));
+        once(&server, &path).expect();
+        server.restart();
+        once(&server, &path).expect();
+    }
+    await_value(&Connection::open(only_copy(&path, "of-unknown-origin")).unwrap(), COUNT, 1000);
+}
+
+#[test]
+fn a_damaged_mirror_of_another_cluster_is_kept_as_it_is() {
+    let mut server = Server::fresh();
+    let path = server.scratch().join("mirror.db");
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    once(&server, &path).expect();
+    File::options().write(true).open(&path).unwrap().write_all_at(&[0; 50], 0).unwrap();
+    let damaged = fs::read(&path).unwrap();
+    start_empty(&mut server);
+    once(&server, &path).expect();
+    assert!(fs::read(only_copy(&path, "of-another-cluster")).unwrap() == damaged);
+}
+
+#[test]
+fn without_room_for_the_copy_the_mirror_stays_as_it_is() {
+    let Some(disk) = Disk::mount(32) else { return };
+    let (mut server, path) = (Server::fresh(), disk.path().join("mirror.db"));
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    once(&server, &path).expect();
+    start_empty(&mut server);
+    disk.fill(500_000);
+    let refused = once(&server, &path);
+    assert!(refused.status != Some(0) && refused.stderr.contains("cannot be kept"));
+    await_value(&Connection::open(&path).unwrap(), COUNT, 1000);
+    disk.release();
+    once(&server, &path).expect();
+    await_value(&Connection::open(only_copy(&path, "of-another-cluster")).unwrap(), COUNT, 1000);
 }

@@ -151,7 +151,8 @@ fn compare(routes: &[Route], added: Added, frames: &[&[&'static str]]) {
             for route in routes {
                 server.execute(&[&schema()]);
                 send(&server, *route, &statements(migration));
-                let ours: Children = serde_json::from_value(server.query(CHILDREN)[0].take()).unwrap();
+                let ours: Children =
+                    serde_json::from_value(server.query(CHILDREN)[0].take()).unwrap();
                 assert!(
                     (0..3).all(|at| (fewest[at]..=most[at]).contains(&ours[at])),
                     "{route:?} {flag} {migration:?} leaves {ours:?}, not {fewest:?} to {most:?}"
@@ -174,7 +175,7 @@ fn requests_sessions_and_scripts_migrate_as_plain_sqlite_does() {
     let routes = [
         Route::Array("/db/execute"),
         Route::Array("/db/request"),
-        Route::Text("/db/execute?queue&wait"),
+        Route::Array("/db/execute?queue&wait"),
         Route::Session,
         Route::Client(&["script", "-"]),
         Route::Client(&["--batch"]),

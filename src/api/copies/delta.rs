@@ -14,6 +14,7 @@ use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::db::delta::{self, Checksums, Patched};
+use crate::db::lineage::{Lineage, Stretch};
 use crate::db::mirror::Position;
 use crate::http::Reply;
 use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
@@ -104,13 +105,16 @@ fn format(params: &Params) -> Option<Format> {
 /// Answers the checksums of a file with a position, and the delta that leads to it.
 pub(in crate::api) fn compare(call: &mut Call<'_, '_>) -> Routed {
     backup::serve(call, Carried::Unread, &|call| {
+        // A new leader that has not applied all entries yet would seem to have lost them.
+        call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
         let (new, position) = Steps::first_backup(call.node)?;
         let old =
             Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::length_of(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        Ok(reply::stream(None, Box::new(source)))
+        let stretches = call.node.lineage().1.stretches;
+        Ok(with_stretches(reply::stream(None, Box::new(source)), stretches))
     })
 }
 
@@ -131,7 +135,9 @@ pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
             };
             if steps.has_changes || left.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
-                return Ok(reply::holding(reply::stream(Some(steps.length), steps.source), held));
+                let reply = reply::holding(reply::stream(Some(steps.length), steps.source), held);
+                let newest = call.node.lineage().1.stretches.pop();
+                return Ok(with_stretches(reply, Vec::from_iter(newest)));
             }
             drop(steps);
             call.node.await_change(seen, left)?;
@@ -140,4 +146,10 @@ pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
             }
         }
     })
+}
+
+/// The stretches must be read after the content, so that they cover all of it.
+fn with_stretches(reply: Reply, stretches: Vec<Stretch>) -> Reply {
+    let lineage = Lineage { stretches, ..Lineage::default() };
+    reply.with("ETag", format!("{}\"{lineage}\"", conditions::WEAK))
 }

@@ -32,9 +32,9 @@ impl Loss {
             class if class.is_write() => Self::Write,
             class if class.names_savepoint() => Self::Savepoint,
             Class::Pragma => match Pragma::of(&step.statement.sql) {
-                Some(Pragma { used: Use::Set, value: Some(_), .. } | Pragma { used: Use::Act, .. }) => {
-                    Self::Write
-                }
+                Some(
+                    Pragma { used: Use::Set, value: Some(_), .. } | Pragma { used: Use::Act, .. },
+                ) => Self::Write,
                 _ => Self::Nothing,
             },
             _ => Self::Nothing,

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `routes` | the endpoints: users, forwarding, and errors of a whole request |
 //! | `parse` | request bodies; reads a result, for our own client |
-//! | `stream` | runs the requests of one body in its session; refuses state that would be lost with its session at once |
+//! | `stream` | runs the requests of one body in its session |
+//! | `closing` | errors for what a request loses by closing its session |
 //! | `baton` | the token that names a session between two requests |
 //! | `encode` | response bodies |
 //!

@@ -1,4 +1,4 @@
-//! Preserves a file under another name if a new backup must not overwrite it.
+//! Preserves a file under another name if a new backup or a mirror must not overwrite it.
 //!
 //! A run overwrites only this cluster's backups and files that hold no database. Any other file may
 //! be the last copy of a lost cluster, or a user's database. Its new name is longer than any backup
@@ -24,8 +24,10 @@ const START_BYTES: u64 = 100;
 
 /// Why a file is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reason {
+pub(in crate::client) enum Reason {
     OtherCluster,
+    /// The cluster was set back to an earlier state.
+    Ahead,
     Changed,
     Unknown,
 }
@@ -39,9 +41,9 @@ pub(super) struct Old {
 }
 
 /// An old file that was preserved under a new name.
-pub(super) struct Kept {
+pub(in crate::client) struct Kept {
     old: PathBuf,
-    pub(super) path: PathBuf,
+    pub(in crate::client) path: PathBuf,
     reason: Reason,
 }
 
@@ -49,6 +51,7 @@ impl Reason {
     fn sentence(self) -> &'static str {
         match self {
             Reason::OtherCluster => "is a copy of another cluster",
+            Reason::Ahead => "has writes that the cluster has lost",
             Reason::Changed => "has changed since it was taken",
             Reason::Unknown => "is not known to be a copy of this cluster",
         }
@@ -58,6 +61,7 @@ impl Reason {
     fn word(self) -> &'static str {
         match self {
             Reason::OtherCluster => "of-another-cluster",
+            Reason::Ahead => "with-lost-writes",
             Reason::Changed => "changed",
             Reason::Unknown => "of-unknown-origin",
         }
@@ -83,37 +87,28 @@ impl Old {
     /// Falls back to a rename. On error nothing has changed.
     pub(super) fn keep(&self) -> io::Result<Option<Kept>> {
         let (Some(reason), Some(found)) = (self.reason, &self.found) else { return Ok(None) };
-        let kept = Kept { old: self.path.clone(), path: self.free_name(reason, found), reason };
-        kept.put().map_err(|error| {
-            let (why, path) = (reason.sentence(), kept.path.display());
-            let text = format!(
-                "it {why}, and cannot be kept as {path}: {error}; move it away, or give the new \
-                 copy another name"
-            );
-            io::Error::new(error.kind(), text)
-        })?;
+        let kept = Kept::plan(&self.path, reason, found);
+        let way_out = "move it away, or give the new copy another name";
+        kept.put().map_err(|error| kept.failure(&error, way_out))?;
         Ok(Some(kept))
-    }
-
-    fn free_name(&self, reason: Reason, found: &Metadata) -> PathBuf {
-        let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
-        let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
-        let named = |number: u64| {
-            let count = if number > 1 { format!("-{number}") } else { String::new() };
-            beside(&self.path, &format!(".{}-{date}{count}", reason.word()))
-        };
-        let is_free = |path: &PathBuf| {
-            let beside = sidecar::path_of(path);
-            // A killed run may already have linked this file.
-            is_same(&self.path, path) || !is_there(path) && !is_there(&beside)
-        };
-        (1..).map(named).find(is_free).expect("no folder has so many files")
     }
 }
 
 impl Kept {
+    /// Chooses the new name. No file has it yet.
+    pub(in crate::client) fn plan(old: &Path, reason: Reason, found: &Metadata) -> Kept {
+        Kept { old: old.to_owned(), path: free_name(old, reason, found), reason }
+    }
+
+    /// Explains why the old file stays where it is.
+    pub(in crate::client) fn failure(&self, error: &io::Error, way_out: &str) -> io::Error {
+        let (why, path) = (self.reason.sentence(), self.path.display());
+        let text = format!("it {why}, and cannot be kept as {path}: {error}; {way_out}");
+        io::Error::new(error.kind(), text)
+    }
+
     /// Returns the warning for the user.
-    pub(super) fn sentence(&self) -> String {
+    pub(in crate::client) fn sentence(&self) -> String {
         let (old, path) = (self.old.display(), self.path.display());
         let why = self.reason.sentence();
         format!("the old {old} {why}: it is kept as {path}; remove that file when nobody needs it")
@@ -148,6 +143,21 @@ impl Kept {
             }
         }
     }
+}
+
+fn free_name(old: &Path, reason: Reason, found: &Metadata) -> PathBuf {
+    let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
+    let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
+    let named = |number: u64| {
+        let count = if number > 1 { format!("-{number}") } else { String::new() };
+        beside(old, &format!(".{}-{date}{count}", reason.word()))
+    };
+    let is_free = |path: &PathBuf| {
+        let beside = sidecar::path_of(path);
+        // A killed run may already have linked this file.
+        is_same(old, path) || !is_there(path) && !is_there(&beside)
+    };
+    (1..).map(named).find(is_free).expect("no folder has so many files")
 }
 
 /// Why this file must be kept, if it must.

@@ -35,5 +35,6 @@ mod seal;
 mod source;
 mod target;
 
+pub(super) use aside::{Kept, Reason};
 pub(super) use options::{Backup, Dump, to_file};
 pub(super) use source::cluster_in;

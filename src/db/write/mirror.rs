@@ -11,6 +11,9 @@
 //! | to checksums | a [`Position`], then a delta |
 //! | to a position | the last entry covered, the last one applied, then steps |
 //! | a step | its entry, the chain after it, the length of its changes, the changes |
+//!
+//! Its weak `ETag` has stretches of the database's lineage: all for checksums, and else the newest.
+//! Followers of every release relay that header. A leader of release 0.4.0 sends none.
 
 use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions};
@@ -29,7 +32,7 @@ use super::draft::Step;
 use crate::db::copies::delta::{self, Patched};
 pub(crate) use crate::db::files::wal::beside;
 use crate::db::run::fault::{Fault, FaultKind};
-use crate::db::run::raw;
+use crate::db::run::{raw, schema};
 
 /// How long another writer or a reader may hold the mirror up, before it tries again.
 const BUSY_MAX: Duration = Duration::from_secs(2);
@@ -194,6 +197,17 @@ impl Mirror {
         let _snapshot = self.connection.unchecked_transaction()?;
         let read = delta::checksums(self.content(), length).read_to_end(&mut sums);
         read.map(|_| sums).map_err(|_| MirrorError::Unusable)
+    }
+
+    /// Whether it is known to have no table.
+    pub(crate) fn is_empty(&self) -> bool {
+        schema::is_empty(&self.connection).unwrap_or(false)
+    }
+
+    /// Writes one file that also has the pages of the WAL.
+    pub(crate) fn copy_to(&self, file: &mut File) -> io::Result<()> {
+        let _snapshot = self.connection.unchecked_transaction().map_err(io::Error::other)?;
+        io::copy(&mut self.content(), file).map(drop)
     }
 
     fn content(&self) -> impl Read + '_ {

@@ -13,8 +13,8 @@ pub(super) mod place;
 pub(crate) mod redact;
 mod resize;
 mod script;
-mod statements;
 mod sharing;
 pub(super) mod size_limit;
+mod statements;
 #[cfg(test)]
 mod tests;

@@ -74,7 +74,13 @@ struct Snapshot {
 
 impl Session {
     pub(crate) fn new(context: Context) -> Self {
-        Self { context, texts: BTreeMap::new(), transaction: Transaction::None, latest_steps: 0, pass: None }
+        Self {
+            context,
+            texts: BTreeMap::new(),
+            transaction: Transaction::None,
+            latest_steps: 0,
+            pass: None,
+        }
     }
 
     /// Stands for a session that this leader does not have, until its client ends the transaction.

@@ -1,21 +1,27 @@
 //! `mirror`: keeps a plain SQLite file up to date.
 //!
 //! It first compares all pages with the leader's, as a delta backup does. Then it follows the log.
-//! Whatever does not fit leads to another comparison. So it stores no position, and a kill loses none.
+//! Whatever does not fit leads to another comparison. Before a comparison takes away what the
+//! cluster no longer has (`origin`), the old content is kept in another file (`aside`).
 //!
 //! The file beside a mirror. It marks it as one, bars a second `mirror`, and tells its age.
 //!
 //! A running `mirror` holds a lock on it, whose length is the uptime at which the mirror was last
 //! current. That wears no flash. The file holds the same moment as a Unix time, written rarely.
 
+mod aside;
+mod origin;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Cursor, ErrorKind, Read, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
+use self::aside::copy_access;
+use self::origin::{Origin, State};
 use super::connection::{Answer, Body, Call, Effect, Opened, Patience};
 use super::failure::{Failure, Status};
 use super::interrupt::{self, Unfinished};
@@ -50,7 +56,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Help text below the options.
 const DETAILS: &str = "\
 Any program can read FILE with SQLite, at any time, also while the cluster is away. What another
-program writes to it is undone. It needs the permission backup.
+program writes to it is undone. It needs the permission backup. If the cluster is another one, or
+has lost writes, the old content is first kept beside FILE.
 
   quorlite mirror /var/lib/app/mirror.db &
   sqlite3 -readonly /var/lib/app/mirror.db 'SELECT * FROM settings'
@@ -82,6 +89,7 @@ pub(super) struct Mirror {
 struct Keeper<'a> {
     file: &'a Path,
     record: Record,
+    origin: Origin,
     following: Option<Following>,
     /// Whether the file can be mended, and need not be made anew.
     is_fit: bool,
@@ -102,7 +110,8 @@ impl Mirror {
 
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (record, mut failures) = (Record::claim(&self.file)?, 0);
-        let mut keeper = Keeper { file: &self.file, record, following: None, is_fit: true };
+        let origin = Origin::read(&self.file);
+        let mut keeper = Keeper { file: &self.file, record, origin, following: None, is_fit: true };
         loop {
             let asked = Instant::now();
             let pause = match keeper.step(session) {
@@ -147,7 +156,12 @@ impl Keeper<'_> {
         let answer = session.client.send(call.with(headers))?;
         if answer.status != NO_WAY && compared.elapsed() < COMPARE_EVERY {
             let (answered, mut answer) = (Instant::now(), accepted(answer)?);
-            match file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader())) {
+            self.origin.advance(&State::of(*at, &answer))?;
+            let followed =
+                file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader()));
+            // A leader without stretches has only now told the state.
+            self.origin.advance(&State::of(*at, &answer))?;
+            match followed {
                 Ok(is_current) => return Ok(is_current.then_some(answered)),
                 Err(MirrorError::Changed | MirrorError::Unusable) => {
                     terminal::complain(format_args!(
@@ -178,6 +192,13 @@ impl Keeper<'_> {
         let mended = match opened {
             Ok((sums, mut file)) => {
                 let (at, mut answer) = ask_for_delta(session, sums)?;
+                let state = State::of(at, &answer);
+                if self.origin.reason_to_keep(&state).is_some() {
+                    // The leader would not wait for a long copy.
+                    drop((file, answer));
+                    return self.prepare_for(&state).map(|()| None);
+                }
+                self.prepare_for(&state)?;
                 let mut delta = BufReader::with_capacity(BUFFER_BYTES, answer.reader());
                 file.mend(&mut delta).map(|()| Following { file, at, compared: Instant::now() })
             }
@@ -200,14 +221,9 @@ impl Keeper<'_> {
         let path = beside(self.file, "-mirror-new");
         let (unfinished, mut new) =
             Unfinished::made(&path, || File::create(&path)).map_err(local)?;
-        if let Ok(old) = self.file.metadata() {
-            // Only root can give a file away, and others may lack the group.
-            fchown(&new, Some(old.uid()), Some(old.gid()))
-                .or_else(|_| fchown(&new, None, Some(old.gid())))
-                .ok();
-            new.set_permissions(old.permissions()).map_err(local)?;
-        }
+        copy_access(self.file, &new).map_err(local)?;
         let (at, mut answer) = ask_for_delta(session, sums)?;
+        let state = State::of(at, &answer);
         let cut = |error| self.failure(&MirrorError::Cut(error));
         let mut content = Patched::new(io::empty(), answer.reader()).map_err(cut)?;
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -218,6 +234,7 @@ impl Keeper<'_> {
         durable::sync_open(&new, &path).map_err(local)?;
         drop(new);
         self.record.mark(self.file)?;
+        self.prepare_for(&state)?;
         if self.file.exists() {
             let name = self.file.display();
             terminal::complain(format_args!("{name} is made anew: its readers must open it again"));
@@ -233,6 +250,15 @@ impl Keeper<'_> {
         interrupt::forget_published();
         let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
         Ok(Following { file, at, compared: Instant::now() })
+    }
+
+    /// Comes before the file is overwritten with `state`. Keeps it if it may be the last copy.
+    fn prepare_for(&mut self, state: &State) -> Result<(), Failure> {
+        if let Some(reason) = self.origin.reason_to_keep(state) {
+            aside::keep(self.file, reason)
+                .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
+        }
+        self.origin.replace(state)
     }
 
     fn failure(&self, error: &MirrorError) -> Failure {

@@ -1,0 +1,71 @@
+//! Keeps the content of a mirror under another name, as `backup` keeps its file.
+//!
+//! It is copied and not renamed, because readers have it open, and a part of it is in its WAL.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
+
+use crate::client::backup::{Kept, Reason};
+use crate::client::interrupt::Unfinished;
+use crate::client::terminal;
+use crate::db::mirror::{Mirror, MirrorError, beside};
+use crate::storage::durable;
+
+const WAY_OUT: &str = "it stays as it is until that works; or give mirror another file";
+
+/// This process must not have the mirror open: closing a file drops SQLite's locks on it.
+pub(super) fn keep(mirror: &Path, reason: Reason) -> io::Result<()> {
+    let Some(found) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
+    let kept = Kept::plan(mirror, reason, &found);
+    // The checksums show that SQLite can read all pages.
+    let copied = match Mirror::open(mirror).and_then(|file| file.checksums().map(|_| file)) {
+        Ok(file) if file.is_empty() => return Ok(()),
+        Ok(file) => write(mirror, &kept.path, |copy| file.copy_to(copy)),
+        Err(MirrorError::Unusable) => copy_damaged(mirror, &kept.path),
+        Err(error) => Err(io::Error::other(error)),
+    };
+    copied.map_err(|error| kept.failure(&error, WAY_OUT))?;
+    terminal::warn(kept.sentence());
+    Ok(())
+}
+
+/// The WAL comes first, so that the name stays free until all is there.
+fn copy_damaged(mirror: &Path, to: &Path) -> io::Result<()> {
+    for ending in ["-wal", ""] {
+        let path = beside(mirror, ending);
+        if let Some(mut part) = durable::optional(&path, File::open(&path))? {
+            write(mirror, &beside(to, ending), |copy| io::copy(&mut part, copy).map(drop))?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes a file that gets the name `to` when it is whole and synced.
+fn write(
+    mirror: &Path,
+    to: &Path,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let path = beside(mirror, "-mirror-old");
+    let (unfinished, mut copy) = Unfinished::made(&path, || File::create(&path))?;
+    copy_access(mirror, &copy)?;
+    fill(&mut copy)?;
+    durable::sync_open(&copy, &path)?;
+    durable::rename(&path, to)?;
+    unfinished.forget();
+    Ok(())
+}
+
+/// Gives `new` the owner and the permissions of the mirror, if that exists.
+pub(super) fn copy_access(mirror: &Path, new: &File) -> io::Result<()> {
+    if let Ok(old) = mirror.metadata() {
+        // Only root can give a file away, and others may lack the group.
+        fchown(new, Some(old.uid()), Some(old.gid()))
+            .or_else(|_| fchown(new, None, Some(old.gid())))
+            .ok();
+        new.set_permissions(old.permissions())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Which state a mirror has, and whether a cluster still has all of it.
+//!
+//! The state is in a file of its own, because `--age` of release 0.4.0 reads the whole record. It is
+//! written before the mirror changes, so after a kill it names too late a state at worst.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::client::backup::Reason;
+use crate::client::connection::Answer;
+use crate::client::failure::Failure;
+use crate::db::lineage::{Lineage, Stretch};
+use crate::db::mirror::{Position, beside};
+use crate::storage::durable;
+
+const ENDING: &str = "-mirror-origin";
+
+/// Every text is padded to this length. It then replaces the last one in place, also on a full disk.
+const TEXT_BYTES: usize = 127;
+
+/// A state of a cluster's database.
+pub(super) struct State {
+    at: Position,
+    /// `None` from a leader of release 0.4.0.
+    stretches: Option<Vec<Stretch>>,
+}
+
+impl State {
+    pub(super) fn of(at: Position, answer: &Answer) -> Self {
+        let text = answer.header("ETag").and_then(|tag| tag.split('"').nth(1));
+        Self { at, stretches: text.map(|text| Lineage::parse(text).stretches) }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split_whitespace();
+        let at = Position::parse(words.next()?)?;
+        Some(Self { at, stretches: words.next().map(|text| Lineage::parse(text).stretches) })
+    }
+
+    fn text(&self) -> String {
+        let newest = self.newest().map(Stretch::to_string).unwrap_or_default();
+        format!("{:TEXT_BYTES$}\n", format!("{} {newest}", self.at.text()))
+    }
+
+    fn newest(&self) -> Option<&Stretch> {
+        self.stretches.as_ref()?.last()
+    }
+
+    /// Why a file with this state must be kept before it gets the state `new`, if it must.
+    fn reason_to_keep(&self, new: &Self) -> Option<Reason> {
+        if self.at.cluster != new.at.cluster {
+            return Some(Reason::OtherCluster);
+        }
+        let (Some(own), Some(stretches)) = (self.newest(), &new.stretches) else {
+            return (self.at.index > new.at.index).then_some(Reason::Ahead);
+        };
+        if stretches.iter().any(|stretch| stretch.has(own)) {
+            None
+        } else if stretches.first().is_some_and(|oldest| oldest.term <= own.term) {
+            Some(Reason::Ahead)
+        } else {
+            Some(Reason::Unknown)
+        }
+    }
+}
+
+/// The file that has the mirror's state.
+pub(super) struct Origin {
+    path: PathBuf,
+    text: String,
+    is_written: bool,
+}
+
+impl Origin {
+    pub(super) fn read(mirror: &Path) -> Self {
+        let path = beside(mirror, ENDING);
+        Self { text: fs::read_to_string(&path).unwrap_or_default(), path, is_written: true }
+    }
+
+    pub(super) fn reason_to_keep(&self, new: &State) -> Option<Reason> {
+        match State::parse(&self.text) {
+            Some(own) => own.reason_to_keep(new),
+            None => Some(Reason::Unknown),
+        }
+    }
+
+    /// Notes a later state of the same history. Like the mirror's commits, this waits for no sync.
+    pub(super) fn advance(&mut self, state: &State) -> Result<(), Failure> {
+        if self.is_written && self.text == state.text() {
+            return Ok(());
+        }
+        self.write(state).map(drop).map_err(|error| Failure::local(self.path.display(), &error))
+    }
+
+    /// Notes the state of a comparison, which may be of another history.
+    pub(super) fn replace(&mut self, state: &State) -> Result<(), Failure> {
+        self.write(state)
+            .and_then(|file| durable::sync_open(&file, &self.path))
+            .map_err(|error| Failure::local(self.path.display(), &error))
+    }
+
+    fn write(&mut self, state: &State) -> io::Result<File> {
+        // It is remembered even if the write fails, or each attempt would keep another copy.
+        (self.text, self.is_written) = (state.text(), false);
+        let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
+        file.write_all_at(self.text.as_bytes(), 0)?;
+        self.is_written = true;
+        Ok(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_descendant_may_overwrite_a_mirror() {
+        let own = State::parse(&State::parse("7-20-1 2:a:9,3:b:19").unwrap().text()).unwrap();
+        for (new, expected) in [
+            ("7-19-1 2:a:9,3:b:19", None),
+            ("7-50-2 2:a:9,3:b:30,4:c:50", None),
+            ("8-50-2 2:a:9,3:b:50", Some(Reason::OtherCluster)),
+            ("7-50-2 2:a:9,3:b:18,4:c:50", Some(Reason::Ahead)),
+            ("7-50-2 2:a:9,3:c:50", Some(Reason::Ahead)),
+            ("7-900-2 300:d:900", Some(Reason::Unknown)),
+            ("7-20-1", None),
+            ("7-12-2", Some(Reason::Ahead)),
+        ] {
+            assert_eq!(own.reason_to_keep(&State::parse(new).unwrap()), expected, "{new}");
+        }
+    }
+}
