@@ -257,6 +257,11 @@ fn no_data_is_lost_without_a_warning() {
             ("SAVEPOINT a; DELETE FROM ch", "Add COMMIT"),
             ("SAVEPOINT a; typo; DELETE FROM ch; RELEASE a", "rolled back at statement 2"),
             ("BEGIN; DELETE FROM ch; ROLLBACK", "then rolled back"),
+            (
+                "PRAGMA foreign_keys=OFF; BEGIN; PRAGMA foreign_keys=ON; DELETE FROM pa; COMMIT; \
+                 INSERT INTO pa VALUES (1) RETURNING 'put' || ' back'",
+                "put back",
+            ),
             ("PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; DELETE FROM pa; END", "this text only"),
             ("INSERT INTO ch VALUES (7)", "FOREIGN KEY constraint failed"),
             ("-- nothing", "has no statement"),

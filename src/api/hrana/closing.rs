@@ -12,8 +12,8 @@ use crate::db::session::{Done, Failure, Kind, Step};
 const CODE: &str = "SESSION_CLOSES";
 
 const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \
-                           so all of that transaction was rolled back: send COMMIT first, or use \
-                           the client's transaction() or batch()";
+                           so all of that transaction was rolled back: send COMMIT first; for \
+                           MikroORM, see `quorlite help transactions`";
 
 const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
                               need it";

@@ -160,9 +160,11 @@ impl Guard {
         self.code.store(code, Ordering::Relaxed);
     }
 
-    /// Whether the last error was that of a constraint.
-    pub(super) fn has_failed_constraint(&self) -> bool {
-        self.code.load(Ordering::Relaxed) & 0xff == rusqlite::ffi::SQLITE_CONSTRAINT
+    /// Whether the last error was a lack of time, disk space or memory.
+    pub(super) fn has_met_limit(&self) -> bool {
+        use rusqlite::ffi::{SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_NOMEM};
+        let code = self.code.load(Ordering::Relaxed) & 0xff;
+        matches!(code, SQLITE_INTERRUPT | SQLITE_FULL | SQLITE_NOMEM)
     }
 
     pub(in crate::db) fn take_code(&self) -> i32 {

@@ -16,11 +16,11 @@ impl Run<'_> {
         // A request with `transaction` ends at its first failure anyway.
         let is_lost = was_open && self.connection.is_autocommit() && !self.guard.grouped.get();
         if is_lost && let Some(uncommitted) = self.uncommitted {
-            match &result {
-                Ok(_) => uncommitted.borrow_mut().settle(),
-                // The SQL has asked for it, with OR ROLLBACK or RAISE.
-                Err(_) if self.guard.has_failed_constraint() => uncommitted.borrow_mut().settle(),
-                Err(_) => uncommitted.borrow_mut().is_aborted = true,
+            if result.is_err() && self.guard.has_met_limit() {
+                uncommitted.borrow_mut().is_aborted = true;
+            } else {
+                // The SQL has ended it, perhaps with OR ROLLBACK or RAISE.
+                uncommitted.borrow_mut().settle();
             }
         }
         match &result {

@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `session` | one session, and where each step runs; it never blocks on another thread |
+//! | `visit` | the permissions, limits and memory of one request |
 //! | `errand` | a call on its way to the writer, and the ticket of a write transaction |
 //! | `tenure` | how long a transaction may hold the right to write; pure |
 //! | `table` | the sessions that wait for their next request on the leader |
@@ -22,3 +23,4 @@ pub(super) mod errand;
 pub(super) mod session;
 pub(super) mod table;
 pub(super) mod tenure;
+mod visit;

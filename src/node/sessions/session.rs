@@ -6,17 +6,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
-use super::errand::{Errand, LOST, Sender, Ticket, lost};
+use super::errand::{Errand, LOST, Ticket, lost};
+pub(crate) use super::visit::Visit;
 use crate::db::calls::{Call, Called, End};
 use crate::db::class::Class;
-use crate::db::readers::{Gone, Readers};
+use crate::db::readers::Readers;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
-use crate::db::stepping::Results;
 use crate::db::view::View;
 use crate::flaw::{Flaw, planted};
-use crate::memory::{self, Held, Job, Patience, Short};
+use crate::memory::{Job, Short};
 use crate::node::board::{Board, Pass};
 use crate::node::requests::{ProposeError, ReadError};
 use crate::os;
@@ -30,9 +29,6 @@ const READ_BYTES: u64 = 128 << 10;
 
 /// A transaction that has more statements of control before its first write moves into the draft.
 const OPENING_MAX: usize = 1_000;
-
-/// Smaller results are not charged to the pool.
-const UNCHARGED_BYTES: u64 = 16 << 10;
 
 /// A client's logical connection. Dropping it rolls its transaction back.
 pub(crate) struct Session {
@@ -427,24 +423,6 @@ impl Session {
     }
 }
 
-/// One request of a session, which may hold several batches.
-pub(crate) struct Visit {
-    pub(crate) sender: Sender,
-    pub(crate) may_write: bool,
-    pub(crate) gone: Gone,
-    pub(crate) patience: Patience,
-    pub(crate) query_time_max: Option<Duration>,
-    /// The limit of a statement in the draft; 0 means the default.
-    pub(crate) instructions_max: u64,
-    pub(crate) results: Results,
-    /// Whether this node has applied all writes that were acknowledged before the request.
-    pub(crate) is_fresh: bool,
-    /// Whether the request has committed anything, so that it must not be sent again.
-    pub(crate) has_committed: bool,
-    /// The memory of the results.
-    pub(crate) held: Option<Held>,
-}
-
 /// A batch, and how far it has got.
 pub(in crate::node) struct Progress {
     steps: Arc<[Step]>,
@@ -486,14 +464,6 @@ impl Progress {
     fn push(&mut self, done: Done) {
         self.succeeded.push(done.has_succeeded());
         self.done.push(done);
-    }
-}
-
-impl Visit {
-    fn charge_results(&mut self) {
-        if self.results.bytes > self.held.as_ref().map_or(0, Held::bytes) + UNCHARGED_BYTES {
-            self.held = Some(memory::work().record(self.results.bytes));
-        }
     }
 }
 
