@@ -16,7 +16,7 @@
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
 //! | `answers` | | the results of large entries | each result to its caller |
 //! | `checkpoint` | | | the new mark, after the syncs of one checkpoint |
-//! | `compaction` | obsolete segments of the log, to remove them | | |
+//! | `compaction` | obsolete segments of the log, to remove them; the syncs of the watermark | | |
 //! | `joining` | the join state | | this node's addresses to peers |
 //! | `discovery` | | | the addresses of the voters to Consul or etcd |
 //! | `clocks` | | the peers' times | the clock skew to the board |
@@ -113,6 +113,7 @@ pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub use copying::IncomingCopy;
 pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
+pub(crate) use directory::refill::{Archives, TakeEntries, Timeline};
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};

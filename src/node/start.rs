@@ -16,6 +16,7 @@ use super::board::Board;
 use super::bodies::Claims;
 use super::cluster::identity::IdentityFile;
 use super::consensus::Turns;
+use super::directory::refill::Archives;
 use super::directory::{Directory, StartError, sentence};
 use super::handle::backups::Backups;
 use super::handle::{Handle, Inner};
@@ -99,7 +100,16 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
-        let mut directory = starting::open(settings, &settings.cluster)?;
+        Self::start_with(settings, capture, None)
+    }
+
+    /// Like [`Self::start_capturing`]. A sole voter first compares its log with `archives`.
+    pub(crate) fn start_with(
+        settings: &Settings,
+        capture: Option<&Capture>,
+        archives: Option<&dyn Archives>,
+    ) -> Result<Self, StartError> {
+        let mut directory = starting::open(settings, &settings.cluster, archives)?;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
@@ -283,6 +293,7 @@ pub(super) fn assemble<T>(
     caller: Arc<dyn Caller + Send>,
     connect: impl FnOnce(Ends) -> (Box<dyn Outbound>, T),
 ) -> Result<(Parts, T), StartError> {
+    directory.log.keep_watermark(directory.changed).map_err(sentence)?;
     let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);

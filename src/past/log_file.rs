@@ -61,6 +61,9 @@ pub(crate) struct Summary {
     /// The last time that an entry has. Older releases leave it out.
     #[serde(rename = "unix_ms", default, skip_serializing_if = "Option::is_none")]
     pub(crate) time: Option<i64>,
+    /// The term of the last entry. Older releases leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) term: Option<u64>,
 }
 
 impl Summary {
@@ -71,6 +74,7 @@ impl Summary {
         }
         (self.last, self.fingerprint) = (entry.id.index, fingerprint(entry));
         self.bodies.extend(body_of(entry).map(|_| entry.id.index));
+        self.term = Some(entry.id.term);
         self.time = time_of(entry).or(self.time);
     }
 }

@@ -28,6 +28,7 @@
 //! | `takeover` | which timeline counts before and after a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
 //! | `revert` | the steps of a revert; what a revert must know of the log |
+//! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `inventory` | listing a target; what a timeline holds |
 //! | `error` | why no state is fetched |
 
@@ -49,6 +50,7 @@ pub(crate) mod revert;
 pub(crate) mod shelf;
 pub(crate) mod store;
 mod survey;
+mod tail;
 mod takeover;
 
 pub(crate) use choice::Choice;
@@ -65,3 +67,4 @@ pub use rebuild::Step;
 pub(crate) use shelf::Shelf;
 pub(crate) use store::{ArchiveError, Store};
 pub(crate) use survey::{Wish, may_outrun};
+pub(crate) use tail::BackupFile;

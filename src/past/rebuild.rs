@@ -180,7 +180,7 @@ impl Archive {
     }
 
     /// Downloads the file that an entry needs, if it needs one.
-    fn fetch_body(&self, entry: &Entry, scratch: &Path) -> Lookup<PathBuf> {
+    pub(super) fn fetch_body(&self, entry: &Entry, scratch: &Path) -> Lookup<PathBuf> {
         let Some(sha256) = body_of(entry) else { return Ok(Err(Flaw::Load)) };
         let name = self.store.body_path(self.timeline(), entry.id.index);
         let Some(mut stream) = self.store.open(&name)? else {

@@ -51,6 +51,31 @@ impl Core {
         is_usurped || says_too_much
     }
 
+    /// Whether `message` shows that the log of a current leader lacks a committed entry. `known` is
+    /// one that the driver remembers from before the start.
+    pub(crate) fn lacks_committed(&self, message: &Message, known: EntryId) -> bool {
+        let (first, entries) = match &message.payload {
+            Payload::Append { prev, entries, .. } => (*prev, &entries[..]),
+            Payload::Snapshot { last, .. } => (*last, &[][..]),
+            _ => return false,
+        };
+        let start = self.log.start();
+        let index = self.commit.max(start.index);
+        let committed = known.max(EntryId { term: self.log.term_at(index).unwrap_or(0), index });
+        let has_shown_it = message.term == self.term() && self.agreed >= committed.index;
+        if message.term < self.term() || has_shown_it || !is_in_order(first, entries, message.term)
+        {
+            return false;
+        }
+        let terms = std::iter::once(first.term).chain(entries.iter().map(|head| head.term));
+        (first.index..).zip(terms).any(|(index, term)| match self.log.term_at(index) {
+            _ if index > committed.index => term < committed.term,
+            Some(own) => term != own,
+            // The entry is compacted, and the terms of a log never decrease.
+            None => index < start.index && term > start.term,
+        })
+    }
+
     /// Whether `prev` or one of `entries` conflicts with a committed entry.
     fn contradicts(&self, prev: EntryId, entries: &[Head]) -> bool {
         let committed = self.commit.max(self.log.start().index);
@@ -135,6 +160,24 @@ mod tests {
             ("b", 4, heartbeat(), true),
         ];
         check(&mut Core::new(member()), said);
+    }
+
+    #[test]
+    fn a_leader_that_lacks_a_committed_entry_is_noticed() {
+        let core = Core::new(member());
+        for (payload, known, lacks) in [
+            (append(id(3, 1), &[4]), id(0, 0), false),
+            (append(id(3, 1), &[4]), id(4, 2), true),
+            (append(id(4, 2), &[4]), id(4, 2), false),
+            (append(id(2, 1), &[4]), id(0, 0), true),
+            (append(id(1, 4), &[]), id(0, 0), true),
+            (append(id(9, 1), &[]), id(4, 2), true),
+            (copy(id(4, 4)), id(5, 2), true),
+            (copy(id(9, 4)), id(5, 2), false),
+        ] {
+            let message = Message { term: 4, payload };
+            assert_eq!(core.lacks_committed(&message, known), lacks, "{message:?}, {known:?}");
+        }
     }
 
     #[test]

@@ -128,7 +128,7 @@ impl Content {
 
 impl Payload {
     /// Whether this message identifies its sender as the current leader.
-    pub(super) fn is_from_leader(&self) -> bool {
+    pub(crate) fn is_from_leader(&self) -> bool {
         matches!(self, Self::Heartbeat { .. } | Self::Append { .. } | Self::Snapshot { .. })
     }
 }

@@ -30,7 +30,8 @@ use signal_hook::iterator::Signals;
 
 use crate::config::extras::Extras;
 use crate::config::{Address, Config, Values};
-use crate::node::{Node, SessionLimits, StartError};
+use crate::node::{Archives, Node, SessionLimits, Settings, StartError};
+use crate::past::BackupFile;
 use crate::tls::Doorkeeper;
 use crate::{api, backup, db, extensions, http, os};
 use error::{failed_to, sentence};
@@ -102,8 +103,7 @@ pub(crate) fn serve(
         return Ok(End::Stop);
     }
     let settings = settings::node(config, &parts, restore.is_some());
-    let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
-    let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
+    let mut node = start_node(config, &settings, &parts).map_err(sentence)?;
     obey_extras(&node, extras);
     if may_restart {
         node.handle().desk().take_orders(restart::process(config, restart.clone(), ordered));
@@ -154,6 +154,12 @@ pub(crate) fn serve(
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
     restored.map(|()| last_word(end, &mut signals))
+}
+
+fn start_node(config: &Config, settings: &Settings, parts: &Parts) -> Result<Node, StartError> {
+    let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
+    let file = config.auto_backup.clone().map(BackupFile);
+    Node::start_with(settings, capture, file.as_ref().map(|file| file as &dyn Archives))
 }
 
 fn obey_extras(node: &Node, extras: &Extras) {

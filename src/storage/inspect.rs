@@ -12,6 +12,7 @@ use std::vec::IntoIter;
 use super::durable;
 use super::record::{self, Flaw, Header, Kind};
 use super::segment::{self, Window};
+use super::watermark::{Position, Stored};
 use crate::raft::EntryId;
 
 /// Bytes of a segment read at a time.
@@ -62,14 +63,17 @@ pub struct Record {
 pub struct Pieces {
     segments: IntoIter<(u64, PathBuf)>,
     open: Option<Open>,
+    watermark: Position,
     /// Checksum that the next record repeats; `None` if it is not known.
     chain: Option<u32>,
 }
 
 /// Returns an iterator over the log in `folder`.
 pub fn inspect(folder: &Path) -> io::Result<Pieces> {
+    // It is read first, so that it is not ahead of the files of a running node.
+    let watermark = Stored::read(folder)?.watermark().synced;
     let segments = segment::list(folder)?.into_iter();
-    Ok(Pieces { segments, open: None, chain: None })
+    Ok(Pieces { segments, open: None, watermark, chain: None })
 }
 
 /// The segment being inspected.
@@ -80,6 +84,8 @@ struct Open {
     salt: u32,
     offset: u64,
     is_last: bool,
+    /// The watermark says that records reach this offset.
+    synced: u64,
     /// Set once a torn piece has been found.
     torn: Option<Flaw>,
 }
@@ -100,9 +106,11 @@ impl Iterator for Pieces {
                     }
                 }
             }
-            let (_, path) = self.segments.next()?;
+            let (sequence, path) = self.segments.next()?;
             let is_last = self.segments.as_slice().is_empty();
-            match Open::new(path.clone(), is_last) {
+            let synced =
+                if sequence == self.watermark.sequence { self.watermark.offset } else { 0 };
+            match Open::new(path.clone(), is_last, synced) {
                 Ok(open) => self.open = Some(open),
                 // Dropped by the running node since the folder was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -113,13 +121,13 @@ impl Iterator for Pieces {
 }
 
 impl Open {
-    fn new(path: PathBuf, is_last: bool) -> io::Result<Self> {
+    fn new(path: PathBuf, is_last: bool, synced: u64) -> io::Result<Self> {
         let file = File::open(&path)?;
         let length = file.metadata()?.len();
         let mut window = Window::new(file, length, WINDOW_BYTES);
         // A damaged head becomes the first piece. Without its salt, no later header is valid.
         let salt = window.head()?.map_or(0, |head| head.salt);
-        Ok(Self { path, window, length, salt, offset: 0, is_last, torn: None })
+        Ok(Self { path, window, length, salt, offset: 0, is_last, synced, torn: None })
     }
 
     fn next(&mut self, chain: &mut Option<u32>) -> io::Result<Option<Piece>> {
@@ -131,7 +139,11 @@ impl Open {
         let salt = if is_head { 0 } else { self.salt };
         let (header, flaw) = match self.window.header(offset, salt)? {
             Ok(header) => (Some(header), self.flaw_of(&header, *chain)?),
-            Err(Flaw::Blank) if !is_head && self.window.is_blank(offset)? => return Ok(None),
+            Err(Flaw::Blank)
+                if !is_head && offset >= self.synced && self.window.is_blank(offset)? =>
+            {
+                return Ok(None);
+            }
             Err(flaw) => (None, Some(flaw)),
         };
         let record = header.map(|header| self.record(&header)).transpose()?;
@@ -171,8 +183,10 @@ impl Open {
         let Some(flaw) = flaw else {
             return Ok(self.torn.map_or(Condition::Good, Condition::Torn));
         };
-        let is_damaged =
-            self.offset == 0 || !self.is_last || self.window.was_synced(self.offset, self.salt)?;
+        let is_damaged = self.offset == 0
+            || !self.is_last
+            || self.offset < self.synced
+            || self.window.was_synced(self.offset, self.salt)?;
         if is_damaged {
             return Ok(Condition::Damaged(flaw));
         }

@@ -18,6 +18,7 @@ use super::record::{Kind, Place};
 use super::recovery::{self, OpenError, Recovered, Restored};
 use super::segment::{self, Opening, Segment, ZEROS};
 use super::view::Entry;
+use super::watermark::{self, Position, Watermark, WatermarkFile};
 use crate::os::{self, Aside, Assistant};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
@@ -91,6 +92,8 @@ pub struct Log {
     /// Set by the first failure that leaves the disk's contents unknown.
     has_failed: bool,
     was_garbled: bool,
+    /// Only the log of a running node has one.
+    watermark: Option<WatermarkFile>,
     /// The removal of obsolete segments that is under way.
     removing: Option<Aside<io::Result<()>>>,
     assistant: Assistant,
@@ -145,15 +148,42 @@ impl Log {
             hard_state: restored.hard_state,
             has_failed: false,
             was_garbled: restored.is_garbled,
+            watermark: None,
             removing: None,
             assistant: Assistant::default(),
         };
         (log, recovered)
     }
 
-    /// Whether what was cut off at the opening may have been synced, and damaged later.
+    /// Whether the opening has found signs that synced records may be lost at the end.
     pub(crate) const fn was_garbled(&self) -> bool {
         self.was_garbled
+    }
+
+    /// Keeps the watermark from now on. All records must be synced.
+    pub(crate) fn keep_watermark(&mut self, changed: EntryId) -> io::Result<()> {
+        match WatermarkFile::create(&self.folder, Watermark { changed, ..self.synced_end() }) {
+            Ok(file) => self.watermark = Some(file),
+            Err(error) if os::is_no_room(&error) => {
+                log::warn!("the log has no watermark until the next start: {error}");
+                durable::remove(&self.folder.join(watermark::NAME))?;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Notes the last applied entry that has changed data, so that it is known after a crash.
+    pub(crate) fn note_change(&mut self, changed: EntryId) {
+        if let Some(watermark) = &mut self.watermark {
+            watermark.note_change(changed);
+        }
+    }
+
+    fn synced_end(&self) -> Watermark {
+        let synced = Position { sequence: self.segment.sequence, offset: self.end };
+        let (term, last) = (self.hard_state.term, self.last().index);
+        Watermark { synced, term, last, ..Watermark::default() }
     }
 
     /// Buffers the next entry. Readers see it at once.
@@ -216,6 +246,10 @@ impl Log {
         self.end = end;
         self.chain = self.batch.chain(self.chain);
         self.batch.clear();
+        let synced = self.synced_end();
+        if let Some(watermark) = &mut self.watermark {
+            watermark.note_batch(synced, &mut self.assistant);
+        }
         self.reader.lock().shrink_recent(self.options.recent_bytes_max);
         if self.end >= self.options.segment_bytes {
             self.roll()?;
@@ -460,6 +494,20 @@ mod tests {
         let id = EntryId { term: 1, index: 1 };
         log.append(&Entry { id, kind: EntryKind::Noop, body: Arc::default() });
         (folder, log)
+    }
+
+    #[test]
+    fn erased_flash_is_no_torn_write_even_in_a_record_with_zeros() {
+        for (byte, is_garbled) in [(0, false), (u8::MAX, true)] {
+            let folder = tempfile::tempdir().unwrap();
+            let (mut log, _) = Log::open(folder.path(), Options::default()).unwrap();
+            let (id, body) = (EntryId { term: 1, index: 1 }, [[0; 3000], [1; 3000]].concat());
+            log.append(&Entry { id, kind: EntryKind::Command, body: body.into() });
+            log.sync().unwrap();
+            log.segment.file.write_all_at(&[byte; 4096], 4096).unwrap();
+            let (log, _) = Log::open(folder.path(), Options::default()).unwrap();
+            assert_eq!((log.last().index, log.was_garbled()), (0, is_garbled));
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //!   raft/                    the log                                      log
 //!     0000000007-00000000000000031250.log    sealed: full, synced, read only
 //!     0000000008-00000000000000062500.log    the active segment
+//!     watermark              how far the log has been synced              watermark
 //!     damaged/               the segments of the last damaged log         salvage
 //!   bodies/                  detached bodies, named by their SHA-256      bodies
 //!   reserve                  space to free when the disk is full          reserve
@@ -57,6 +58,7 @@
 //! |-----------|--------|
 //! | a later segment exists | damaged: a segment is synced before it is sealed |
 //! | a valid header after `X` has `synced > X` | damaged |
+//! | the watermark is beyond `X`, even if only zeros follow | damaged |
 //! | it is the head or the first hard state | damaged: both are synced before the file is named |
 //! | its checksums are valid but its contents are impossible | damaged |
 //! | otherwise | torn: the segment is truncated at `X` |
@@ -67,8 +69,8 @@
 //!
 //! Header checksums use a salt that only this node knows, so client data cannot pass for a record.
 //!
-//! Damage to the very last batch looks like a torn write. The caller must compare the log's end
-//! with other state that is known to be synced.
+//! Damage that reaches from behind the watermark to the log's end looks like a torn write. The
+//! caller must compare the log's end with what others know.
 //!
 //! # Failures
 //!
@@ -96,6 +98,7 @@ pub mod lock;
 pub mod outbox;
 pub mod reserve;
 pub(crate) mod salvage;
+pub(crate) mod watermark;
 
 mod batch;
 #[cfg(any(test, fuzzing))]

@@ -13,6 +13,7 @@ use super::durable;
 use super::record::{Flaw, Header, Kind};
 use super::segment::{self, Checked, Opening, Segment, VERSION, Window};
 use super::view::{Entry, View};
+use super::watermark::{Position, Stored};
 use crate::raft::{EntryId, EntryKind, HardState, Index};
 
 /// Bytes of a segment read at a time.
@@ -92,10 +93,12 @@ pub(super) struct Restored {
     pub(super) hard_state: HardState,
     pub(super) memberships: Vec<Entry>,
     pub(super) cut: Option<Cut>,
-    /// What was cut off had all its sectors, so it may have been synced and damaged later.
+    /// Synced records may be lost: what was cut off had all its sectors, or the watermark is erased.
     pub(super) is_garbled: bool,
     /// The log is known to have been synced up to this entry.
     checkpoint: Index,
+    /// And up to this position.
+    watermark: Position,
     /// The end of the last segment's records, all of which are synced.
     pub(super) end: u64,
     /// The last segment's file length. It holds zeros from `end` to here.
@@ -105,14 +108,16 @@ pub(super) struct Restored {
 }
 
 /// Reads all segments, or creates the first one if there is none. A log that ends before
-/// `checkpoint` is damaged.
+/// `checkpoint` or before its watermark is damaged.
 pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, OpenError> {
     durable::create_folder(folder)?;
     durable::sweep(folder)?;
     // A crash may have happened between a rename and its directory sync.
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
-    let mut restored = Restored { checkpoint, ..Restored::default() };
+    let stored = Stored::read(folder)?;
+    let (watermark, is_garbled) = (stored.watermark().synced, stored == Stored::Erased);
+    let mut restored = Restored { checkpoint, watermark, is_garbled, ..Restored::default() };
     if segments.is_empty() {
         restored.begin(folder)?;
     }
@@ -173,6 +178,7 @@ impl Restored {
             // Only the last segment can have a torn tail.
             let mut was_synced = || window.was_synced(self.end, head.salt).map_err(at);
             self.view.last.index < self.checkpoint
+                || Position { sequence, offset: self.end } < self.watermark
                 || (!is_blank && (flaw == Flaw::Order || was_synced()?))
         } else {
             !is_blank
@@ -181,7 +187,8 @@ impl Restored {
             return Err(damaged(self.end, flaw));
         }
         if is_last {
-            self.is_garbled = !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
+            self.is_garbled |=
+                !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
             self.settle(&segment, length, is_blank).map_err(at)?;
         }
         Ok(())

@@ -41,7 +41,7 @@ pub(super) const HEAD_BYTES: u64 =
     (HEADER_BYTES + HEAD_BODY_BYTES + record::padding(HEAD_BODY_BYTES)) as u64;
 
 /// The least that a disk writes at once.
-const SECTOR_BYTES: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
 
 /// The least that Linux reads at once, so one bad sector makes this much unreadable.
 const BLOCK_BYTES: u64 = 4096;
@@ -405,6 +405,10 @@ impl<F: Borrow<File>> Window<F> {
     pub(super) fn lacks_sector(&mut self, offset: u64, salt: u32) -> io::Result<bool> {
         let header = self.bare_header(offset, salt)?;
         let end = offset + header.map_or(HEADER_BYTES as u64, |header| header.record_bytes());
+        // A record may hold zeros of its own. But only erased flash has this in place of a header.
+        if self.slice(end, HEADER_BYTES)? == [u8::MAX; HEADER_BYTES] {
+            return Ok(false);
+        }
         let mut at = offset;
         while at < end.min(self.end) {
             let wanted = SECTOR_BYTES - usize::try_from(at % SECTOR_BYTES as u64).unwrap_or(0);

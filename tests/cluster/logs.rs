@@ -7,6 +7,7 @@ use std::process::Command;
 
 use serde_json::json;
 
+use crate::client::program::{Ran, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::faults::Fault;
 use crate::support::{eventually, rot};
@@ -114,16 +115,28 @@ fn a_follower_that_is_put_back_from_an_image_catches_up() {
     cluster.converge(CONVERGE_MAX);
 }
 
-#[test]
-fn a_node_that_has_lost_entries_elects_nobody_who_lacks_them() {
-    let Some(mut cluster) = cluster() else { return };
+const TWO_COPIES: &str = "two copies";
+
+/// Stops all nodes after writes that one of them has missed. Returns the leader, the follower that
+/// has them too, and that one.
+fn stop_with_two_copies(cluster: &mut Cluster) -> [usize; 3] {
     let leader = cluster.leader();
     let [victim, lagging] = cluster.others(leader)[..] else { panic!("there are three nodes") };
     cluster.kill9(lagging);
-    fill(&cluster, "two copies");
+    fill(cluster, TWO_COPIES);
+    await_rows(cluster, leader, ROWS);
     cluster.kill9(victim);
     cluster.kill9(leader);
-    assert!(rot::flip_text(&segment(&cluster, victim), &row("two copies", ROWS / 2)) > 0);
+    [leader, victim, lagging]
+}
+
+fn erase_half(cluster: &Cluster, number: usize, byte: u8) {
+    // Later entries hold the row too, but not its statement.
+    let statement = format!("VALUES('{}", row(TWO_COPIES, ROWS / 2));
+    rot::erase_log_from(cluster.node(number).directory(), &statement, byte);
+}
+
+fn start_without_electing(cluster: &mut Cluster, victim: usize, lagging: usize) {
     cluster.spawn(victim);
     cluster.spawn(lagging);
     for number in [victim, lagging] {
@@ -134,9 +147,109 @@ fn a_node_that_has_lost_entries_elects_nobody_who_lacks_them() {
         });
     }
     assert!(cluster.node(victim).said().contains(IN_DOUBT), "{}", cluster.node(victim).said());
-    cluster.spawn(leader);
-    for number in 1..=3 {
-        await_rows(&cluster, number, ROWS);
+}
+
+fn client(cluster: &Cluster, number: usize, words: &[&str]) -> Ran {
+    let host = cluster.node(number).http.to_string();
+    quorlite_alone(cluster.scratch(), &[&["-H", &host], words].concat()).run()
+}
+
+#[test]
+fn a_node_that_has_lost_entries_elects_nobody_who_lacks_them() {
+    for kind in ["flipped", "zeros", "0xFF", "zeros in the watermark too"] {
+        let Some(mut cluster) = cluster() else { return };
+        let [leader, victim, lagging] = stop_with_two_copies(&mut cluster);
+        let path = segment(&cluster, victim);
+        match kind {
+            "flipped" => assert!(rot::flip_text(&path, &row(TWO_COPIES, ROWS / 2)) > 0),
+            "zeros" => erase_half(&cluster, victim, 0),
+            "0xFF" => erase_half(&cluster, victim, u8::MAX),
+            _ => {
+                erase_half(&cluster, victim, 0);
+                rot::overwrite(&path.with_file_name("watermark"), 0, &[0; 1024]);
+            }
+        }
+        start_without_electing(&mut cluster, victim, lagging);
+        cluster.spawn(leader);
+        for number in 1..=3 {
+            await_rows(&cluster, number, ROWS);
+        }
+    }
+}
+
+#[test]
+fn a_takeover_ends_the_wait_for_a_voter_that_is_gone() {
+    let Some(mut cluster) = cluster() else { return };
+    let [_, victim, lagging] = stop_with_two_copies(&mut cluster);
+    erase_half(&cluster, victim, 0);
+    start_without_electing(&mut cluster, victim, lagging);
+    let report = cluster.node(lagging).get("/readyz").text();
+    assert!(report.contains("quorlite takeover"), "{report}");
+    client(&cluster, victim, &["takeover", "-y"]).expect();
+    client(&cluster, lagging, &["rejoin"]).expect();
+    await_rows(&cluster, lagging, ROWS / 2);
+}
+
+#[test]
+fn two_of_three_elect_a_leader_after_a_power_cut_that_tears_their_last_write() {
+    let plan = Plan { has_power_cuts: true, ..Plan::default() };
+    let Some(mut cluster) = Cluster::start(plan) else { return };
+    write(&cluster, "CREATE TABLE t (v UNIQUE)");
+    fill(&cluster, "before the cut");
+    cluster.converge(CONVERGE_MAX);
+    let left = cluster.others(cluster.leader());
+    (1..=3).for_each(|number| cluster.node_mut(number).pause());
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    for &number in &left {
+        // Only a later sector of the next batch has reached the disk.
+        let path = segment(&cluster, number);
+        let used = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
+        rot::overwrite(&path, used.next_multiple_of(512) + 1024, &[7; 512]);
+        cluster.spawn(number);
+    }
+    fill(&cluster, "after the cut");
+    for number in left {
+        await_rows(&cluster, number, 2 * ROWS);
+        assert!(!cluster.node(number).said().contains(IN_DOUBT), "node {number}");
+    }
+}
+
+#[test]
+fn a_member_keeps_the_writes_that_the_others_have_lost_without_a_trace() {
+    for is_compacted in [false, true] {
+        let Some(mut cluster) = cluster() else { return };
+        let [keeper, victim, lagging] = stop_with_two_copies(&mut cluster);
+        erase_half(&cluster, victim, 0);
+        fs::remove_file(segment(&cluster, victim).with_file_name("watermark")).unwrap();
+        cluster.spawn(victim);
+        cluster.spawn(lagging);
+        // The lost rows must find their keys free.
+        write(&cluster, "CREATE TABLE IF NOT EXISTS later (v)");
+        if is_compacted {
+            (0..ROWS).for_each(|_| write(&cluster, "INSERT INTO later VALUES(1)"));
+            cluster.node(cluster.leader()).request("POST", "/snapshot?trailing_logs=1", b"");
+        }
+        cluster.spawn(keeper);
+        let alarm = |cluster: &Cluster| {
+            cluster.node(keeper).ask("/status?key=store.quorlite")["lost_writes"].take()
+        };
+        let advice =
+            eventually("the alarm", CONVERGE_MAX, || alarm(&cluster).as_str().map(str::to_owned));
+        cluster.await_all_ready(CONVERGE_MAX);
+        await_rows(&cluster, keeper, ROWS / 2);
+        assert!(cluster.node(keeper).get("/metrics").text().contains("lost_writes 1\n"));
+        assert!(client(&cluster, victim, &["nodes"]).stderr.contains(&advice));
+
+        let advice = advice.replace("NAME", "t");
+        let commands: Vec<Vec<&str>> =
+            advice.split('`').skip(1).step_by(2).map(|words| words.split(' ').collect()).collect();
+        assert!(client(&cluster, keeper, &commands[0][1..]).stdout.contains("later"));
+        client(&cluster, keeper, &commands[1][1..]).expect();
+        for number in 1..=3 {
+            await_rows(&cluster, number, ROWS);
+        }
+        fs::remove_file(commands[1][2]).unwrap();
+        assert!(alarm(&cluster).is_null());
     }
 }
 

@@ -313,4 +313,6 @@ fn a_node_notices_that_the_others_were_put_back_from_images() {
     cluster.node(1).execute(&["UPDATE t SET n = 1"]);
     cluster.spawn(3);
     await_row(&mut cluster, &[3]);
+    let kept = rusqlite::Connection::open(cluster.node(3).directory().join("lost-writes-1.sqlite"));
+    assert_eq!(kept.unwrap().query_row("SELECT n FROM t", [], |row| row.get(0)), Ok(2));
 }

@@ -148,7 +148,7 @@ impl Node {
         let settings = self.settings();
         let phone = Arc::new(Phone(Arc::clone(&self.exchange), self.place));
         starting::carry_out(&settings, &*phone)?;
-        let directory = starting::open(&settings, &*phone)?;
+        let directory = starting::open(&settings, &*phone, None)?;
         let wishes = Arc::new(Mutex::new(Wishes::default()));
         let wire = Wire(Arc::clone(&wishes));
         let connect = |ends: Ends| -> (Box<dyn crate::transport::Outbound>, _) {

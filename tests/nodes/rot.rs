@@ -108,6 +108,20 @@ fn flip(path: &Path, random: &mut Random) {
     }
 }
 
+/// Flips a bit in a segment, or erases its end.
+fn damage_log(path: &Path, random: &mut Random) {
+    let bytes = fs::read(path).expect("it can be read");
+    let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    let at = random.below(last as u64 + 1);
+    let rest = &bytes[place(at)..];
+    let damaged = match at % 4 {
+        0 => vec![0; rest.len()],
+        1 => vec![u8::MAX; rest.len()],
+        _ => vec![rest[0] ^ 1],
+    };
+    overwrite(path, at, &damaged);
+}
+
 impl World {
     /// Damages the files of a node. Only a start reads the small ones and the whole log.
     pub(super) fn rot(&mut self, at: usize) {
@@ -126,7 +140,7 @@ impl World {
                 let mut logs: Vec<_> = files.map(|file| file.path()).collect();
                 logs.retain(|path| path.extension().is_some_and(|ending| ending == "log"));
                 logs.sort();
-                flip(self.random.pick(&logs).expect("there is a log"), &mut self.random);
+                damage_log(self.random.pick(&logs).expect("there is a log"), &mut self.random);
                 self.log_loss = Some((at, self.last));
                 self.count("damaged logs");
             }

@@ -173,7 +173,8 @@ fn missing_files_are_missed() {
                 continue;
             }
             image.damage(&path, None);
-            if ["sums", "mark", "mark.spare"].iter().any(|other| name.ends_with(other)) {
+            if ["sums", "mark", "mark.spare", "watermark"].iter().any(|other| name.ends_with(other))
+            {
                 assert_eq!(image.start(&name), None);
                 assert!(path.exists(), "{name} is there again");
                 continue;

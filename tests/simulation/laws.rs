@@ -351,6 +351,7 @@ impl World {
         let node = self.nodes.get_mut(id).expect("it is told");
         let core = node.core.as_ref().expect("it is up");
         assert!(!core.is_impossible(from, message), "{from} can say this: {message:?}");
+        assert!(!core.lacks_committed(message, EntryId::default()), "{from} lacks nothing");
         let is_answer = matches!(
             message.payload,
             Payload::HeartbeatReply { .. } | Payload::Appended { .. } | Payload::Refused { .. }

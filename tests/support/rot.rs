@@ -62,6 +62,16 @@ pub(crate) fn overwrite(path: &Path, at: usize, bytes: &[u8]) {
     file.set_modified(time).expect("it is one's own");
 }
 
+/// Fills the log with `byte`, from the start of the last record that holds `text` to its end.
+pub(crate) fn erase_log_from(directory: &Path, text: &str, byte: u8) {
+    let path = last_segment_in(directory);
+    let inside = places_of(&path, text).pop().expect("the log holds the text");
+    let start = places_of(&path, "QLR\x11").into_iter().rfind(|at| *at < inside);
+    let start = start.expect("a record holds it");
+    let length = fs::read(&path).expect("it can be read").len();
+    overwrite(&path, start, &vec![byte; length - start]);
+}
+
 /// Cuts the file to this length.
 pub(crate) fn shorten(path: &Path, length: usize) {
     let file = OpenOptions::new().write(true).open(path).expect("it opens");

@@ -205,6 +205,7 @@ fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Healt
         "time_s": duration::print(time),
         "priority": priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)),
         "pages_healed": health.map(|health| health.pages_healed).filter(|pages| *pages > 0),
+        "lost_writes": health.and_then(|health| health.lost_writes.as_ref()),
         "error": version.as_ref().err().map(ToString::to_string),
     }))
 }

@@ -55,6 +55,10 @@ pub(in crate::api) struct Health {
     pub(in crate::api) priority: Option<u64>,
     /// The damaged pages that it has healed since its start.
     pub(in crate::api) pages_healed: u64,
+    /// Its alarm, while it keeps writes that the cluster has lost.
+    pub(in crate::api) lost_writes: Option<String>,
+    /// It may have lost entries, and does not vote as usual yet.
+    pub(in crate::api) is_in_doubt: bool,
 }
 
 impl Api {
@@ -66,6 +70,7 @@ impl Api {
         json!({
             "priority": self.node.priority(),
             "pages_healed": self.node.pages_healed(),
+            "lost_writes": self.node.desk().lost_writes(),
             "cdc": self.node.outbox().is_some(),
             "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_room),
             "commit": commit,
@@ -118,13 +123,15 @@ impl Api {
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
         let began = Instant::now();
         let (mut progress, mut priority, mut pages_healed) = (None, None, 0);
-        let mut release = None;
+        let (mut release, mut lost_writes, mut is_in_doubt) = (None, None, false);
         let version = if member.id == cluster.id {
             release = Some(VERSION.to_owned());
             stats::add(Stat::InfoRequestsLocal, 1);
             progress = Some(self.node.progress());
             priority = Some(self.node.priority().into());
             pages_healed = self.node.pages_healed();
+            lost_writes = self.node.desk().lost_writes();
+            is_in_doubt = self.node.is_in_doubt();
             Ok(RQLITE_VERSION.to_owned())
         } else {
             let answer = self.ask_within(&member.raft_address, "info", &json!({}), timeout);
@@ -134,6 +141,8 @@ impl Api {
                 release = info["quorlite_version"].as_str().map(str::to_owned);
                 priority = info["priority"].as_u64();
                 pages_healed = info["pages_healed"].as_u64().unwrap_or(0);
+                lost_writes = info["lost_writes"].as_str().map(str::to_owned);
+                is_in_doubt = info["in_doubt"] == true;
                 // A version that omits the field has no TLS support.
                 let scheme = if info["https"] == true { "https" } else { "http" };
                 let mut known = os::lock(&self.schemes);
@@ -144,7 +153,16 @@ impl Api {
                 Ok(version)
             })
         };
-        Health { version, release, time: began.elapsed(), progress, priority, pages_healed }
+        Health {
+            version,
+            release,
+            time: began.elapsed(),
+            progress,
+            priority,
+            pages_healed,
+            lost_writes,
+            is_in_doubt,
+        }
     }
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.

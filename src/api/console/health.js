@@ -15,6 +15,7 @@ import { bytes, count, duration, number, seconds, sentence } from "./format.js";
  * @property {number} time
  * @property {number} [behind]
  * @property {number} [pages_healed]
+ * @property {string} [lost_writes]
  * @property {string} [error]
  *
  * @typedef {object} Check
@@ -47,9 +48,12 @@ export function ofLeader({ leader, members }) {
 }
 
 /** @type {(member: Member, report: any) => Omit<Check, "name">} */
-export function memberState({ id, reachable, error, behind = 0, pages_healed }, report) {
+export function memberState(member, report) {
+  const { id, reachable, error, behind = 0, pages_healed, lost_writes } = member;
   if (!reachable)
     return { tone: "bad", state: "unreachable", trouble: `Node ${id} does not answer: ${error}` };
+  if (lost_writes)
+    return { tone: "bad", state: "lost writes", trouble: `Node ${id}: ${lost_writes}` };
   if (!report || report.unknown) {
     const why = report?.unknown.includes("status 409") ? "it needs an upgrade" : report?.unknown;
     const trouble = `Node ${id} does not report its health: ${why ?? "it has just joined"}`;

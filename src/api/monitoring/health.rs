@@ -87,15 +87,20 @@ fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     let voters: Vec<_> = cluster.members.values().filter(|member| member.is_voter).collect();
     // The report must reach the caller before the timeout does.
     let mut missing = api.ask_members(&voters, &cluster, timeout / 2);
+    let in_doubt = missing.values().filter(|health| health.is_in_doubt).count();
     missing.retain(|_, health| health.version.is_err());
     let missing: Vec<&str> = missing.into_keys().collect();
-    (!missing.is_empty()).then(|| describe_missing(&missing, voters.len()))
+    (!missing.is_empty()).then(|| describe_missing(&missing, in_doubt, voters.len()))
 }
 
-fn describe_missing(missing: &[&str], voters: usize) -> String {
+fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String {
     let needed = voters / 2 + 1;
-    let advice = if voters - missing.len() >= needed {
+    let advice = if voters - missing.len() >= needed + in_doubt {
         "the others are enough to elect a leader".to_owned()
+    } else if voters - missing.len() >= needed {
+        "they may have the only copy of entries that another voter has lost, so start or reconnect \
+         them; if they are gone for good, run \"quorlite takeover\""
+            .to_owned()
     } else {
         format!(
             "a leader needs {needed} of {voters}, so start or reconnect them; if they are gone for \
@@ -108,7 +113,7 @@ fn describe_missing(missing: &[&str], voters: usize) -> String {
 
 /// Appends one line per check up to the first failure, whose last line it returns.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String> {
-    if let Some(why) = api.node.superseded() {
+    if let Some(why) = api.node.superseded().or_else(|| api.node.desk().divergence()) {
         return Some(format!("[+]store not ready: {why}"));
     }
     match api.reach_leader(params.timeout()) {
@@ -263,8 +268,8 @@ mod tests {
 
     #[test]
     fn recovery_is_advised_only_without_a_majority() {
-        let lost = describe_missing(&["b", "c"], 4);
+        let lost = describe_missing(&["b", "c"], 0, 4);
         assert!(lost.contains("b, c; a leader needs 3 of 4") && lost.contains("peers.json"));
-        assert!(!describe_missing(&["b", "c"], 5).contains("peers.json"));
+        assert!(!describe_missing(&["b", "c"], 0, 5).contains("peers.json"));
     }
 }

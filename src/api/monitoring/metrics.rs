@@ -179,6 +179,11 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
         ("readers_open", "Read connections.", status.database.readers_open as u64),
         ("readers_busy", "Read connections in use.", status.database.readers_busy as u64),
         ("database_damaged", "1 when the database is damaged.", u64::from(scrub.damage.is_some())),
+        (
+            "lost_writes",
+            "1 while a file keeps writes that the cluster has lost.",
+            api.node.desk().lost_writes().is_some().into(),
+        ),
         ("pages_healed", "Damaged pages healed since the start.", api.node.pages_healed()),
         ("scrubs_finished", "Scrubs finished since the start.", scrub.finished),
         (

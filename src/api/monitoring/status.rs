@@ -236,6 +236,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
             "reserve_held": status.disk.is_reserve_held,
         },
         "fault": status.fault,
+        "lost_writes": api.node.desk().lost_writes(),
         "caught_up": status.is_caught_up,
         "priority": api.node.priority(),
         "written": written(),

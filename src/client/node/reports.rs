@@ -70,6 +70,7 @@ impl Nodes {
             Some(why) => [Some(format!("warning: {why}")), None, None],
             None => [warning(&nodes), silent_replicas(&nodes), bad_disks(&nodes)],
         };
+        let alarms: Vec<String> = nodes.iter().filter_map(lost_writes).collect();
         nodes.retain(|node| self.all || node["voter"] != false);
         let output = &mut session.output;
         match self.format {
@@ -77,7 +78,7 @@ impl Nodes {
             Format::Table => write_table(output, &nodes)?,
         }
         output.flush()?;
-        warnings.into_iter().flatten().for_each(terminal::warn);
+        warnings.into_iter().flatten().chain(alarms).for_each(terminal::warn);
         Ok(())
     }
 }
@@ -102,6 +103,10 @@ fn silent_replicas(nodes: &[Value]) -> Option<String> {
     let ids = silent.map(|node| raw(&node["id"])).reduce(|all, more| all + ", " + &more)?;
     let advice = "start them, or run quorlite remove ID";
     Some(format!("warning: read replicas that do not answer: {ids}; {advice}"))
+}
+
+fn lost_writes(node: &Value) -> Option<String> {
+    Some(format!("warning: node {}: {}", raw(&node["id"]), node["lost_writes"].as_str()?))
 }
 
 /// Warns of nodes whose disks have damaged pages.

@@ -98,11 +98,16 @@ impl Desk {
         let Self { settings, caller, .. } = self;
         let record = self.record();
         let answers = record.ask(&settings.cluster.join, &**caller);
-        let (own, (node, address)) = (&record.own, rules::check_rejoin(&record, &answers)?);
+        let own = &record.own;
+        let diverged = self.diverged_leader();
+        let ((node, address), prefix) = match &diverged {
+            Some(leader) => (rules::find_leader(&record, &answers, leader)?, files::LOST_WRITES),
+            None => (rules::check_rejoin(&record, &answers)?, files::BEFORE_REJOIN),
+        };
         // This call needs the permissions of a join, and the node still has its data.
         let admitted = caller.call(&address, "notify", &json!({ "member": own }));
         admitted.map_err(|why| Refusal::NotAdmitted(why.to_string()))?;
-        let file = files::free_file(&settings.directory)?;
+        let file = files::free_file(&settings.directory, prefix)?;
         let warning = format!(
             "Node {} joins the cluster of node {node} and gets its data. The data here is kept as \
              {}.",
@@ -114,9 +119,41 @@ impl Desk {
             incarnation: own.incarnation.clone(),
             cluster: record.membership.cluster.clone(),
             address,
+            is_listed: diverged.is_some(),
             file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         };
         Ok(Plan { warning, file: Some(file), order })
+    }
+
+    /// The leader that has a majority although it lacks committed entries of this node.
+    fn diverged_leader(&self) -> Option<String> {
+        let divergence = self.board.divergence.get()?;
+        (divergence.has_majority && self.board.successor.get().is_none())
+            .then_some(divergence.leader)
+    }
+
+    /// Orders a rejoin if the cluster has gone on without committed entries of this node.
+    pub(super) fn rejoin_if_diverged(&self) -> Result<(), Refusal> {
+        if self.diverged_leader().is_none() || *lock(&self.is_ordered) {
+            return Ok(());
+        }
+        let process = self.process.get().ok_or(Refusal::Embedded)?;
+        // A full disk must not make the node restart again and again.
+        if let Some(Err(why)) = &process.outcome {
+            return Err(Refusal::Failed(why.to_string()));
+        }
+        let plan = self.plan_rejoin()?;
+        (process.obstacle)().map_or_else(|| self.order(&plan), |why| Err(Refusal::NoRestart(why)))
+    }
+
+    /// Says why this node follows no leader, if that lacks committed entries.
+    pub(crate) fn divergence(&self) -> Option<String> {
+        self.board.divergence.get().map(|divergence| divergence.to_string())
+    }
+
+    /// The alarm of a node that keeps writes which its cluster has lost.
+    pub(crate) fn lost_writes(&self) -> Option<String> {
+        files::lost_writes(&self.settings.directory)
     }
 
     /// Durably records the plan, and makes the process start again.

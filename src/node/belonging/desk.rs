@@ -81,6 +81,9 @@ impl Desk {
     ) -> Self {
         let doorstep = Doorstep::new(settings.own_member(&identity), identity);
         let (process, is_ordered, told) = Default::default();
+        if let Some(alarm) = files::lost_writes(&settings.directory) {
+            log::error!("{alarm}");
+        }
         let claimed_before = files::take_claim(&settings.directory).map(|id| (id, os::now()));
         Self {
             board,
@@ -98,6 +101,9 @@ impl Desk {
 
     /// Asks the other nodes if there is a reason to, and acts. A sound cluster makes no call.
     pub(in crate::node) fn look(&self, lookout: &mut Lookout) {
+        if let Err(why) = self.rejoin_if_diverged() {
+            lookout.complaints.log(format!("this node cannot rejoin its cluster: {why}"));
+        }
         let record = self.record();
         let flags = &self.settings.cluster;
         if !lookout.has_noted_claim
@@ -280,6 +286,7 @@ impl Desk {
             own: self.doorstep.own().clone(),
             membership: raft.membership,
             last: (raft.last.term, raft.last.index),
+            is_in_doubt: raft.is_in_doubt,
             stake: self.stake(),
             is_bound: self.doorstep.cluster().is_some(),
             recalled: self.doorstep.recalled(),

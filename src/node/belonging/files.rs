@@ -15,6 +15,10 @@ use crate::raft::Term;
 use crate::storage::durable;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
+/// How the file begins that gets the data of a node which a takeover has left out.
+pub(super) const BEFORE_REJOIN: &str = "before-rejoin-";
+/// The same for a node that has acknowledged writes which its cluster has lost.
+pub(super) const LOST_WRITES: &str = "lost-writes-";
 const ORDER: &str = "order";
 pub(in crate::node) const SUPERSEDED: &str = "superseded";
 
@@ -34,6 +38,9 @@ pub(in crate::node) enum Order {
         address: String,
         /// The name of the file in the data directory that gets the data.
         file: String,
+        /// The cluster still has the old incarnation as a member.
+        #[serde(default)]
+        is_listed: bool,
     },
 }
 
@@ -112,10 +119,24 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 /// Returns an unused path for the data of a node that rejoins.
-pub(super) fn free_file(directory: &Path) -> io::Result<PathBuf> {
+pub(super) fn free_file(directory: &Path, prefix: &str) -> io::Result<PathBuf> {
     let directory = std::path::absolute(directory)?;
-    let mut paths = (1..u32::MAX).map(|n| directory.join(format!("before-rejoin-{n}.sqlite")));
+    let mut paths = (1..u32::MAX).map(|n| directory.join(format!("{prefix}{n}.sqlite")));
     paths.find(|path| !path.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
+}
+
+/// Describes a file with writes that the cluster has lost, as long as there is one.
+pub(super) fn lost_writes(directory: &Path) -> Option<String> {
+    let names = fs::read_dir(directory).ok()?.flatten();
+    let names = names.filter_map(|file| file.file_name().into_string().ok());
+    let name = names.filter(|it| it.starts_with(LOST_WRITES) && it.ends_with(".sqlite")).min()?;
+    let file = std::path::absolute(directory.join(name)).ok()?;
+    let file = file.display();
+    Some(format!(
+        "the cluster has lost acknowledged writes, which are kept in {file}. `quorlite diff {file} \
+         live` shows the differences, and `quorlite restore {file} --table NAME --only-missing` \
+         brings missing rows back. Then move the file away, which ends this alarm"
+    ))
 }
 
 /// Returns the Raft address that this node is to rejoin, if it is.

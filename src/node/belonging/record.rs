@@ -31,6 +31,8 @@ pub(in crate::node) struct Record {
     /// Empty until the node is in a cluster.
     pub(super) membership: Membership,
     pub(super) last: Last,
+    /// It may have lost entries, and so votes only after it has heard from all voters.
+    pub(super) is_in_doubt: bool,
     pub(super) stake: Stake,
     /// It has promised to belong to a cluster.
     pub(super) is_bound: bool,

@@ -52,6 +52,11 @@ pub(crate) enum Refusal {
     Embedded,
     #[error("this node would not start again, so nothing was done: {0}")]
     NoRestart(String),
+    #[error("node {0} does not answer as the leader: start the other voters")]
+    NoLeader(String),
+    /// The words of an order that this start has dropped.
+    #[error("{0}")]
+    Failed(String),
     #[error("{0}")]
     Files(#[from] io::Error),
 }
@@ -113,11 +118,13 @@ pub(super) fn check_takeover(record: &Record, answers: &Answers) -> Result<(), R
     if record.membership.members.len() == 1 && !is_out {
         return Err(Refusal::Alone);
     }
-    // A superseded node does not vote.
-    let voting = record.fellows(answers).filter(|info| !info.superseded).map(|info| &info.member);
-    let voting = record.count_voters(voting.chain((!is_out).then_some(&record.own)));
+    // A superseded node does not vote. Nor does one in doubt, while any voter is silent.
+    let all_answer = record.silent_voters(answers) == 0;
+    let votes = |info: &&Info| !info.superseded && (all_answer || !info.in_doubt);
+    let own = (!is_out && (all_answer || !record.is_in_doubt)).then_some(&record.own);
+    let voting = record.fellows(answers).filter(votes).map(|info| &info.member);
+    let voting = record.count_voters(voting.chain(own));
     // The members may have changed since this node last heard of them.
-    let leads = |info: &Info| info.leader.as_ref() == Some(&info.member.raft_address);
     if voting * 2 > record.membership.voters() || record.fellows(answers).any(leads) {
         return Err(Refusal::Majority);
     }
@@ -138,7 +145,7 @@ pub(super) fn cost(record: &Record, answers: &Answers, lacking: u64) -> String {
         format!("It lacks all writes that node {node} has accepted since its own takeover.")
     } else if lacking > 0 {
         format!("It lacks at least {lacking} committed entries, and their writes are lost.")
-    } else if may_split {
+    } else if may_split || record.is_in_doubt || record.fellows(answers).any(|it| it.in_doubt) {
         "Acknowledged writes that have not reached it are lost.".to_owned()
     } else {
         "It has every committed write, unless the members were changed without it.".to_owned()
@@ -159,6 +166,21 @@ pub(super) fn cost(record: &Record, answers: &Answers, lacking: u64) -> String {
         )
     });
     format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}{backup}")
+}
+
+/// Returns the id and the Raft address of `leader`, if it still leads.
+pub(super) fn find_leader(
+    record: &Record,
+    answers: &Answers,
+    leader: &str,
+) -> Result<(String, String), Refusal> {
+    let found = record.kin(answers).find(|info| info.member.id == leader && leads(info));
+    let Info { member, .. } = found.ok_or_else(|| Refusal::NoLeader(leader.to_owned()))?;
+    Ok((member.id.clone(), member.raft_address.clone()))
+}
+
+fn leads(info: &Info) -> bool {
+    info.leader.as_ref() == Some(&info.member.raft_address)
 }
 
 /// Returns the node that has taken over, and the Raft address of its cluster's leader.

@@ -16,6 +16,7 @@ use super::rules;
 use crate::node::cluster::identity::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
+use crate::node::directory::refill::Archives;
 use crate::node::directory::{Directory, StartError, forget, sentence};
 use crate::node::joining::calls::Caller;
 use crate::node::rescue;
@@ -27,13 +28,14 @@ use crate::storage::lock::DirectoryLock;
 pub(in crate::node) fn open(
     settings: &Settings,
     caller: &dyn Caller,
+    archives: Option<&dyn Archives>,
 ) -> Result<Directory, StartError> {
-    let mut directory = Directory::open(settings)?;
+    let mut directory = Directory::open_with(settings, archives)?;
     let record = Record::of_directory(&directory, settings)?;
     match look(&record, settings, caller) {
         Action::BeginAnew { why, .. } => {
             begin_anew(directory, &why, settings)?;
-            return open(settings, caller);
+            return open(settings, caller, archives);
         }
         Action::Refuse(obstacle) => {
             let named = format!("forget {}`", settings.directory.display());
@@ -113,6 +115,7 @@ impl Record {
             own: settings.own_member(identity),
             membership: directory.membership().map(|(_, known)| known.clone()).unwrap_or_default(),
             last: (last.term, last.index),
+            is_in_doubt: directory.log.hard_state().is_in_doubt(),
             stake: directory.stake()?,
             is_bound: identity.cluster().is_some(),
             recalled: identity.recalled().map(str::to_owned),
@@ -140,12 +143,17 @@ pub(in crate::node) fn carry_out(
             files::remove_order(folder).map_err(sentence)?;
             outcome
         }
-        Some(Order::Rejoin { id, incarnation, cluster, file, .. }) => {
+        Some(Order::Rejoin { id, incarnation, cluster, address, file, is_listed }) => {
             let outcome = put_aside(folder, &incarnation, &folder.join(file))?;
             if outcome.is_ok() {
                 // A node that is bound to a cluster founds none, whatever its flags say.
                 let mut new = Directory::open(&Settings { id: Some(id), ..settings.clone() })?;
-                new.identity.adopt(&cluster).map_err(sentence)?;
+                if is_listed && new.identity.cluster().is_none() {
+                    // A leader lets only a node that names no cluster take the place of a member.
+                    new.identity.recall(&address).map_err(sentence)?;
+                } else {
+                    new.identity.adopt(&cluster).map_err(sentence)?;
+                }
             }
             outcome
         }

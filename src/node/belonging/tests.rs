@@ -26,7 +26,18 @@ fn view(ids: &[&str]) -> Record {
     let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
     let (own, phase) = (member(ids[0]), Phase::Running { recalls: None });
     let (recalled, successor, told, last, stake) = (None, None, None, (2, 10), Stake::Data);
-    Record { own, membership, last, stake, is_bound: true, recalled, successor, told, phase }
+    Record {
+        own,
+        membership,
+        last,
+        stake,
+        is_in_doubt: false,
+        is_bound: true,
+        recalled,
+        successor,
+        told,
+        phase,
+    }
 }
 
 fn answer(id: &str, last: (Term, Index)) -> Info {

@@ -17,6 +17,8 @@ pub(in crate::node) struct RaftView {
     pub(in crate::node) leader: Option<NodeId>,
     pub(in crate::node) commit: Index,
     pub(in crate::node) last: EntryId,
+    /// See `raft::doubt`.
+    pub(in crate::node) is_in_doubt: bool,
     pub(in crate::node) membership: Membership,
     pub(in crate::node) membership_index: Index,
 }

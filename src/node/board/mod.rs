@@ -56,6 +56,20 @@ impl Default for Inquiries {
     }
 }
 
+/// The leader lacks entries that this node knows to be committed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "node {leader} was elected without acknowledged writes that this node has: other disks have \
+     lost them, or were put back from images. Once it has a majority without this node, this node \
+     saves its data in a file and rejoins. To go on with the data here instead, stop the other \
+     nodes and run `quorlite takeover` here"
+)]
+pub(super) struct Divergence {
+    pub(super) leader: String,
+    /// It has gone on leading without this node's answers.
+    pub(super) has_majority: bool,
+}
+
 /// Healed pages after which a disk counts as dying. One bad spot costs a few.
 const WORN_AFTER_PAGES: u64 = 100;
 
@@ -113,6 +127,7 @@ pub(super) struct Board {
     pub(super) read_faults: Posted<ReadFaults>,
     /// The node that has taken over without this one.
     pub(super) successor: OnceLock<Successor>,
+    pub(super) divergence: Posted<Option<Divergence>>,
 }
 
 impl Board {

@@ -2,9 +2,11 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `changing` (membership), `handover` (leadership) and `turns` (when ticks run).
+//! nodes), `changing` (membership), `handover` (leadership), `divergence` (a leader that lacks
+//! committed entries) and `turns` (when ticks run).
 
 mod changing;
+mod divergence;
 mod handover;
 mod peers;
 mod proposing;
@@ -18,6 +20,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::changing::Changes;
+use self::divergence::LeaderCheck;
 use self::handover::Yielding;
 use self::peers::Peers;
 use self::proposing::Placed;
@@ -58,6 +61,7 @@ pub(super) struct Consensus {
     transport: Arc<Own>,
     links: Box<dyn Outbound>,
     peers: Peers,
+    leader_check: LeaderCheck,
     changes: Changes,
     yielding: Yielding,
     state: BetweenTurns,
@@ -141,6 +145,11 @@ impl Consensus {
             transport,
             links,
             peers: Peers::default(),
+            leader_check: LeaderCheck::new(
+                Arc::clone(&wires.board),
+                settings.tick(),
+                directory.changed,
+            ),
             changes: Changes::new(settings),
             owes_members: directory.owes_members,
             wants_foreign_keys: settings.foreign_keys && !enforces,
@@ -220,6 +229,7 @@ impl Consensus {
         let was_leading =
             self.state.published.as_ref().is_some_and(|published| published.is_leading);
         if is_leading && !was_leading {
+            self.leader_check.stop_ignoring();
             self.board.set_inherited(self.core.commit());
             // Publish first, because the writer accepts requests only on a leader.
             self.publish_state(is_leading);
@@ -364,6 +374,7 @@ impl Consensus {
         let leader = leader.map(|node| id_of(node).to_owned());
         self.board.consensus.update_raft(is_leading, |view| {
             view.role = role;
+            view.is_in_doubt = self.core.is_in_doubt();
             view.term = self.core.term();
             view.leader = leader;
             view.commit = self.core.commit();

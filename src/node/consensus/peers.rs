@@ -125,6 +125,9 @@ impl Consensus {
     /// Passes a peer's message to the core.
     pub(super) fn receive(&mut self, arrival: Arrival) {
         let Arrival { from, message, entries, reply } = arrival;
+        if self.leader_check.ignores(&self.core, &from, &message, None) {
+            return;
+        }
         if self.core.is_impossible(&from, &message) {
             self.doubt(&from);
             return;
@@ -177,6 +180,10 @@ impl Consensus {
         };
         let configuration = members.after(self.memberships.latest(), last.term).configuration();
         let message = Message { term, payload: Payload::Snapshot { last, configuration } };
+        if self.leader_check.ignores(&self.core, from, &message, Some(&copy.standing)) {
+            self.order(Order::Discard(copy.file));
+            return;
+        }
         if self.core.is_impossible(from, &message) {
             self.doubt(from);
             self.order(Order::Discard(copy.file));

@@ -207,6 +207,7 @@ mod tests {
     use crate::node::cluster::membership::Membership;
     use crate::node::consensus::BetweenTurns;
     use crate::node::consensus::changing::Changes;
+    use crate::node::consensus::divergence::LeaderCheck;
     use crate::node::consensus::peers::Peers;
     use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
@@ -266,6 +267,7 @@ mod tests {
             transport: own,
             links: Box::new(links),
             peers: Peers::default(),
+            leader_check: LeaderCheck::new(Arc::default(), Duration::ZERO, EntryId::default()),
             changes: Changes::default(),
             state: BetweenTurns::default(),
         };

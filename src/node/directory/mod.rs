@@ -5,6 +5,7 @@
 
 pub(super) mod forget;
 mod opening;
+pub(super) mod refill;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
@@ -14,6 +15,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use self::refill::Archives;
 use super::belonging::files::SUPERSEDED;
 use super::bodies::Claims;
 use super::cluster::identity::IdentityFile;
@@ -29,6 +31,7 @@ use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::Outbox;
 use crate::storage::reserve::Reserve;
+use crate::storage::watermark::Stored;
 use crate::storage::{Entry, Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
 use crate::{memory, os};
@@ -56,6 +59,8 @@ pub(super) struct Directory {
     pub(super) identity: IdentityFile,
     pub(super) log: Log,
     pub(super) machine: StateMachine,
+    /// The last change that was applied before this start, as far as the log still has it.
+    pub(super) changed: EntryId,
     pub(super) outbox: Option<Arc<Outbox>>,
     pub(super) announces_loads: bool,
     /// Entries that the operator has listed to be skipped.
@@ -79,6 +84,14 @@ pub(super) struct Directory {
 impl Directory {
     /// Opens the directory, creating it if needed.
     pub(super) fn open(settings: &Settings) -> Result<Self, StartError> {
+        Self::open_with(settings, None)
+    }
+
+    /// Like [`Self::open`]. A sole voter takes from `archives` what its log has lost.
+    pub(super) fn open_with(
+        settings: &Settings,
+        archives: Option<&dyn Archives>,
+    ) -> Result<Self, StartError> {
         let directory = &settings.directory;
         settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
         let lock = DirectoryLock::take(directory).map_err(sentence)?;
@@ -92,16 +105,16 @@ impl Directory {
             Log::open(&folder, Options::default()).map_err(sentence)?;
         }
         let mut machine = opening::open_database(settings, identity.as_ref())?;
-        let (mut log, recovered) =
-            opening::open_log(settings, identity.as_ref(), machine.standing())?;
-        if let Some(cut) = &recovered.cut {
-            log::warn!(
-                "{}: the data after byte {} was not written whole, as after a power cut, or is \
-                 corrupt, and is dropped",
-                cut.path.display(),
-                cut.offset
-            );
-        }
+        let watermark = Stored::read(&folder).map_err(sentence)?.watermark();
+        let standing = machine.standing();
+        let start = opening::LogStart {
+            settings,
+            identity: identity.as_ref(),
+            standing,
+            watermark,
+            archives,
+        };
+        let mut log = start.open()?;
         let skipped = skipped::read(&folder).map_err(sentence)?;
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
@@ -121,12 +134,15 @@ impl Directory {
         check_name(settings, &identity.id)?;
         let named = content.bodies.iter().map(|(_, sha256)| sha256.clone());
         let claims = Claims::open(&folder, named).map_err(sentence)?;
+        let is_held = log.term_at(watermark.changed.index) == Some(watermark.changed.term);
+        let changed = if is_held { watermark.changed } else { EntryId::default() };
         let mut opened = Self {
             lock,
             reserve,
             identity,
             log,
             machine,
+            changed,
             outbox: None,
             announces_loads: false,
             skipped,

@@ -6,14 +6,16 @@
 //! | the log's damage may have cost | with other voters | without |
 //! |---|---|---|
 //! | only entries that the checkpoint covers | goes on | goes on |
-//! | a vote, or the last batch | goes on in doubt | goes on |
-//! | other entries after the checkpoint | goes on in doubt | stops, and changes nothing |
+//! | a vote, or records behind the watermark | goes on in doubt | goes on |
+//! | other entries after the checkpoint | goes on in doubt | takes them from an archive, or stops |
 //!
-//! A node in doubt fetches what it lacks before it votes as usual; see `raft::doubt`.
+//! A node in doubt fetches what it lacks before it votes as usual; see `raft::doubt`. A sole
+//! voter never goes on with less than an archive is seen to have; see `refill`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::refill::{Archives, Comparison, End, Refill};
 use super::{Directory, SCAN_BYTES, StartError, open_machine, sentence};
 use crate::command::{Command, Pages, Work};
 use crate::db::mark::{Mark, Standing};
@@ -25,6 +27,7 @@ use crate::node::settings::{Capture, Settings};
 use crate::raft::HardState;
 use crate::storage::outbox::{Opening, Outbox};
 use crate::storage::salvage::{self, DAMAGED, Salvage};
+use crate::storage::watermark::Watermark;
 use crate::storage::{Entry, Log, OpenError, Options, Recovered};
 
 /// The folder in the data directory for a database that could not be opened.
@@ -54,56 +57,145 @@ pub(super) fn open_database(
     open_machine(settings).map_err(sentence)
 }
 
-/// Opens the log of a node that has run before. Its database is at `standing`.
-pub(super) fn open_log(
-    settings: &Settings,
-    identity: Option<&IdentityFile>,
-    standing: &Standing,
-) -> Result<(Log, Recovered), StartError> {
-    let folder = settings.directory.join("raft");
-    salvage::finish(&folder).map_err(sentence)?;
-    // A database from the leader need not fit the log.
-    let checkpoint = Some(standing.applied.index).filter(|_| !standing.begins_log);
-    let failure = match Log::open_after(&folder, checkpoint) {
-        Ok(Some(opened)) => return Ok(opened),
-        Ok(None) | Err(OpenError::Damaged { .. }) => None,
-        Err(error @ OpenError::Io(_)) => Some(error),
-        Err(error @ OpenError::Version { .. }) => return Err(sentence(error)),
-    };
-    let found = Salvage::beside(&folder, standing.applied);
-    let found = match (found, failure) {
-        (Ok(found), Some(error)) if !found.has_bad_blocks => {
-            found.discard(&folder).map_err(sentence)?;
-            return Err(sentence(error));
+/// What a node knows when it opens its log.
+pub(super) struct LogStart<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) identity: Option<&'a IdentityFile>,
+    /// The state of the database.
+    pub(super) standing: &'a Standing,
+    pub(super) watermark: Watermark,
+    pub(super) archives: Option<&'a dyn Archives>,
+}
+
+impl LogStart<'_> {
+    pub(super) fn open(&self) -> Result<Log, StartError> {
+        let (folder, standing) = (self.folder(), self.standing);
+        salvage::finish(&folder).map_err(sentence)?;
+        // A database from the leader need not fit the log.
+        let checkpoint = (!standing.begins_log).then_some(standing.applied.index);
+        let failure = match Log::open_after(&folder, checkpoint) {
+            Ok(Some((log, recovered))) => return self.check_end(log, &recovered),
+            Ok(None) | Err(OpenError::Damaged { .. }) => None,
+            Err(error @ OpenError::Io(_)) => Some(error),
+            Err(error @ OpenError::Version { .. }) => return Err(sentence(error)),
+        };
+        match (Salvage::beside(&folder, standing.applied), failure) {
+            (Ok(found), Some(error)) if !found.has_bad_blocks => {
+                found.discard(&folder).map_err(sentence)?;
+                Err(sentence(error))
+            }
+            (Ok(found), _) => self.mend(found),
+            (Err(error), failure) => Err(sentence(failure.unwrap_or(error))),
         }
-        (found, failure) => found.map_err(|error| sentence(failure.unwrap_or(error)))?,
-    };
-    let logged = found.membership.as_ref().filter(|entry| entry.id.index > standing.applied.index);
-    let members = logged
-        .and_then(|entry| Membership::decode(&entry.body))
-        .or_else(|| Membership::decode(standing.membership.as_bytes()));
-    let has_peers = identity.is_some_and(|own| has_peers(settings, own, members.as_ref()));
-    if let Some(loss) = found.loss.clone().filter(|_| !has_peers) {
-        found.discard(&folder).map_err(sentence)?;
-        return Err(way_out(&loss, &settings.directory));
     }
-    let lost = found.loss.as_ref().or(found.garbled.as_ref());
-    let what = match (lost, has_peers) {
-        (None, _) => "no entry after the checkpoint is lost",
-        (Some(_), true) => "what is lost comes from the other nodes",
-        (Some(_), false) => "the last write is dropped, as after a power cut",
-    };
-    log::warn!(
-        "{}: {what}; the log is written anew, and the old files in {} may be deleted",
-        lost.or(found.damage.as_ref()).map_or("a header in the log has a flipped bit", |it| it),
-        folder.join(DAMAGED).display()
-    );
-    let hard_state = match has_peers && (lost.is_some() || !found.is_vote_known) {
-        true => HardState::in_doubt(found.hard_state.term),
-        false => found.hard_state.clone(),
-    };
-    found.replace(&folder, &hard_state).map_err(sentence)?;
-    Log::open(&folder, Options::default()).map_err(sentence)
+
+    /// Compares a log that has opened with the archives, because its watermark may be behind.
+    fn check_end(&self, mut log: Log, recovered: &Recovered) -> Result<Log, StartError> {
+        if let Some(cut) = &recovered.cut {
+            log::warn!(
+                "{}: the data after byte {} was not written whole, as after a power cut, or is \
+                 corrupt, and is dropped",
+                cut.path.display(),
+                cut.offset
+            );
+        }
+        let (members, applied) =
+            (self.members(recovered.memberships.last()), self.standing.applied);
+        let fits = log.term_at(applied.index) == Some(applied.term);
+        if self.watermark.is_final || self.has_peers(members.as_ref()) || !fits {
+            return Ok(log);
+        }
+        let refill = self.refill(&mut log, members.as_ref(), End::Unremarkable)?;
+        if let Some(last) = refill.lacking(&log) {
+            // The next start must not go on only because the target is away by then.
+            Watermark::record_loss(&self.folder(), last).map_err(sentence)?;
+            let (folder, end) = (self.folder(), log.last().index);
+            let loss = format!("the log in {} ends at entry {end}", folder.display());
+            return Err(way_out(&loss, &self.settings.directory, &refill));
+        }
+        for why in refill.failures {
+            log::warn!("the node starts without comparing its log with the archive: {why}");
+        }
+        Ok(log)
+    }
+
+    /// Replaces a damaged log with what was `found` of it, unless that would lose writes.
+    fn mend(&self, mut found: Salvage) -> Result<Log, StartError> {
+        let (folder, members) = (self.folder(), self.members(found.membership.as_ref()));
+        let lost = found.loss.clone().or_else(|| found.garbled.clone());
+        let place = lost.clone().or_else(|| found.damage.clone());
+        let place = place.as_deref().unwrap_or("a header in the log has a flipped bit");
+        let mut what = "no entry after the checkpoint is lost";
+        found.log.set_hard_state(&found.hard_state);
+        if self.has_peers(members.as_ref()) {
+            if lost.is_some() {
+                what = "what is lost comes from the other nodes";
+            }
+            if lost.is_some() || !found.is_vote_known {
+                found.log.set_hard_state(&HardState::in_doubt(found.hard_state.term));
+            }
+        } else {
+            let end = if found.loss.is_some() { End::Damaged } else { End::Unremarkable };
+            let refill = self.refill(&mut found.log, members.as_ref(), end)?;
+            let is_made_up = refill.ahead.is_some()
+                && found.known_end.is_some_and(|end| found.log.last().index >= end);
+            if (end == End::Damaged && !is_made_up) || refill.lacking(&found.log).is_some() {
+                found.discard(&folder).map_err(sentence)?;
+                return Err(way_out(place, &self.settings.directory, &refill));
+            }
+            if refill.ahead.is_some() {
+                what = "what is known to be lost has come from the archive";
+            } else if lost.is_some() {
+                what = "the last write is dropped, as after a power cut";
+            }
+        }
+        log::warn!(
+            "{place}: {what}; the log is written anew, and the old files in {} may be deleted",
+            folder.join(DAMAGED).display()
+        );
+        let hard_state = found.log.hard_state().clone();
+        found.replace(&folder, &hard_state).map_err(sentence)?;
+        Ok(Log::open(&folder, Options::default()).map_err(sentence)?.0)
+    }
+
+    fn refill(
+        &self,
+        log: &mut Log,
+        members: Option<&Membership>,
+        end: End,
+    ) -> Result<Refill, StartError> {
+        let history = self.identity.and_then(|own| {
+            in_force(own, members).map(Membership::history).or_else(|| own.cluster())
+        });
+        let Some((archives, history)) = self.archives.zip(history) else {
+            return Ok(Refill::default());
+        };
+        // A write that does not fit takes all buffered records with it.
+        log.sync().map_err(sentence)?;
+        let (directory, checkpoint) = (&self.settings.directory, self.standing);
+        Comparison { archives, history, directory, checkpoint }.refill(log, end).map_err(sentence)
+    }
+
+    /// The members of the log's last such entry, or those of the database if they are later.
+    fn members(&self, logged: Option<&Entry>) -> Option<Membership> {
+        let logged = logged.filter(|entry| entry.id.index > self.standing.applied.index);
+        logged
+            .and_then(|entry| Membership::decode(&entry.body))
+            .or_else(|| Membership::decode(self.standing.membership.as_bytes()))
+    }
+
+    fn has_peers(&self, members: Option<&Membership>) -> bool {
+        self.identity.is_some_and(|own| has_peers(self.settings, own, members))
+    }
+
+    fn folder(&self) -> PathBuf {
+        self.settings.directory.join("raft")
+    }
+}
+
+/// The `members`, unless later ones were set by hand.
+fn in_force<'a>(own: &'a IdentityFile, members: Option<&'a Membership>) -> Option<&'a Membership> {
+    own.forced().filter(|forced| members.is_none_or(|it| it.since < forced.since)).or(members)
 }
 
 /// Whether another voter can have what this node has lost. `members` are the last that it knows.
@@ -112,8 +204,7 @@ pub(super) fn has_peers(
     own: &IdentityFile,
     members: Option<&Membership>,
 ) -> bool {
-    let forced = own.forced().filter(|forced| members.is_none_or(|it| it.since < forced.since));
-    let Some(members) = forced.or(members) else {
+    let Some(members) = in_force(own, members) else {
         let is_other = |address: &String| *address != settings.raft_address;
         return own.cluster().is_some() && settings.cluster.join.iter().any(is_other);
     };
@@ -121,14 +212,33 @@ pub(super) fn has_peers(
         && members.configuration().voters().iter().any(|id| *id != own.node_id())
 }
 
-fn way_out(loss: &str, directory: &Path) -> StartError {
+fn way_out(loss: &str, directory: &Path, refill: &Refill) -> StartError {
     let directory = directory.display();
+    let (state, export) = match &refill.ahead {
+        Some(timeline) => (
+            format!("The archive has more than this node, up to entry {}", timeline.last().index),
+            timeline.restore_command("rescued.db"),
+        ),
+        None => (
+            "This node knows no other that has them".to_owned(),
+            format!("quorlited rescue {directory} rescued.db"),
+        ),
+    };
+    let failures: Vec<String> = refill.failures.iter().map(ToString::to_string).collect();
+    let retry = if failures.is_empty() {
+        String::new()
+    } else {
+        format!(
+            " The node cannot take them from the archive: {}. If you can mend that, do so and start \
+             the node again.",
+            failures.join("; ")
+        )
+    };
     StartError(format!(
-        "{loss}. Acknowledged writes may be lost, and this node knows no other that has them. To \
-         keep all that is left, run `quorlited rescue {directory} rescued.db`, then `quorlited \
-         forget {directory}`, start the node, and run `quorlite restore rescued.db`. A backup or \
-         an archive may hold later writes. If the node was in a cluster, run only `forget`, and \
-         start it with -join"
+        "{loss}. Acknowledged writes may be lost. {state}.{retry} To keep all that is left, run \
+         `{export}`, then `quorlited forget {directory}`, start the node, and run `quorlite restore \
+         rescued.db`. A backup or a read replica may hold later writes. If the node was in a \
+         cluster, run only `forget`, and start it with -join"
     ))
 }
 

@@ -108,6 +108,11 @@ impl Handle {
         legacy::is_legacy(&self.inner.board)
     }
 
+    /// Whether this node may have lost entries or a vote, and does not vote as usual yet.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.inner.board.consensus.with_raft(|view| view.is_in_doubt)
+    }
+
     /// Says what happened and what to do, if another node has taken over without this one. Cheap.
     pub(crate) fn superseded(&self) -> Option<String> {
         self.inner.board.successor.get().map(ToString::to_string)

@@ -99,6 +99,11 @@ pub(in crate::node) trait Door {
         false
     }
 
+    /// Whether this node may have lost entries or a vote.
+    fn is_in_doubt(&self) -> bool {
+        false
+    }
+
     /// Whether another node has taken over without this one.
     fn is_superseded(&self) -> bool {
         false
@@ -444,5 +449,6 @@ fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
         restored: stake == Stake::Backup,
         takeover: membership.takeover.clone(),
         superseded: door.is_superseded(),
+        in_doubt: door.is_in_doubt(),
     })
 }

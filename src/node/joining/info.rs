@@ -41,6 +41,9 @@ pub(in crate::node) struct Info {
     /// Another node has taken over without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) superseded: bool,
+    /// It may have lost entries or a vote. Older versions omit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) in_doubt: bool,
 }
 
 impl Info {

@@ -362,6 +362,10 @@ impl Door for Neighbours {
         self.handle.inner.desk.settings.cluster.discovery.is_some()
     }
 
+    fn is_in_doubt(&self) -> bool {
+        self.handle.is_in_doubt()
+    }
+
     fn is_superseded(&self) -> bool {
         self.handle.superseded().is_some()
     }

@@ -190,6 +190,7 @@ impl Writer {
             let Some(visit) = visit else { break };
             self.attend(visit);
         }
+        self.saver().log.note_change(self.machine.standing().changed);
         self.write_back();
         self.pin_waiting();
         self.keep_up();

@@ -18,6 +18,7 @@ use super::record::{ALIGNMENT, Flaw, Header, Kind};
 use super::recovery::OpenError;
 use super::segment::{self, HEAD_BYTES, VERSION, Window};
 use super::view::{Entry, bytes_in_memory};
+use super::watermark::{self, Position, Stored};
 use crate::memory;
 use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
 
@@ -57,6 +58,10 @@ pub(crate) struct Salvage {
     pub(crate) membership: Option<Entry>,
     /// The device has refused to read some blocks.
     pub(crate) has_bad_blocks: bool,
+    /// The last entry that the old log is known to have had. `None` if nothing shows its end.
+    pub(crate) known_end: Option<Index>,
+    /// The end of the last intact record.
+    reached: Position,
     checkpoint: EntryId,
     /// The index at which the old log ended, as of the last record read.
     end: Index,
@@ -92,13 +97,16 @@ impl Salvage {
             is_vote_known: false,
             membership: None,
             has_bad_blocks: false,
+            known_end: None,
+            reached: Position::default(),
             checkpoint,
             end: 0,
             is_foreign: false,
             chain: None,
             unsynced_bytes: 0,
         };
-        for (place, (_, path)) in segments.iter().enumerate() {
+        for (place, (sequence, path)) in segments.iter().enumerate() {
+            salvage.reached = Position { sequence: *sequence, offset: 0 };
             salvage.read_segment(path, place + 1 == segments.len())?;
         }
         let (end, at) = (salvage.end, checkpoint.index);
@@ -112,9 +120,40 @@ impl Salvage {
                 checkpoint.term
             ));
         }
+        // The watermark belongs to the segments that `MENDED` replaces.
+        if !folder.join(MENDED).exists() {
+            let last = segments.last().map_or(folder, |(_, path)| path);
+            salvage.compare(Stored::read(folder)?, last);
+        }
         salvage.note_term(checkpoint.term);
         salvage.log.sync().map_err(io::Error::other)?;
         Ok(salvage)
+    }
+
+    /// Compares the end of the old log, which is in the file `last`, with its watermark.
+    fn compare(&mut self, stored: Stored, last: &Path) {
+        let (path, offset) = (last.display(), self.reached.offset);
+        let watermark = match stored {
+            Stored::Sound(watermark) => watermark,
+            Stored::Unknown => return,
+            Stored::Erased => {
+                self.garbled.get_or_insert_with(|| format!("the watermark of {path} is erased"));
+                return;
+            }
+        };
+        if self.reached >= watermark.synced {
+            self.known_end = Some(self.end);
+            return;
+        }
+        self.known_end = Some(self.end.max(watermark.last));
+        self.note_term(watermark.term);
+        self.is_vote_known = false;
+        let place = format!("{path} is damaged at byte {offset}: synced records are missing");
+        if self.log.last().index < watermark.last {
+            self.lose(format!("{place}, up to entry {}", watermark.last));
+        } else {
+            self.damage.get_or_insert(place);
+        }
     }
 
     /// Whether the old log does not lead to the checkpoint.
@@ -210,6 +249,9 @@ impl Salvage {
             match header {
                 Ok(header) => {
                     self.follow_chain(&header, path, offset);
+                    if body.is_ok() {
+                        self.reached.offset = offset + header.record_bytes();
+                    }
                     self.take(&header, body, path, offset)?;
                     (offset, synced) = (offset + header.record_bytes(), header.synced);
                 }
@@ -340,6 +382,7 @@ pub(crate) fn finish(folder: &Path) -> io::Result<()> {
         for (_, path) in segment::list(folder)? {
             durable::rename(&path, &aside.join(path.file_name().unwrap_or_default()))?;
         }
+        durable::unlink(&folder.join(watermark::NAME))?;
         durable::sync_folder(folder)?;
         durable::rename(&mended, &first_segment(folder, &mended)?)?;
     }

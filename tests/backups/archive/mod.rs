@@ -28,6 +28,8 @@ mod setbacks;
 #[cfg(test)]
 mod shops;
 #[cfg(test)]
+mod shortened;
+#[cfg(test)]
 mod stale;
 mod stops;
 #[cfg(test)]

@@ -56,7 +56,7 @@ pub(super) fn restore_file(shelf: &Shelf, more: &Value) -> [String; 2] {
     flags(&shelf.beside(""), &config)
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(super) fn copy_folder(from: &Path, to: &Path) {
     fs::remove_dir_all(to).ok();
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }

@@ -1,0 +1,95 @@
+//! Keeps this node from following a leader that lacks entries which it knows to be committed.
+//!
+//! Such a leader is elected only if disks have lost synced data without a trace, as when one is put
+//! back from an image. This node may then have the last copy of acknowledged writes. It ignores
+//! that leader. If the leader keeps a majority all the same, `belonging` saves this node's data in
+//! a file and rejoins.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::db::lineage::{Lineage, Stretch};
+use crate::db::mark::Standing;
+use crate::node::board::{Board, Divergence};
+use crate::node::cluster::membership::id_of;
+use crate::node::settings::TICKS_PER_ELECTION;
+use crate::os;
+use crate::raft::{Core, EntryId, Message, NodeId, Term};
+
+/// A leader without a majority steps down after one election timeout. The rest allows for delays.
+const CONFIRMED_AFTER_TICKS: u32 = 3 * TICKS_PER_ELECTION;
+
+/// A leader whose messages are dropped.
+struct IgnoredLeader {
+    id: NodeId,
+    term: Term,
+    since: Instant,
+}
+
+pub(super) struct LeaderCheck {
+    board: Arc<Board>,
+    tick: Duration,
+    /// The last change that an earlier run has applied. The core knows only of the checkpoint.
+    changed_before_start: EntryId,
+    ignored: Option<IgnoredLeader>,
+}
+
+impl LeaderCheck {
+    pub(super) fn new(board: Arc<Board>, tick: Duration, changed_before_start: EntryId) -> Self {
+        Self { board, tick, changed_before_start, ignored: None }
+    }
+
+    /// Whether to drop `message`. `copy` is the state of the database that comes with it.
+    pub(super) fn ignores(
+        &mut self,
+        core: &Core,
+        from: &NodeId,
+        message: &Message,
+        copy: Option<&Standing>,
+    ) -> bool {
+        if !message.payload.is_from_leader() || message.term < core.term() {
+            return false;
+        }
+        let leader = || id_of(from).to_owned();
+        if let Some(ignored) = &self.ignored {
+            if ignored.id == *from && ignored.term == message.term {
+                let has_majority = os::since(ignored.since) >= self.tick * CONFIRMED_AFTER_TICKS;
+                self.board.divergence.set(Some(Divergence { leader: leader(), has_majority }));
+                return true;
+            }
+            self.stop_ignoring();
+        }
+        let lacks_change = |copy| lacks_change(copy, &self.board, self.changed_before_start);
+        if !core.lacks_committed(message, self.changed_before_start)
+            && !copy.is_some_and(lacks_change)
+        {
+            return false;
+        }
+        let divergence = Divergence { leader: leader(), has_majority: false };
+        log::error!("{divergence}");
+        self.board.divergence.set(Some(divergence));
+        self.ignored =
+            Some(IgnoredLeader { id: from.clone(), term: message.term, since: os::now() });
+        true
+    }
+
+    /// Forgets the ignored leader, because it has a successor.
+    pub(super) fn stop_ignoring(&mut self) {
+        self.ignored = None;
+        self.board.divergence.set(None);
+    }
+}
+
+/// Whether a database has passed over the last change that this node has applied, in this run or
+/// before it. The leader's log no longer reaches back that far, so only the lineage tells.
+fn lacks_change(copy: &Standing, board: &Board, before_start: EntryId) -> bool {
+    let disk = board.writer.disk();
+    let applied = Lineage::split(&disk.membership).0.up_to(disk.changed).stretches.pop();
+    let earlier = Stretch { term: before_start.term, id: 0, last: before_start.index };
+    let theirs = copy.lineage().stretches;
+    applied.into_iter().chain([earlier]).any(|own| {
+        let is_covered = (1..=copy.applied.index).contains(&own.last)
+            && theirs.first().map_or(copy.changed.index == 0, |oldest| oldest.term <= own.term);
+        is_covered && !theirs.iter().any(|stretch| stretch.has(&own))
+    })
+}
