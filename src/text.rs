@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use encoding_rs::{DecoderResult, Encoding};
+use sha2::{Digest as _, Sha256};
 
 /// Size of the decoder's input buffer.
 const INPUT_BYTES: usize = 16 << 10;
@@ -33,6 +34,18 @@ type Decoder = Box<dyn FnMut(&[u8], &mut Vec<u8>, bool) -> Option<usize> + Send 
 /// The BOMs and their encodings. UTF-8 needs no decoder.
 const MARKS: &[(&[u8], Option<Utf16>)] =
     &[(b"\xef\xbb\xbf", None), (b"\xff\xfe", Some(UTF_16LE)), (b"\xfe\xff", Some(UTF_16BE))];
+
+/// Stands for the contents of a small file, to notice an edit. Its time may be too coarse for that.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Digest([u8; 32]);
+
+impl Digest {
+    /// `None` unless it is a regular file that can be read.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let bytes = path.is_file().then(|| std::fs::read(path))?.ok()?;
+        Some(Self(Sha256::digest(bytes).into()))
+    }
+}
 
 /// Reads text as UTF-8, without its byte order mark.
 ///

@@ -54,6 +54,11 @@ impl Archiving {
         self.worker.wake();
     }
 
+    /// Leaves the last entries to the thread that takes this one's place.
+    pub(crate) fn cancel(&self) {
+        self.stop.set();
+    }
+
     /// Whether a wait for this archive is likely to be in vain.
     pub(crate) fn has_alarm(&self) -> bool {
         self.status.with(|status| status.alarm().is_some())

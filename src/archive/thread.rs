@@ -144,6 +144,9 @@ impl Archiver {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+        if self.stop.is_set() {
+            return;
+        }
         if let Err(why) = self.send() {
             log::info!("the last entries are left to the next leader's archive: {why}");
         }

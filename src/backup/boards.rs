@@ -1,40 +1,141 @@
 //! The status of all targets together. A figure for the whole is that of the worst target.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::board::{Gauges, TargetBoard};
+use crate::os;
 use crate::past::{Archive, ArchiveError, inventory};
 use crate::stop::Stop;
 
 /// The status of automatic backups, to at least one target. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Board(pub(super) Arc<[TargetBoard]>);
+pub struct Board(Arc<Mutex<Shared>>);
+
+#[derive(Debug)]
+struct Shared {
+    targets: Arc<[TargetBoard]>,
+    reloader: Option<Weak<dyn Reload>>,
+    /// Why the targets are not those of the file.
+    stale: Option<String>,
+}
+
+/// What the board asks of the owner of the threads, which itself holds the board.
+pub(super) trait Reload: Send + Sync {
+    /// Takes up the file if it has changed.
+    fn reload(&self) -> Result<(), Stale>;
+    /// Fails on a follower whose file encrypts to other keys than the leader's.
+    fn compare_with_leader(&self) -> Result<(), Stale>;
+}
+
+/// Why a backup would not be what the file of `-auto-backup` asks for.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Stale {
+    #[error("{0}. Scheduled backups go on with the earlier settings until you correct the file")]
+    Invalid(String),
+    #[error(
+        "the changed file of -auto-backup needs more memory than was set aside at the start: \
+         restart the node. Until then, scheduled backups go on with the earlier settings"
+    )]
+    NeedsMemory,
+    #[error("the backups have stopped, because a thread cannot start: {0}; restart the node")]
+    NoThread(io::Error),
+    #[error("the node is stopping; try again")]
+    Stopping,
+    #[error(
+        "the leader, node {0}, takes the backups, and its file of -auto-backup does not encrypt to \
+         the keys of this node's file: make the same change on every node"
+    )]
+    OtherKeys(String),
+    #[error("the leader does not say to which keys it encrypts ({0}); try again")]
+    NoAnswer(String),
+}
 
 /// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
 pub(crate) type Labelled = (&'static str, &'static str, Vec<(String, u64)>);
 
 impl Board {
-    /// The status of the target with this label alone.
-    pub(crate) fn only(&self, label: &str) -> Option<Self> {
-        self.0.iter().find(|target| target.label() == label).map(|it| Self([it.clone()].into()))
+    pub(super) fn new(targets: Arc<[TargetBoard]>) -> Self {
+        Self(Arc::new(Mutex::new(Shared { targets, reloader: None, stale: None })))
     }
 
-    pub(super) fn archives(&self) -> impl Iterator<Item = &TargetBoard> {
-        self.0.iter().filter(|target| target.archive(|_| true))
+    /// The present targets. A change of the file replaces them.
+    pub(super) fn targets(&self) -> Arc<[TargetBoard]> {
+        Arc::clone(&os::lock(&self.0).targets)
+    }
+
+    pub(super) fn replace(&self, new: &Self) {
+        os::lock(&self.0).targets = new.targets();
+    }
+
+    pub(super) fn reload_with(&self, reloader: Weak<dyn Reload>) {
+        os::lock(&self.0).reloader = Some(reloader);
+    }
+
+    fn reloader(&self) -> Option<Arc<dyn Reload>> {
+        os::lock(&self.0).reloader.as_ref()?.upgrade()
+    }
+
+    /// Takes up the file if it has changed.
+    pub(crate) fn reload(&self) -> Result<(), Stale> {
+        self.reloader().map_or(Ok(()), |reloader| reloader.reload())
+    }
+
+    /// Shows the outcome of a reload, and logs an error once.
+    pub(super) fn note_reload(&self, done: &Result<(), Stale>) {
+        let stale = done.as_ref().err().map(Stale::to_string);
+        let before = std::mem::replace(&mut os::lock(&self.0).stale, stale.clone());
+        if let Some(why) = stale.filter(|why| before.as_ref() != Some(why)) {
+            log::error!("{why}");
+        }
+    }
+
+    /// Fails unless a backup that is ordered on this node would follow its file.
+    pub(crate) fn prepare_order(&self) -> Result<(), Stale> {
+        self.reloader().map_or(Ok(()), |it| it.reload().and_then(|()| it.compare_with_leader()))
+    }
+
+    /// Like [`Self::take_at`] for the present targets. It begins anew if they are replaced.
+    pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> Value {
+        loop {
+            let targets = self.targets();
+            let is_current = || Arc::ptr_eq(&targets, &self.targets());
+            let report = Self::take_at(&targets, &|| waits() && is_current());
+            if is_current() {
+                return report;
+            }
+        }
+    }
+
+    /// For each target, the beginnings of the keys that it encrypts to.
+    pub(super) fn recipients(&self) -> Vec<Vec<String>> {
+        self.targets().iter().map(|target| target.plan.keys.short_names()).collect()
+    }
+
+    /// The status of the target with this label alone.
+    pub(crate) fn only(&self, label: &str) -> Option<Self> {
+        self.targets()
+            .iter()
+            .find(|target| target.label() == label)
+            .map(|it| Self::new([it.clone()].into()))
+    }
+
+    pub(super) fn archives(&self) -> Vec<TargetBoard> {
+        self.targets().iter().filter(|target| target.archive(|_| true)).cloned().collect()
     }
 
     /// Whether the configuration asks for an archive.
     pub fn has_archive(&self) -> bool {
-        self.archives().next().is_some()
+        !self.archives().is_empty()
     }
 
     /// The timelines that this node writes, once they have a copy. Those that it can best read
     /// come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
-        let mut all: Vec<_> = self.archives().collect();
+        let mut all = self.archives();
         crate::sorting::by_key(&mut all, |it| {
             it.archive(|log| (log.lacks_identity(), log.alarm().is_some()))
         });
@@ -45,42 +146,52 @@ impl Board {
     /// one that the node can best read.
     pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
-        first.map_or_else(|| self.archives().next().unwrap_or(&self.0[0]).archive.timeline(), Ok)
+        first.map_or_else(|| self.first_archive().archive.timeline(), Ok)
+    }
+
+    /// Without an archive, any target serves to say so.
+    fn first_archive(&self) -> TargetBoard {
+        self.archives().first().unwrap_or(&self.targets()[0]).clone()
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
     pub(crate) fn archive_of(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
-        let has_it = |it: &&TargetBoard| it.archive.timeline().is_ok_and(|own| own == timeline);
-        let target = self.archives().find(has_it).or_else(|| self.archives().next());
-        target.unwrap_or(&self.0[0]).archive.open(timeline, stop)
+        let has_it = |it: &TargetBoard| it.archive.timeline().is_ok_and(|own| own == timeline);
+        let target = self.archives().into_iter().find(has_it);
+        target.unwrap_or_else(|| self.first_archive()).archive.open(timeline, stop)
     }
 
     /// Says why an archive does not protect the newest writes, or a newest copy does not count.
     pub fn alarm(&self) -> Option<String> {
-        let (alarm, label) = self.0.iter().find_map(|it| Some((it.alarm()?, it.label())))?;
-        Some(if self.0.len() > 1 { format!("target {label}: {alarm}") } else { alarm })
+        let (alarm, label) =
+            self.targets().iter().find_map(|it| Some((it.alarm()?, it.label())))?;
+        Some(if self.targets().len() > 1 { format!("target {label}: {alarm}") } else { alarm })
     }
 
     /// Brings [`Self::alarm`] up to date with the targets that answer quickly.
     pub(crate) fn check_newest(&self) {
-        super::watch::wait(self.0.iter().filter_map(TargetBoard::check_newest).collect());
+        super::watch::wait(self.targets().iter().filter_map(TargetBoard::check_newest).collect());
     }
 
     /// Time since the database last matched the newest verified copy, at the target that has
     /// waited longest.
     pub fn verified_age(&self) -> Option<Duration> {
-        oldest(self.0.iter().map(TargetBoard::verified_age))
+        oldest(self.targets().iter().map(TargetBoard::verified_age))
     }
 
     /// Names the target of [`Self::verified_age`], if there are several.
     pub(crate) fn stalest(&self) -> Option<String> {
         let age = |target: &&TargetBoard| target.verified_age().unwrap_or(Duration::MAX);
-        self.0.iter().max_by_key(age).filter(|_| self.0.len() > 1).map(TargetBoard::label)
+        self.targets()
+            .iter()
+            .max_by_key(age)
+            .filter(|_| self.targets().len() > 1)
+            .map(TargetBoard::label)
     }
 
     /// The current values for `/metrics`.
     pub fn gauges(&self) -> Gauges {
-        let all: Vec<Gauges> = self.0.iter().map(TargetBoard::gauges).collect();
+        let all: Vec<Gauges> = self.targets().iter().map(TargetBoard::gauges).collect();
         Gauges {
             last_upload_bytes: all.iter().map(|it| it.last_upload_bytes).max().unwrap_or(0),
             age: oldest(all.iter().map(|it| it.age)),
@@ -95,13 +206,20 @@ impl Board {
         let worst = |all: Vec<_>, next: Vec<_>| {
             all.into_iter().zip(next).map(|(a, b)| Ord::max(a, b)).collect()
         };
-        self.archives().map(|it| it.archive(|log| log.gauges())).reduce(worst).unwrap_or_default()
+        self.archives()
+            .iter()
+            .map(|it| it.archive(|log| log.gauges()))
+            .reduce(worst)
+            .unwrap_or_default()
     }
 
     /// The gauges that `/metrics` has for each target.
     pub(crate) fn labelled(&self) -> [Labelled; 3] {
         let each = |value: fn(&TargetBoard) -> Option<u64>| {
-            self.0.iter().filter_map(|target| Some((target.label(), value(target)?))).collect()
+            self.targets()
+                .iter()
+                .filter_map(|target| Some((target.label(), value(target)?)))
+                .collect()
         };
         [
             (
@@ -126,34 +244,40 @@ impl Board {
     /// first one. Several targets are also listed in `targets`.
     pub fn status(&self) -> Value {
         let is_troubled = |it: &&TargetBoard| it.gauges().failures > 0 || it.alarm().is_some();
-        let mut status = self.0.iter().find(is_troubled).unwrap_or(&self.0[0]).status();
-        if self.0.len() > 1 {
-            status["targets"] = self.0.iter().map(|it| (it.label(), it.status())).collect();
+        let mut status =
+            self.targets().iter().find(is_troubled).unwrap_or(&self.targets()[0]).status();
+        if self.targets().len() > 1 {
+            status["targets"] = self.targets().iter().map(|it| (it.label(), it.status())).collect();
+        }
+        if let Some(why) = &os::lock(&self.0).stale {
+            status["file_error"] = json!(why);
         }
         status
     }
 
     /// Reads the targets, and lists what they can restore.
     pub(crate) fn inventory(&self) -> Value {
-        inventory(self.0.iter().map(TargetBoard::location), &Stop::default())
+        inventory(self.targets().iter().map(TargetBoard::location), &Stop::default())
     }
 
     /// The status of each target with its copies, for `/overview`.
     pub(crate) fn overview(&self) -> Value {
-        self.0.iter().map(TargetBoard::overview).collect()
+        self.targets().iter().map(TargetBoard::overview).collect()
     }
 
     /// Adds to the answer what a follower must know of the archive with the key `target`. For
     /// another key, it learns what all archives have.
     pub(super) fn tell_follower(&self, target: Option<&str>, answer: &mut Value) {
         let is_asked = |it: &&TargetBoard| it.archive(|log| Some(log.key.as_str()) == target);
-        let slowest = || self.archives().min_by_key(|it| it.archive(|log| log.archived));
-        if let Some(asked) = self.archives().find(is_asked).or_else(slowest) {
+        let archives = self.archives();
+        let slowest = || archives.iter().min_by_key(|it| it.archive(|log| log.archived));
+        if let Some(asked) = archives.iter().find(is_asked).or_else(slowest) {
             asked.archive(|log| log.tell_follower(answer));
         }
         answer["needs_copy"] =
-            json!(self.archives().any(|it| it.archive(|log| !log.can_restore(0))));
-        answer["settling"] = json!(self.archives().any(|it| it.archive(|log| log.is_draining)));
+            json!(self.archives().iter().any(|it| it.archive(|log| !log.can_restore(0))));
+        answer["settling"] =
+            json!(self.archives().iter().any(|it| it.archive(|log| log.is_draining)));
     }
 }
 

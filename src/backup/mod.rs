@@ -7,6 +7,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
+//! | `source`, `reload` | noticing that it has changed; taking the change up |
 //! | `timetable` | when the next backup is due |
 //! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
 //! | `order` | backups that a user asks for |
@@ -33,9 +34,11 @@ mod keeper;
 mod listing;
 mod order;
 mod prune;
+mod reload;
 mod restore;
 mod retention;
 mod run;
+mod source;
 mod stage;
 pub(crate) mod target;
 mod thread;
@@ -57,6 +60,7 @@ pub use boards::Board;
 pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
+pub(crate) use reload::Reloading;
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -85,14 +89,17 @@ use thread::Running;
 pub struct Configured {
     targets: Vec<(Plan, target::Target)>,
     board: Board,
+    source: source::Source,
 }
 
 impl Configured {
     /// Reads the configuration. `folder` is the data directory.
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
+        // This comes first, so that an edit in between counts as a change.
+        let source = source::Source::read(path, folder);
         let targets = config::read(path, folder).map_err(|error| error.to_string())?;
         let boards = targets.iter().map(|(plan, target)| TargetBoard::new(target.describe(), plan));
-        Ok(Self { board: Board(boards.collect()), targets })
+        Ok(Self { board: Board::new(boards.collect()), targets, source })
     }
 
     /// The status that the backup threads will update.
@@ -101,7 +108,7 @@ impl Configured {
     }
 
     pub(crate) fn archives(&self) -> usize {
-        self.board.archives().count()
+        self.board.archives().len()
     }
 
     /// The memory that the uploads to all targets hold at once.
@@ -121,7 +128,8 @@ impl Configured {
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) = (Progress::new(self.archives()), Thread(Vec::new()));
-        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.0.iter()) {
+        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
+        {
             target.attach(Arc::clone(&peers));
             if let Err(why) = target.place.probe() {
                 log::warn!("automatic backups have nowhere to go yet: {why}");
@@ -156,6 +164,13 @@ pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value
 /// Reports the state of the target with the `label` in the question, or of all targets.
 pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
     let mut answer = json!({ "archived": null, "configured": board.is_some() });
+    if let Some(board) = board
+        && question["reload"] == true
+    {
+        // The order that follows this question fails with the error.
+        board.reload().ok();
+        answer["recipients"] = json!(board.recipients());
+    }
     let board = match question["label"].as_str() {
         Some(label) => board.and_then(|board| board.only(label)),
         None => board.cloned(),

@@ -31,7 +31,7 @@ pub(super) enum Unfulfilled {
 impl super::Board {
     /// Takes a backup at each target and sends the log, while `waits` says yes. Each target has
     /// `label`, `place`, `result`, `copy` and `error`.
-    pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> Value {
+    pub(super) fn take_at(all: &[TargetBoard], waits: &dyn Fn() -> bool) -> Value {
         let order = |target: &TargetBoard| {
             // The archive must first learn of a load, which needs a copy.
             send_log(target, waits).ok();
@@ -39,8 +39,8 @@ impl super::Board {
             target.watch.order.send(reply).ok();
             report
         };
-        let reports: Vec<_> = self.0.iter().map(order).collect();
-        let targets = self.0.iter().zip(reports).map(|(target, report)| {
+        let reports: Vec<_> = all.iter().map(order).collect();
+        let targets = all.iter().zip(reports).map(|(target, report)| {
             let copied = wait(&report, waits);
             let result = match copied {
                 Ok(Outcome::Taken) => "taken",

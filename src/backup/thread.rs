@@ -50,6 +50,11 @@ impl Thread {
         self.0.iter_mut().for_each(Running::begin_stop);
     }
 
+    /// Ends the threads without sending the last entries.
+    pub(super) fn cancel(self) {
+        self.0.iter().filter_map(|it| it.archiving.as_ref()).for_each(Archiving::cancel);
+    }
+
     /// Prepares the stop. It waits until each archive can restore all writes so far, or
     /// `is_hurried` says yes. It cancels the running backups to other targets.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {

@@ -1,10 +1,10 @@
 //! The flags that `init` and `join` store in a data directory, one `-name=value` a line.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::arguments::{Arguments, Failure, fatal};
+use super::arguments::{Arguments, Failure, Values, fatal};
 use super::flags::{self, Kind};
 
 /// The folder of the set-up in a data directory.
@@ -15,8 +15,31 @@ pub(crate) const FLAGS: &str = "flags";
 /// The other members, each as a line with its Raft and its HTTP address.
 pub(crate) const MEMBERS: &str = "members";
 
+pub(crate) const AUTHORITY_KEY: &str = "ca.key";
+
+/// The client's options, beside the folder of the set-up.
+pub(crate) const CLIENT: &str = "client.conf";
+
+/// The flags that secure a node which was set up. Only a value turns one off, never its absence.
+const SECURING: [&str; 7] = [
+    "auth",
+    "http-cert",
+    "http-key",
+    "node-cert",
+    "node-key",
+    "node-ca-cert",
+    "node-verify-client",
+];
+
+/// Flags that may name a file of settings which a running node does not read again.
+const READ_AT_START: [&str; 4] =
+    ["cdc-config", "cluster-secret", "cluster-secret-also", "disco-config"];
+
 /// Flags of the kind `Text` whose values may be paths.
 const MAY_NAME_FILES: [&str; 3] = ["extensions-path", "cdc-config", "cluster-secret-also"];
+
+const REPAIR: &str = "Run quorlited init on the data directory again, with this node's own flags: \
+    that keeps the data, the keys and the cluster";
 
 /// Puts the flags that the data directory remembers before the given ones, which so override them.
 pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
@@ -25,7 +48,16 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     };
     let [directory] = rest.as_slice() else { return Ok(given) };
     let folder = super::commands::absolute(directory)?.join(SETUP);
-    let Some(text) = read(&folder.join(FLAGS))? else { return Ok(given) };
+    let Some(text) = read(&folder.join(FLAGS))? else {
+        return check_never_set_up(&folder, &values).map(|()| given);
+    };
+    if let Some(flag) = lacking(&text).iter().find(|flag| !values.is_given(flag)) {
+        return Err(fatal(format!(
+            "{} lacks -{flag}, so it may have been cut short, and the node would be open to \
+             others. {REPAIR}. To do without that flag, add it with an empty value or false",
+            folder.join(FLAGS).display()
+        )));
+    }
     let mut all: Vec<OsString> = lines(&text).map(|line| anchored(line, &folder)).collect();
     let bad = |why: &str| fatal(format!("{}: {}", folder.join(FLAGS).display(), why.trim_end()));
     if !Arguments::read(all.iter().cloned()).map_err(|why| bad(&why.text))?.rest.is_empty() {
@@ -50,6 +82,70 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         all.splice(end..end, [join.into(), "-auto-restore=".into()]);
     }
     Ok(all)
+}
+
+/// Fails if the client's file shows that the whole folder of the set-up is gone.
+fn check_never_set_up(folder: &Path, given: &Values) -> Result<(), Failure> {
+    let client = folder.with_file_name(CLIENT);
+    let text = fs::read_to_string(&client).unwrap_or_default();
+    if given.is_given("auth") || !text.contains(&format!("--ca-cert={SETUP}/")) {
+        return Ok(());
+    }
+    Err(fatal(format!(
+        "{} is missing, so the node would run without TLS and passwords. Put that folder back. If \
+         the node shall be open, remove {}",
+        folder.display(),
+        client.display()
+    )))
+}
+
+/// The flag of a line, without its dash.
+pub(crate) fn name_of(line: &str) -> &str {
+    line.split('=').next().unwrap_or_default().trim().trim_start_matches('-')
+}
+
+/// The securing flags that a file does not set. A file that ends with `=` has lost that value.
+pub(crate) fn lacking(text: &str) -> Vec<&'static str> {
+    let text = if text.ends_with('=') { whole_lines(text) } else { text };
+    SECURING.into_iter().filter(|flag| !sets(text, flag)).collect()
+}
+
+fn sets(text: &str, flag: &str) -> bool {
+    lines(text).any(|line| name_of(line) == flag)
+}
+
+fn whole_lines(text: &str) -> &str {
+    text.rsplit_once('\n').map_or("", |(whole, _)| whole)
+}
+
+/// Puts what is left of an incomplete file over the `first` flags.
+pub(crate) fn repaired(text: &str, first: &str) -> String {
+    if lacking(text).is_empty() {
+        return text.to_owned();
+    }
+    let is_sound = |line: &&str| line.starts_with('-') && !line.contains(['\0', '\u{fffd}']);
+    lines(whole_lines(text))
+        .filter(is_sound)
+        .fold(first.to_owned(), |all, line| with_line(&all, line))
+}
+
+/// Sets a flag. The securing ones come last, so a file that has lost its end lacks one of them.
+pub(crate) fn with_line(text: &str, new: &str) -> String {
+    let all = text.lines().filter(|line| name_of(line) != name_of(new)).chain([new]);
+    let (last, first): (Vec<_>, Vec<_>) = all.partition(|line| SECURING.contains(&name_of(line)));
+    first.into_iter().chain(last).flat_map(|line| [line, "\n"]).collect()
+}
+
+/// The remembered flags to which a command line gives another value.
+pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
+    let (given, _) = split(given).ok().flatten().unwrap_or_default();
+    let differs = |line: &&String| sets(text, name_of(line)) && !lines(text).any(|it| it == *line);
+    given.iter().filter(differs).map(|line| name_of(line).to_owned()).collect()
+}
+
+/// The values that may name a file which only a start reads, each with its flag.
+pub(crate) fn files_of_a_start(values: &Values) -> impl Iterator<Item = (&'static str, PathBuf)> {
+    READ_AT_START.into_iter().filter_map(|flag| Some((flag, values.optional(flag)?)))
 }
 
 /// The lines to remember, and the words after the flags.
@@ -113,8 +209,9 @@ fn read(path: &Path) -> Result<Option<String>, Failure> {
                 path.display()
             )))
         }
-        Err(error) if path.with_file_name("ca.key").exists() && is_needed(error.kind()) => {
-            Err(fatal(format!("cannot read {}: {error}", path.display())))
+        Err(error) if path.with_file_name(AUTHORITY_KEY).exists() && is_needed(error.kind()) => {
+            let advice = if path.ends_with(FLAGS) { format!(". {REPAIR}") } else { String::new() };
+            Err(fatal(format!("cannot read {}: {error}{advice}", path.display())))
         }
         Err(_) => Ok(None),
     }

@@ -89,6 +89,18 @@ impl Unarchived {
         crate::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
+    /// Other archives take over, so the whole log stays until they know which part they need.
+    pub(super) fn change_archives(&self, archives: usize) {
+        let mut state = lock(&self.0);
+        state.more_archives = archives.saturating_sub(1);
+        state.archived = (archives > 0).then_some(0);
+        state.loaded.clear();
+        drop(state);
+        if archives == 0 {
+            self.give_up(Index::MAX);
+        }
+    }
+
     pub(super) fn set_archived(&self, index: Index) {
         lock(&self.0).archived = Some(index);
         self.give_up(index);

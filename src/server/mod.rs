@@ -7,6 +7,7 @@ mod error;
 mod lan;
 mod nodes;
 mod parts;
+mod pending;
 mod program;
 mod restart;
 mod restore;
@@ -37,6 +38,7 @@ use crate::{api, backup, db, extensions, http, os};
 use error::{failed_to, sentence};
 use nodes::Others;
 use parts::Parts;
+use pending::Pending;
 use services::Services;
 use setup::{Desk, Setup};
 use socket::Socket;
@@ -89,6 +91,7 @@ pub(crate) fn serve(
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(End::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
+    let pending = Pending::new(config, flags, parts.backup_board());
     // SQLite takes its allocator only before its first use.
     settings::install_budget(config, extras, &parts)?;
     check_sqlite();
@@ -108,29 +111,28 @@ pub(crate) fn serve(
     if may_restart {
         node.handle().desk().take_orders(restart::process(config, restart.clone(), ordered));
     }
-    let api_settings = settings::api(config, &parts);
-    let (api, queue) =
-        api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
+    let started = api::start(node.handle(), listener.tally(), settings::api(config, &parts));
+    let (api, queue) = started.map_err(sentence)?;
     queue.inherit(std::mem::take(queued));
     api.share_connections(limits.connections_max, !extras.names_connections);
     let api = Arc::new(api);
     let socket = Socket::serve(extras, limits, parts.users.as_ref(), &api)?;
-    let desk = Desk::of(config, node.handle(), &api).map(Arc::new);
+    let desk = Desk::of(config, node.handle(), &api, &pending).map(Arc::new);
     let nodes_server = nodes::serve(nodes_listener, config, &parts, &node, &api, desk.clone())?;
     backup::prepare_log(parts.backups.as_ref(), &node.handle());
     let others = Arc::new(Others { node: node.handle(), api: Arc::clone(&api) });
     let services = Services::start(config, &mut parts, &node.handle(), &api).map_err(sentence)?;
+    let mut looks = vec![Some(pending.watched(&api)), parts.watched()];
     let front = desk.clone().map_or(api as Arc<dyn http::Handler>, |desk| desk);
     let server = listener.start("api", front).map_err(sentence)?;
     node.join(&settings).map_err(sentence)?;
-    let start_backups = |backups: backup::Configured| backups.start(node.handle(), others);
-    let mut backups = parts.backups.take().map(start_backups).transpose().map_err(sentence)?;
+    parts.start_backups(node.handle(), others).map_err(sentence)?;
     let healing = start_healing(config, &node).map_err(sentence)?;
     let restore = restore.map(|restore| restore.install(node.handle(), backup::Stop::default()));
     let restore = restore.transpose().map_err(sentence)?;
     announce(config);
     let watchdog = supervisor::report(&node.handle(), config).map_err(sentence)?;
-    let looks = [parts.watched(), desk.map(Desk::watched), lan::watched(given, config, restart)];
+    looks.extend([desk.map(Desk::watched), lan::watched(given, config, restart)]);
     let files = services::poll(looks.into_iter().flatten().collect()).map_err(sentence)?;
 
     let mut end = wait_for_end(&mut signals, &parts, &node, || may_restart && has_new_flags());
@@ -140,6 +142,7 @@ pub(crate) fn serve(
     }
     services::end_polling(files);
     let restored = restore::end(restore);
+    let mut backups = parts.running_backups.take().and_then(backup::Reloading::end);
     // The next leader may be stopping too, so this one completes the archive first.
     settle(backups.as_mut(), &mut signals, &mut end);
     if end == End::Stop {

@@ -2,16 +2,17 @@
 //!
 //! Builds the TLS setup of both listeners and of outgoing connections.
 
+use std::io;
 use std::sync::Arc;
 
 use super::error::{ServerError, failed_to, sentence};
 use super::services::Look;
 use crate::auth::{Credentials, Users};
-use crate::backup::{Board, Configured};
+use crate::backup::{Board, Configured, Peers, Reloading};
 use crate::cdc;
 use crate::config::{Config, DiscoveryMode, Tls};
 use crate::discovery::Service;
-use crate::node::JoinAs;
+use crate::node::{Capture, Handle, JoinAs};
 use crate::otlp::Collector;
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};
 
@@ -31,6 +32,7 @@ pub(super) struct Parts {
     pub(super) join_as: Option<JoinAs>,
     /// Automatic backups, until they are started.
     pub(super) backups: Option<Configured>,
+    pub(super) running_backups: Option<Reloading>,
     /// Change data capture, until it is started.
     pub(super) cdc: Option<cdc::Config>,
     /// The receiver of metrics, until the push is started.
@@ -53,7 +55,28 @@ impl Parts {
         let collector = collector(config)?;
         let discovery = config.cluster.discovery.as_ref().map(|it| Service::new(it, config));
         let discovery = discovery.transpose().map_err(failed_to("start discovery"))?;
-        Ok(Self { api_tls, node_tls, caller, users, discovery, join_as, backups, cdc, collector })
+        Ok(Self {
+            api_tls,
+            node_tls,
+            caller,
+            users,
+            discovery,
+            join_as,
+            backups,
+            running_backups: None,
+            cdc,
+            collector,
+        })
+    }
+
+    pub(super) fn start_backups(&mut self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<()> {
+        let start = |backups| Reloading::start(backups, node, peers);
+        self.running_backups = self.backups.take().map(start).transpose()?;
+        Ok(())
+    }
+
+    pub(super) fn capture(&self) -> Option<&Capture> {
+        self.cdc.as_ref().map(|cdc| &cdc.capture)
     }
 
     /// Follows the users file. Certificates need no polling: handshakes check for changed files.
@@ -62,9 +85,10 @@ impl Parts {
         Some(Box::new(move || users.reload_if_changed()))
     }
 
-    /// Reads the users, certificates and keys again, changed or not.
+    /// Reads the users, certificates, keys and the file of backups again.
     pub(super) fn read_again(&self) {
         self.users.iter().for_each(|users| users.read_again());
+        self.running_backups.iter().for_each(Reloading::read_again);
         self.caller.iter().for_each(|caller| caller.reload());
         self.api_tls.iter().chain(&self.node_tls).for_each(|doorkeeper| doorkeeper.reload());
     }

@@ -17,6 +17,8 @@ use crate::support::faults::{Fault, Faults};
 use crate::support::ports::free_port;
 use crate::support::skipping::skip;
 
+mod changes;
+
 const SERVER: &str = env!("CARGO_BIN_EXE_quorlited");
 const PATIENCE: Duration = Duration::from_secs(120);
 

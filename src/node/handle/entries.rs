@@ -63,6 +63,11 @@ impl Handle {
         self.inner.board.unarchived.recover(&self.inner.loads.claims.bodies, archives);
     }
 
+    /// Says how many archives need the log from now on.
+    pub(crate) fn change_archives(&self, archives: usize) {
+        self.inner.board.unarchived.change_archives(archives);
+    }
+
     /// Whether an archive that ends at `archived` lacks entries that a load has cut off the log.
     pub(crate) fn has_load_after(&self, archived: Index) -> bool {
         self.inner.board.unarchived.last_saved().is_some_and(|last| last > archived)

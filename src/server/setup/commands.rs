@@ -87,7 +87,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     }
     let own = lan::settled_now(&job.config).ok_or(SetupError::NoAddress)?.http_advertised;
     let setup = job.write(new_files, None)?;
-    let mut notes = String::new();
+    let mut notes = job.repair_note();
     let mut grant = None;
     if holder(&job.directory).is_some() {
         // A refusal shows that the node serves with the set-up, as an answer does.
@@ -96,9 +96,17 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
             Err(why) => Err(why),
         })?;
         match if renews { calls::own_node(&setup, ASK_NEW_TOKEN) } else { answer } {
-            Ok(answer) => grant = Some(answer),
+            Ok(answer) => {
+                notes += &pending_notes(&answer, flags)?;
+                grant = Some(answer);
+            }
             Err(why) if renews => return Err(SetupError::NotReplaced(Box::new(why))),
-            Err(why) => notes = format!("warning: this token may be out of date: {why}\n"),
+            Err(why) => {
+                notes += &format!(
+                    "warning: this token may be out of date: {why}\n\
+                     warning: the node has not confirmed its settings; repeat this command then\n"
+                );
+            }
         }
     }
     let last_seen = || {
@@ -143,14 +151,24 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
         }
         Some(_) | None => {}
     }
-    let Grant { members, files } = calls::admission(&token)?;
+    let Grant { members, files, .. } = calls::admission(&token)?;
     let members: String = members.iter().map(|(raft, http)| format!("{raft} {http}\n")).collect();
     let setup = job.write(|| Ok(files), Some(&members))?;
+    let mut notes = job.repair_note();
     if holder(&job.directory).is_some() {
-        let has_joined = |grant: Grant| (grant.members.len() > 1).then_some(());
-        job.await_node(&setup, |answer| has_joined(answer?).ok_or(SetupError::Alone))?;
+        let has_joined = |grant: Grant| (grant.members.len() > 1).then_some(grant);
+        let own = job.await_node(&setup, |answer| has_joined(answer?).ok_or(SetupError::Alone))?;
+        notes += &pending_notes(&own, flags)?;
     }
-    Ok(job.report(&setup))
+    Ok(notes + &job.report(&setup))
+}
+
+/// Fails if the running node has not taken up one of the `given` flags, and warns of any other.
+fn pending_notes(own: &Grant, given: &[String]) -> Result<String, SetupError> {
+    match given.iter().find_map(|line| own.pending.get(remembered::name_of(line))) {
+        Some(why) => Err(SetupError::NotInEffect(why.clone())),
+        None => Ok(own.pending.values().flat_map(|why| ["warning: ", why, "\n"]).collect()),
+    }
 }
 
 fn read_token(word: &OsStr) -> Result<Token, SetupError> {
@@ -205,6 +223,15 @@ fn first_flags() -> String {
     )
 }
 
+/// Reads what is left of the file of flags.
+fn read_damaged(path: &Path) -> io::Result<String> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(durable::at(path, &error)),
+    }
+}
+
 /// A command whose flags are checked, and that has written nothing yet.
 struct Job {
     directory: PathBuf,
@@ -230,16 +257,16 @@ impl Job {
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
-        let old_flags = Setup::of(&directory).map(|it| it.read(FLAGS)).transpose()?;
-        let mut flags = old_flags.clone().unwrap_or_else(first_flags);
+        let old_flags = Setup::of(&directory).map(|_| read_damaged(&path)).transpose()?;
+        let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &first_flags()));
+        let mut flags = repaired.unwrap_or_else(first_flags);
         for new in given {
             if is_reserved(new) {
                 return Err(SetupError::Reserved(name(new)));
             } else if new.contains(['\n', '\r']) {
                 return Err(SetupError::Lines(name(new)));
             } else if !flags.lines().any(|line| line == new) {
-                let kept = flags.lines().filter(|line| name(line) != name(new));
-                flags = kept.chain([new.as_str()]).flat_map(|line| [line, "\n"]).collect();
+                flags = remembered::with_line(&flags, new);
             }
         }
         let is_checked = |line: &&str| !is_reserved(line) && name(line) != "-node-verify-client";
@@ -251,7 +278,8 @@ impl Job {
             return Err(SetupError::Reserved("-help".into()));
         };
         contents::check_id(&directory, config.node_id.as_deref())?;
-        if old_flags.as_ref() != Some(&flags) {
+        // The same flag may name a file that has changed.
+        if old_flags.as_ref() != Some(&flags) || !given.is_empty() {
             // The socket's user and folder may come later: systemd makes the folder at the start.
             Extras::new(&values).map_err(SetupError::Flags)?;
             check_start(&config)?;
@@ -328,6 +356,16 @@ impl Job {
             return Err(SetupError::FlagsTakenBack(self.directory.clone()));
         }
         Err(SetupError::NotTakenUp(self.directory.clone(), Box::new(why)))
+    }
+
+    fn repair_note(&self) -> String {
+        if self.old_flags.as_ref().is_none_or(|old| remembered::lacking(old).is_empty()) {
+            return String::new();
+        }
+        format!(
+            "warning: {SETUP}/{FLAGS} was incomplete, and has the flags for TLS and passwords again. \
+             Check it for your own, such as -auto-backup\n"
+        )
     }
 
     fn report(&self, setup: &Setup) -> String {

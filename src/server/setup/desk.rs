@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
 use crate::server::nodes::text;
+use crate::server::pending::{Pending, Reasons};
 use crate::server::services::Look;
 use crate::{hex, os};
 
@@ -42,6 +43,9 @@ pub(super) struct Grant {
     /// The Raft and HTTP address of each member, beginning with the one that answers.
     pub(super) members: Vec<(String, String)>,
     pub(super) files: Files,
+    /// For the box's own commands, the settings that are not in effect.
+    #[serde(default)]
+    pub(super) pending: Reasons,
 }
 
 /// Stands before the API of a node that was set up.
@@ -52,6 +56,7 @@ pub(in crate::server) struct Desk {
     own: (String, String),
     /// The remembered flags of this start.
     flags: String,
+    pending: Arc<Pending>,
     /// Held while the file of the secret is compared and replaced.
     storing: Mutex<()>,
 }
@@ -84,17 +89,24 @@ impl Handler for Desk {
 }
 
 impl Desk {
-    pub(in crate::server) fn of(config: &Config, node: Handle, api: &Arc<Api>) -> Option<Self> {
+    pub(in crate::server) fn of(
+        config: &Config,
+        node: Handle,
+        api: &Arc<Api>,
+        pending: &Arc<Pending>,
+    ) -> Option<Self> {
         let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
         let (setup, api) = (Setup::of(&config.folder)?, Arc::clone(api));
         let flags = setup.read(FLAGS).unwrap_or_default();
-        Some(Self { setup, node, api, own, flags, storing: Mutex::default() })
+        let pending = Arc::clone(pending);
+        Some(Self { setup, node, api, own, flags, pending, storing: Mutex::default() })
     }
 
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
         let check = |right: &[u8]| {
             bool::from(right.ct_eq(proof)).then_some(()).ok_or(SetupError::WrongSecret)
         };
+        let mut pending = Reasons::new();
         if path == ASK_JOIN {
             check(&self.agree()?.bytes)?;
         } else {
@@ -103,6 +115,7 @@ impl Desk {
             if self.setup.read(FLAGS)? != self.flags {
                 return Err(SetupError::OldFlags);
             }
+            pending = self.pending.after_reload();
             let old = self.agree()?;
             if path == ASK_NEW_TOKEN {
                 self.store(Some(Secret::after(Some(old))))?;
@@ -113,7 +126,7 @@ impl Desk {
         let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
         let files = files.collect::<Result<_, SetupError>>()?;
         let members = [self.own.clone()].into_iter().chain(others).collect();
-        Ok(json!(Grant { members, files }).to_string())
+        Ok(json!(Grant { members, files, pending }).to_string())
     }
 
     fn others(&self) -> Vec<Member> {

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::config::remembered::{FLAGS, MEMBERS, SETUP};
+use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP};
 use crate::config::{Address, Config, Failure};
 use crate::storage::durable;
 use crate::{node, tls};
@@ -29,7 +29,6 @@ pub(super) use commands::set_up;
 pub(super) use desk::Desk;
 
 const AUTHORITY: &str = "ca.pem";
-const AUTHORITY_KEY: &str = "ca.key";
 const CERTIFICATE: &str = "node.pem";
 const USERS: &str = "users.json";
 const PASSWORD: &str = "admin.password";
@@ -41,8 +40,6 @@ const SHARED: [&str; 5] = [AUTHORITY, AUTHORITY_KEY, USERS, PASSWORD, SECRET];
 /// Exists until the first start with the set-up.
 const FRESH: &str = "fresh";
 
-const CLIENT: &str = "client.conf";
-
 /// The name in every node's certificate. Nodes check it in place of an address, which may change.
 const NODE_NAME: &str = "node.quorlite.internal";
 
@@ -52,7 +49,8 @@ pub(super) struct Setup(PathBuf);
 impl Setup {
     /// Returns `None` unless `init` or `join` has run on this data directory.
     pub(super) fn of(directory: &Path) -> Option<Self> {
-        Some(Self(directory.join(SETUP))).filter(|setup| setup.0.join(FLAGS).exists())
+        let folder = directory.join(SETUP);
+        [FLAGS, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()).then_some(Self(folder))
     }
 
     /// The remembered flags as they are stored now.
@@ -213,6 +211,8 @@ pub(in crate::server) enum SetupError {
          and restart it (systemctl restart quorlite). The reason: {1}"
     )]
     NotTakenUp(PathBuf, Box<SetupError>),
+    #[error("the flags are remembered, but not in effect: {0}")]
+    NotInEffect(String),
     #[error("it runs with other flags than the remembered ones")]
     OldFlags,
     #[error(

@@ -1,0 +1,43 @@
+//! The file of `-auto-backup` with the files of keys that it names, as they were at one moment.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::config;
+use crate::text::Digest;
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) path: PathBuf,
+    /// The data directory.
+    pub(super) folder: PathBuf,
+    file: Option<Digest>,
+    keys: Vec<Option<Digest>>,
+}
+
+impl Source {
+    pub(super) fn read(path: &Path, folder: &Path) -> Self {
+        let file = Digest::of(path);
+        let keys = if file.is_some() { key_files(path) } else { Vec::new() };
+        let keys = keys.iter().map(|name| Digest::of(name)).collect();
+        Self { path: path.to_owned(), folder: folder.to_owned(), file, keys }
+    }
+
+    /// The same files as they are now. A pipe can be read only once, and so never changes.
+    pub(super) fn now(&self) -> Self {
+        if self.file.is_some() { Self::read(&self.path, &self.folder) } else { self.clone() }
+    }
+}
+
+/// The values in `encrypt` that may name files.
+fn key_files(path: &Path) -> Vec<PathBuf> {
+    let all = config::read_file("auto-backup", path, |text, lookup| {
+        config::each(text, lookup, |_, mut fields| Ok(fields.take("encrypt").unwrap_or_default()))
+    });
+    let values = all.iter().flatten().flat_map(|encrypt: &Value| {
+        let listed = encrypt["recipients"].as_array().into_iter().flatten();
+        listed.chain([&encrypt["recipients"], &encrypt["identity_file"]])
+    });
+    values.filter_map(Value::as_str).map(|name| name.trim().into()).collect()
+}

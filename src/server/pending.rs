@@ -1,0 +1,85 @@
+//! The settings that are stored, but with which the node does not run.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use serde_json::json;
+
+use super::services::Look;
+use super::setup::Setup;
+use crate::api::Api;
+use crate::backup::Board;
+use crate::config::{Config, Values, remembered};
+use crate::os;
+use crate::text::Digest;
+
+/// For each flag without its dash, a sentence with the way out.
+pub(super) type Reasons = BTreeMap<String, String>;
+
+pub(super) struct Pending {
+    /// The files that only a start reads, each with its flag and its contents at that time.
+    files: Vec<(&'static str, PathBuf, Digest)>,
+    folder: PathBuf,
+    /// The remembered flags of this start.
+    flags: Option<String>,
+    backups: Option<Board>,
+}
+
+impl Pending {
+    pub(super) fn new(config: &Config, flags: &Values, backups: Option<Board>) -> Arc<Self> {
+        let read = |(flag, path): (_, PathBuf)| Digest::of(&path).map(|it| (flag, path, it));
+        let files = remembered::files_of_a_start(flags).filter_map(read).collect();
+        let (folder, flags) = (config.folder.clone(), Setup::flags_in(&config.folder));
+        Arc::new(Self { files, folder, flags, backups })
+    }
+
+    /// Takes up what needs no restart, and returns what is left.
+    pub(super) fn after_reload(&self) -> Reasons {
+        let mut all = self.changed_files();
+        if let Some(Err(why)) = self.backups.as_ref().map(Board::reload) {
+            all.insert("auto-backup".to_owned(), why.to_string());
+        }
+        let given: Vec<_> = std::env::args_os().skip(1).collect();
+        for flag in remembered::overridden(self.flags.as_deref().unwrap_or_default(), &given) {
+            let why = format!(
+                "the node's command line overrides the remembered -{flag}: take it out there, and \
+                 restart the node"
+            );
+            all.insert(flag, why);
+        }
+        all
+    }
+
+    /// Shows the changed files in `/status`, and logs each once.
+    pub(super) fn watched(self: Arc<Self>, api: &Api) -> Look {
+        let known = Arc::new(Mutex::new(Reasons::new()));
+        let shown = Arc::clone(&known);
+        api.show("restart_needed", move || json!(*os::lock(&shown)));
+        Box::new(move || {
+            let now = self.changed_files();
+            let before = std::mem::replace(&mut *os::lock(&known), now.clone());
+            for (_, why) in now.iter().filter(|(flag, _)| !before.contains_key(*flag)) {
+                log::warn!("{why}");
+            }
+        })
+    }
+
+    fn changed_files(&self) -> Reasons {
+        let mut all = Reasons::new();
+        for (flag, path, then) in &self.files {
+            if Digest::of(path).as_ref() != Some(then) {
+                let why = format!(
+                    "{} has changed, and only a start reads the file of -{flag}: restart the node",
+                    path.display()
+                );
+                all.insert((*flag).to_owned(), why);
+            }
+        }
+        if self.flags.is_some() && Setup::flags_in(&self.folder) != self.flags {
+            let why = "setup/flags has changed: send SIGHUP, or restart the node";
+            all.insert(remembered::FLAGS.to_owned(), why.to_owned());
+        }
+        all
+    }
+}
