@@ -1,6 +1,6 @@
-//! `history`: the statements that changed the database, newest first.
+//! `history`: the statements that wrote to the database, newest first.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use super::failure::{Failure, Status};
 use super::past::Origin;
 use super::session::Session;
 use super::terminal::warn;
-use crate::command::history::{CUT, LEFT_OUT, is_partial};
+use crate::command::history::{CUT, LEFT_OUT, Repeats, has_changed, is_partial};
 use crate::past::{Archive, Moment, local_time, parse_time};
 
 /// Characters of a statement that a line shows. `--json` shows all.
@@ -49,6 +49,8 @@ pub(super) struct History {
     /// Whether a search has passed a write whose parameters it could not see.
     #[arg(skip)]
     has_passed_unseen: Cell<bool>,
+    #[arg(skip)]
+    repeats: RefCell<Repeats>,
 }
 
 impl History {
@@ -142,7 +144,7 @@ impl History {
         shown.dedup();
         let hidden: Vec<&Value> =
             changes.iter().filter(|change| !shown.contains(&&change["request"])).collect();
-        if !shown.is_empty() && !hidden.is_empty() {
+        if !shown.is_empty() && hidden.iter().copied().any(has_changed) {
             session.output.flush()?;
             list("is shared with other requests, and --before leaves them out too", &hidden);
         }
@@ -175,6 +177,9 @@ impl History {
             }
             return Ok(false);
         }
+        if self.repeats.borrow_mut().has_seen(change) {
+            return Ok(false);
+        }
         let time = local_time(change["unix_ms"].as_i64().unwrap_or(0));
         if self.json {
             let mut change = change.clone();
@@ -192,7 +197,10 @@ impl History {
         let rows = change["rows"].as_u64().map_or(unknown.to_owned(), |rows| rows.to_string());
         let (entry, user) = (change["entry"].to_string(), change["user"].as_str());
         let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(CUT));
-        let text = short(if matches { &text } else { &marked });
+        let mut text = short(if matches { &text } else { &marked });
+        if !has_changed(change) {
+            text += "  -- changed nothing";
+        }
         write_line(&mut session.output, [&entry, &time, user.unwrap_or("-"), &rows, &text])?;
         Ok(true)
     }

@@ -18,9 +18,10 @@ use super::past::Origin;
 use super::restore::{Source, Vouching, upload};
 use super::results::Received;
 use super::session::{self, Session};
+use super::terminal::warn;
 use super::{diff, inspect};
 use crate::db::diff::DiffError;
-use crate::db::mend::{Choices, MendError};
+use crate::db::mend::{Choices, MendError, Plan, list_statements};
 use crate::db::rehearse;
 use crate::os;
 use crate::past::revert::{self, Page, Refusal};
@@ -31,6 +32,9 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// How often the archive is looked at meanwhile. Each look is a few requests to the target.
 const ASK_EVERY: Duration = Duration::from_millis(250);
+
+const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
+    the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -65,6 +69,12 @@ pub(super) struct Revert {
     /// Leave the rows as they are that the entry changed and that still conflict
     #[arg(long)]
     skip_rows: bool,
+    /// Revert although that may undo what the listed later statements were meant to do
+    #[arg(long)]
+    skip_statements: bool,
+    /// Set a column back even where a later write set the entry's value again
+    #[arg(long)]
+    reset_columns: bool,
     /// Show and check the changes, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -95,8 +105,14 @@ impl Revert {
     fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Why> {
         let (entry, terminal) = (self.entry, session.terminal);
         let asks = !self.dry_run && !self.yes && session::has_listener()?;
-        let Self { request, keep_columns, skip_rows, .. } = *self;
-        let choices = Choices { keep_columns, skip_rows, ..self.vouching.choices() };
+        let Self { request, keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
+        let choices = Choices {
+            keep_columns,
+            skip_rows,
+            skip_statements,
+            reset_columns,
+            ..self.vouching.choices()
+        };
         let revert = revert::Revert { entry, request, choices };
         // After a takeover, this must be the timeline that has the entry itself.
         let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
@@ -117,6 +133,11 @@ impl Revert {
                 .map_err(Failure::from)?;
         }
         let script = revert.rehearse(&mut planned, &archive, &mut site)?.map_err(Refusal::Mend)?;
+        tell_statements(&planned.plan, report);
+        let doubtful = planned.plan.doubtful_statements();
+        if site.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
+            warn(OLD_LEADER);
+        }
         if self.dry_run {
             terminal.remark(format_args!("entry {entry} can be reverted; nothing was changed"));
             return Ok(());
@@ -138,13 +159,11 @@ impl Revert {
             return Err(Refusal::Mend(MendError::since_preview(why)).into());
         }
         report["reverted"] = json!(true);
-        let reviewed =
-            revert.review(&mut planned, &mut archive, |last| history_page(last, session));
-        if let Err(Why::Failed(failure)) = reviewed {
-            let text = format!("entry {entry} is reverted, but that cannot be checked: {failure}");
-            return Err(Failure::new(Status::Unknown, text).into());
+        let page = |last| history_page(last, session);
+        revert.review(&mut planned, &mut archive, page, |why| why.to_string())?;
+        if planned.plan.doubtful_statements() != doubtful {
+            tell_statements(&planned.plan, report);
         }
-        reviewed?;
         let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
         terminal.remark(format_args!("reverted {part}entry {entry} on {node}"));
         Ok(())
@@ -155,6 +174,9 @@ impl Revert {
             let listed =
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
+        }
+        if let Why::Refused(Refusal::Mend(MendError::Hidden(statements))) = &why {
+            report["doubtful_statements"] = json!(statements);
         }
         let entry = self.entry;
         match why {
@@ -167,11 +189,30 @@ impl Revert {
                 let way = "See quorlite status auto_backups.log on the leader, and try again";
                 Failure::not_ready(format!("{why}; nothing was changed. {way}"))
             }
-            Why::Refused(Refusal::Overtaken(_)) => Failure::new(Status::Unknown, why.to_string()),
+            Why::Refused(Refusal::Overtaken(_) | Refusal::Unchecked(..)) => {
+                Failure::new(Status::Unknown, why.to_string())
+            }
             Why::Refused(_) | Why::Shared(_) => {
                 Failure::refused(format!("nothing was changed; cannot revert entry {entry}: {why}"))
             }
         }
+    }
+}
+
+/// Says what becomes of the later statements that the preview cannot show.
+fn tell_statements(plan: &Plan, report: &mut Value) {
+    let kept = "these later statements set values of the entry again, and those values stay \
+        (--reset-columns sets them back too)";
+    let doubtful =
+        "after the revert, repeat those of these statements that were meant for its rows";
+    for (key, text, all) in [
+        ("kept_statements", kept, plan.kept_statements()),
+        ("doubtful_statements", doubtful, plan.doubtful_statements()),
+    ] {
+        if !all.is_empty() {
+            warn(format_args!("{text}:\n{}", list_statements(&all).trim_end()));
+        }
+        report[key] = json!(all);
     }
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::connection::{Answer, Client, Effect};
 use super::failure::Failure;
-use crate::command::history::is_between;
+use crate::command::history::{has_changed, is_between};
 use crate::past::{Archive, Choice};
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
@@ -47,7 +47,10 @@ pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Cl
 
 /// Whether the cluster is empty, and not because somebody has dropped its tables.
 pub(super) fn is_new(client: &mut Client) -> bool {
-    let is_unwritten = |page: Value| page["changes"] == json!([]) && page["next"] == 0;
+    let is_unwritten = |page: Value| {
+        page["changes"].as_array().is_some_and(|all| !all.iter().any(has_changed))
+            && page["next"] == 0
+    };
     let schema =
         client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, Effect::None);
     let schema = schema.and_then(Answer::json).unwrap_or_default();

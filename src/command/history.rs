@@ -1,5 +1,6 @@
 //! Describes the statements of a log entry for people.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde_json::{Deserializer, Value, json};
@@ -35,16 +36,33 @@ pub(crate) fn is_idle(change: &Value) -> bool {
     !sql.trim_end_matches(';').contains(';') && (change["rows"] == 0 || sql.starts_with("select"))
 }
 
+/// Whether the entry of a statement has changed the database.
+pub(crate) fn has_changed(change: &Value) -> bool {
+    change["unchanged"] != true
+}
+
+/// Notices a statement that has changed nothing once more. Those of a poller would fill any list.
+#[derive(Debug, Default)]
+pub(crate) struct Repeats(BTreeSet<String>);
+
+impl Repeats {
+    pub(crate) fn has_seen(&mut self, change: &Value) -> bool {
+        !has_changed(change) && !self.0.insert(format!("{}{}", change["sql"], change["parameters"]))
+    }
+}
+
 /// Whether a change was made after `entry`, and not later than `time`.
 pub(crate) fn is_between(change: &Value, entry: u64, time: i64) -> bool {
-    change["entry"].as_u64() > Some(entry) && change["unix_ms"].as_i64() <= Some(time)
+    has_changed(change)
+        && change["entry"].as_u64() > Some(entry)
+        && change["unix_ms"].as_i64() <= Some(time)
 }
 
 /// Stands for the statements of a load.
 pub(crate) const LOAD: &str = "-- a file replaced the whole database";
 
 /// Returns one object for each statement of an entry, the last one first. Returns none for an entry
-/// that changed nothing.
+/// without a write. If its writes have left every byte as it was, each object has `unchanged`.
 pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
     by_request(index, body).into_iter().flatten().rev().collect()
 }
@@ -53,12 +71,13 @@ pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
 pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
     let Ok(Command { stamp, work }) = Command::decode(body) else { return Vec::new() };
     let only = |payload: &[u8]| vec![Asked { payload: payload.to_vec(), outcomes: Vec::new() }];
+    let is_unchanged = matches!(&work, Work::Pages(pages) if !pages.has_changes);
     let requests = match work {
-        Work::Pages(pages) if pages.has_changes => Command::requests(body).unwrap_or_default(),
+        Work::Pages(_) => Command::requests(body).unwrap_or_default(),
         Work::Batch(_) => only(&body[HEAD_LENGTH..]),
         Work::Load { .. } => only(json!([LOAD]).to_string().as_bytes()),
         Work::Script { .. } => only(json!([SCRIPT]).to_string().as_bytes()),
-        Work::Pages(_) | Work::Read | Work::Begin { .. } => Vec::new(),
+        Work::Read | Work::Begin { .. } => Vec::new(),
     };
     let mut all = Vec::new();
     for Asked { payload, outcomes } in &requests {
@@ -92,6 +111,10 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
             changes.push(change);
         }
     }
+    if is_unchanged {
+        all.retain(|request| has_write(request));
+        all.iter_mut().flatten().for_each(|change| change["unchanged"] = json!(true));
+    }
     if all.len() > 1 {
         for (changes, request) in all.iter_mut().zip(1..) {
             for change in changes {
@@ -100,6 +123,34 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
         }
     }
     all
+}
+
+/// Whether a request has a write that was acknowledged.
+fn has_write(request: &[Value]) -> bool {
+    // A failure at the end may have rolled back a transaction, whose values are left out then.
+    let has_failed = request.last().is_some_and(|last| last["failed"] == true);
+    request.iter().any(|change| {
+        let is_undone = change["failed"] == true
+            || change["rolled_back"] == true
+            || has_failed && change["left_out"] == true && change["rows"] != 0;
+        let sql = change["sql"].as_str().unwrap_or_default();
+        !is_undone && (is_partial(sql) || without_comments(sql).split(';').any(is_write))
+    })
+}
+
+fn is_write(statement: &str) -> bool {
+    let sql = without_comments(statement).to_ascii_lowercase();
+    let mut words = sql.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let writes_rows = |word| ["delete", "insert", "replace", "update"].contains(&word);
+    match words.next().unwrap_or_default() {
+        "with" => words.any(writes_rows),
+        "pragma" => {
+            sql.contains(['=', '('])
+                && words.any(|it| ["user_version", "application_id"].contains(&it))
+        }
+        "create" | "drop" => true,
+        first => writes_rows(first),
+    }
 }
 
 /// Says for each statement of a request whether it is known to have been rolled back.

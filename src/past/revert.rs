@@ -71,10 +71,13 @@ pub(crate) enum Refusal {
     Outdated,
     /// This comes after the revert.
     #[error(
-        "entry {0} is reverted, but a write at the same moment has set a sum or may have reused a \
-         key in one of its tables. Check the rows of the last writes in quorlite history"
+        "entry {0} is reverted, but a write at the same moment may have set one of its values or \
+         reused one of its keys. Check the rows of the last writes in quorlite history"
     )]
     Overtaken(u64),
+    /// So does this.
+    #[error("entry {0} is reverted, but that cannot be checked: {1}")]
+    Unchecked(u64, String),
     #[error("{0}")]
     Mend(MendError),
 }
@@ -86,6 +89,8 @@ pub(crate) struct Planned {
     pub(crate) requests: Requests,
     /// The statements of the same entry that came after them, the newest first.
     following: Vec<Value>,
+    /// The file in which later statements run again.
+    scratch: PathBuf,
 }
 
 impl Revert {
@@ -135,7 +140,8 @@ impl Revert {
         let plan =
             Plan::of_entry((self.entry, request), [&states[0], &states[1]], self.choices.clone());
         let plan = plan.map_err(Refusal::Mend)?;
-        Ok(Planned { requests: requests.changing(plan.may_hide_changes()), plan, following })
+        let requests = requests.changing(plan.may_hide_changes());
+        Ok(Planned { requests, plan, following, scratch: site.scratch()? })
     }
 
     /// Returns the file of a script that has worked on a copy of the live database.
@@ -167,25 +173,26 @@ impl Revert {
         planned: &mut Planned,
         archive: &mut Archive,
         page: impl FnMut(u64) -> Result<Page, E>,
-    ) -> Result<(), E> {
-        if !planned.plan.assumes() {
-            return Ok(());
-        }
-        archive.catch_up()?;
+        describe: fn(E) -> String,
+    ) -> Result<(), Refusal> {
         let until = Some(planned.plan.comment());
-        let holds = self.read_later(planned, archive, page, until)?;
-        if holds { Ok(()) } else { Err(Refusal::Overtaken(self.entry).into()) }
+        let caught_up = archive.catch_up().map_err(E::from);
+        match caught_up.and_then(|_| self.read_later(planned, archive, page, until)) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Refusal::Overtaken(self.entry)),
+            Err(why) => Err(Refusal::Unchecked(self.entry, describe(why))),
+        }
     }
 
     /// With `until`, only the statements before the newest script that begins so count.
-    fn read_later<E: From<ArchiveError>>(
+    fn read_later<E: From<ArchiveError> + From<Refusal>>(
         &self,
-        Planned { plan, following, .. }: &mut Planned,
+        Planned { plan, following, scratch, .. }: &mut Planned,
         archive: &Archive,
         page: impl FnMut(u64) -> Result<Page, E>,
         mut until: Option<String>,
     ) -> Result<bool, E> {
-        plan.read_later(|note| {
+        let holds = plan.read_later(scratch, |note| -> Result<(), E> {
             archive.visit_since(self.entry, page, |change| match &until {
                 Some(start) if change["sql"].as_str().is_some_and(|it| it.starts_with(start)) => {
                     until = None;
@@ -195,7 +202,8 @@ impl Revert {
             })?;
             following.iter().for_each(note);
             Ok(())
-        })
+        })?;
+        Ok(holds.map_err(Refusal::Mend)?)
     }
 }
 
@@ -262,7 +270,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Reads the requests of an entry. An entry that changed nothing has none.
+    /// Reads the requests of an entry. An entry without a write has none.
     pub(crate) fn requests(&self, entry: u64) -> Result<Requests, ArchiveError> {
         let mut cursor = self.after(entry.saturating_sub(1))?;
         let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));

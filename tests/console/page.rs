@@ -239,6 +239,24 @@ fn the_timeline_reverts_an_entry() {
 
 #[test]
 #[ignore = "needs chromedriver"]
+fn a_revert_shows_the_later_statement_that_it_may_undo() {
+    story(|| {
+        let (server, entry) = after_an_accident(Options::default());
+        server.execute(&["DELETE FROM customers WHERE rowid = 1"]);
+        let url = format!("http://{}/console/#timeline", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.sees("changed nothing");
+        browser.press(&format!("Revert entry {entry}"));
+        browser.sees("The revert may undo these later statements");
+        browser.press("Revert this entry");
+        browser.press("Take it back");
+        browser.sees("is reverted");
+        assert_eq!(server.value("SELECT count(*) FROM customers"), 2);
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
 fn no_data_is_lost_without_a_warning() {
     story(|| {
         let server = Options::default().flags(&["-fk"]).start();

@@ -264,6 +264,7 @@ struct Page {
     wanted: String,
     changes: Vec<Value>,
     searched: usize,
+    repeats: history::Repeats,
     /// The entry of the last statement.
     entry: Option<u64>,
     /// The entry at which the next page begins, once this one is full.
@@ -280,6 +281,9 @@ impl Page {
             return false;
         }
         (self.entry, self.searched) = (entry, self.searched + 1);
+        if self.repeats.has_seen(&change) {
+            return true;
+        }
         // As text, a 64-bit integer survives the JSON parser of a browser.
         change["parameters"] = json!(change["parameters"].to_string());
         let texts = ["sql", "parameters", "user"].map(|key| change[key].as_str().unwrap_or(""));
@@ -299,11 +303,18 @@ pub(in crate::api) fn history(call: &mut Call<'_, '_>) -> Routed {
     }
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (changes, next, has_more) = call.node.history(last).map_err(Failure::InResults)?;
-    let page = json!({ "changes": changes, "next": next, "more": has_more && next > 0 });
+    let more = has_more && next > 0;
+    let page = json!({ "changes": changes, "next": next, "more": more, "lists_unchanged": true });
     Ok(call.served(call.json(&page)))
 }
 
 pub(in crate::api) fn backups(call: &mut Call<'_, '_>) -> Routed {
+    if let Some(board) = &call.api.settings.backups
+        && call.request.method == Method::Post
+    {
+        let refusal = |why| Failure::Text(409, format!("no backup was taken: {why}"));
+        board.prepare_order().map_err(refusal)?;
+    }
     call.lead(Carried::AsSent(&[]), Task::Backup)?;
     let text = "the leader takes no scheduled backups: start it with -auto-backup";
     let board = call.api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;

@@ -47,6 +47,7 @@ pub(in crate::api) fn preview(call: &mut Call<'_, '_>) -> Routed {
     call.lead(Carried::AsSent(&[]), Task::Backup)?;
     let mut turn = call.api.scratch.turn(call.params.timeout())?;
     let Rehearsal { mut described, script, .. } = rehearse(call, &mut turn)?;
+    described["can_skip"] = json!(matches!(script, Err(MendError::Hidden(_))));
     described["refusal"] = json!(script.err().map(|error| error.to_string()));
     Ok(call.served(call.json(&described)))
 }
@@ -77,7 +78,12 @@ fn apply(call: &Call<'_, '_>) -> Result<Value, Failure> {
     if let Some(StatementResult::Failed(why)) = answer.outcomes.first().map(|it| &it.result) {
         return Err(refused(entry, &MendError::since_preview(why).to_string()));
     }
-    revert.review(&mut planned, &mut archive, |last| page(call.api, last)).map(|()| described)
+    let describe = |failure| match failure {
+        Failure::Text(_, why) | Failure::NotDone(why) => why,
+        _ => "the history cannot be read".to_owned(),
+    };
+    revert.review(&mut planned, &mut archive, |last| page(call.api, last), describe)?;
+    Ok(described)
 }
 
 /// Opens the archive, if it has the entry and the database was not loaded since.
@@ -92,7 +98,8 @@ fn open(call: &Call<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), Failure> 
         return Err(Failure::Text(412, OUTDATED.to_owned()));
     }
     let mut archive = board.archive_of(&timeline, stop)?;
-    let revert = Revert { entry, request: call.params.request, choices: Choices::default() };
+    let choices = Choices { skip_statements: call.has(Flag::SkipStatements), ..Choices::default() };
+    let revert = Revert { entry, request: call.params.request, choices };
     revert.reach(&mut archive, 0, |last| page(call.api, last))??;
     Ok((revert, archive))
 }
@@ -165,6 +172,8 @@ fn rehearse(call: &Call<'_, '_>, turn: &mut Turn) -> Result<Rehearsal, Failure> 
             "numbers": requests.numbers(),
             "shared": requests.is_shared(),
             "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
+            "kept_statements": plan.kept_statements(),
+            "doubtful_statements": plan.doubtful_statements(),
             "changes": plan.preview.differences.iter().map(describe).collect::<Value>(),
             "pragmas": plan.preview.pragmas.iter().map(|(name, _)| *name).collect::<Value>(),
         });
@@ -190,7 +199,7 @@ impl From<Refusal> for Failure {
             Refusal::Behind { .. } | Refusal::NoEntry { .. } | Refusal::NoRequest(_) => {
                 Self::Text(400, format!("{refusal}; nothing was done, so try again"))
             }
-            Refusal::Overtaken(_) => Self::Text(500, refusal.to_string()),
+            Refusal::Overtaken(_) | Refusal::Unchecked(..) => Self::Text(500, refusal.to_string()),
             refusal => {
                 Self::Text(409, format!("nothing was changed; cannot revert the entry: {refusal}"))
             }

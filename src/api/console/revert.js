@@ -9,10 +9,22 @@ import { number, sentence } from "./format.js";
  * @typedef {{ type: string, name: string, change: string, rows: Rows | null }} Change
  * @typedef {{ shared: boolean, requests: string[], changes: Change[], pragmas: string[] }} Effect
  * @typedef {{ request: number | null, numbers: (number | null)[] }} Part
- * @typedef {Effect & Part & { entry: number, tag: string, refusal: string | null }} Preview
+ * @typedef {{ kept_statements?: string[], doubtful_statements?: string[], can_skip?: boolean }} Later
+ * @typedef {Effect & Part & Later & { entry: number, tag: string, refusal: string | null }} Preview
  */
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
+
+const REPEAT = "Afterwards, repeat the listed statements that were meant for its rows.";
+
+/** Later statements that a notice lists. They fit on a screen. */
+const LISTED_MAX = 20;
+
+/** @type {(title: string, all?: string[]) => HTMLElement | false} */
+function statements(title, all = []) {
+  const more = all.length > LISTED_MAX ? [`and ${number(all.length - LISTED_MAX)} more`] : [];
+  return all.length > 0 && notice("warn", title, ...all.slice(0, LISTED_MAX), ...more);
+}
 
 /** @param {Change} change */
 function line({ type, name, change, rows }) {
@@ -23,21 +35,23 @@ function line({ type, name, change, rows }) {
 }
 
 /** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
-function control({ entry, tag, shared, request }, onChange) {
+function control({ entry, tag, shared, request, can_skip }, onChange) {
   const part = request ? `request ${request} of ` : "";
   const [element, outcome] = [stack(), stack()];
+  const later = can_skip ? REPEAT : "All later writes are kept.";
   const send = async () => {
     const options = { method: "POST", headers: { "If-Match": `"${tag}"` }, writes: true };
     const which = shared ? "&force" : request ? `&request=${request}` : "";
-    await json(`db/archive/revert?index=${entry}${which}`, options);
+    const skip = can_skip ? "&skip_statements" : "";
+    await json(`db/archive/revert?index=${entry}${which}${skip}`, options);
     const what = request ? `Request ${request} of entry ${entry}` : `Entry ${entry}`;
-    fill(element, notice("good", `${what} is reverted`, "All later writes are kept."));
+    fill(element, notice("good", `${what} is reverted`, later));
     onChange();
     return [];
   };
   const revert = async () => {
     const question = `This takes back ${shared ? "all requests of " : part}entry ${entry} on every
-      node. Later writes stay. The revert becomes an entry of its own, which you can revert too.`;
+      node. ${later} The revert becomes an entry of its own, which you can revert too.`;
     if (!(await ask(`Revert ${part}entry ${entry}?`, question, "Take it back"))) return;
     await attempt(outcome, { doing: "Reverting the entry", failed: "Cannot revert" }, send);
   };
@@ -64,7 +78,9 @@ export function revertView(preview, onChange, choose) {
     ...requests.flatMap((text, at) => [el("pre", {}, text), only(numbers[at])]),
     changes.length > 0 && table("Changes", heads, el("tbody", {}, ...changes.map(line))),
     ...pragmas.map((name) => el("p", {}, `${name} gets its earlier value.`)),
-    refusal
+    statements("Values that these later statements set again stay", preview.kept_statements),
+    statements("The revert may undo these later statements", preview.doubtful_statements),
+    refusal && !preview.can_skip
       ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
       : control(preview, onChange),
   );

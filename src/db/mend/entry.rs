@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::error::{Conflict, LISTED_MAX, MendError};
+use super::hidden::{Candidates, Footprint, Hidden};
 use super::later::{Entry, Later};
 use super::script::{Choices, Plan, Script};
 use super::stage::Shape;
@@ -43,8 +44,7 @@ impl Plan {
         for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
             schema.connection.execute("ATTACH ?1 AS other", [immutable_uri(other)])?;
         }
-        let entry = Entry { number, request, later: Later::default(), assumed: RefCell::default() };
-        let mut plan = Self { preview, choices, entry: Some(entry) };
+        let mut plan = Self { preview, choices, entry: None };
         for mut difference in std::mem::take(&mut plan.preview.differences) {
             // An id that was handed out must never be used again.
             difference.counter.new = difference.counter.new.max(difference.counter.old);
@@ -52,29 +52,67 @@ impl Plan {
                 plan.preview.differences.push(difference);
             }
         }
-        if plan.preview.is_empty() { Err(MendError::Nothing) } else { Ok(plan) }
+        if plan.preview.is_empty() {
+            return Err(MendError::Nothing);
+        }
+        plan.entry = Some(Entry {
+            number,
+            request,
+            later: Later::default(),
+            footprints: Footprint::all(&plan.preview)?,
+            hidden: Hidden::default(),
+            assumed: RefCell::default(),
+        });
+        Ok(plan)
     }
 
     /// Learns the statements since the entry. `read` must pass all of them, the newest first, as
     /// the history lists them. It must run after the live database was copied. Returns whether a
-    /// script that is written already still holds.
+    /// script that is written already still holds. `scratch` names a file that may be written.
     pub(crate) fn read_later<E>(
         &mut self,
+        scratch: &Path,
         read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
-    ) -> Result<bool, E> {
-        let Some(Entry { number, request, later, assumed }) = &mut self.entry else {
-            return Ok(true);
+    ) -> Result<Result<bool, MendError>, E> {
+        let Some(Entry { number, request, later, footprints, hidden, assumed }) = &mut self.entry
+        else {
+            return Ok(Ok(true));
         };
         *later = Later::default();
         later.is_whole = true;
-        read(&mut |change| later.note((*number, *request), change))?;
-        Ok(!later.is_reverted
-            && assumed.borrow().iter().all(|it| later.bears_out(it, &self.preview.old)))
+        let mut candidates = Candidates::new(&self.preview, footprints);
+        read(&mut |change| {
+            later.note((*number, *request), change);
+            candidates.note(change, later);
+        })?;
+        Ok(Hidden::find(candidates, &self.preview, scratch).map(|mut found| {
+            if self.choices.reset_columns {
+                found.keep_nothing();
+            }
+            let earlier = std::mem::replace(hidden, found);
+            !later.is_reverted
+                && hidden.keeps_the_same(&earlier)
+                && (hidden.doubtful.is_empty() || self.choices.skip_statements)
+                && assumed.borrow().iter().all(|it| later.bears_out(it, &self.preview.old))
+        }))
     }
 
-    /// Whether the script relies on what the later statements were.
-    pub(crate) fn assumes(&self) -> bool {
-        self.entry.as_ref().is_some_and(|entry| !entry.assumed.borrow().is_empty())
+    /// The later statements that set values of the entry again. Those values stay.
+    pub(crate) fn kept_statements(&self) -> Vec<String> {
+        self.entry.iter().flat_map(|entry| entry.hidden.honoured.lines()).collect()
+    }
+
+    /// The later statements whose effect the revert may undo.
+    pub(crate) fn doubtful_statements(&self) -> Vec<String> {
+        self.entry.iter().flat_map(|entry| entry.hidden.doubtful.lines()).collect()
+    }
+
+    pub(super) fn check_hidden(&self) -> Result<(), MendError> {
+        let doubtful = self.doubtful_statements();
+        if doubtful.is_empty() || self.choices.skip_statements {
+            return Ok(());
+        }
+        Err(MendError::Hidden(doubtful))
     }
 
     /// How the history shows the beginning of the script.

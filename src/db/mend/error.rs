@@ -27,6 +27,14 @@ pub(crate) enum MendError {
     /// Later writes are in the way. `first` lists some of the `count`, and `way` is the advice.
     #[error("later writes conflict with it:\n{}{way}", list(.first, *.count))]
     Conflicts { count: u64, first: Vec<Conflict>, way: String },
+    /// These later statements may have an effect that no state shows.
+    #[error(
+        "later statements may have been meant for its rows, and the revert would not keep their \
+         effect:\n{}--skip-statements reverts all the same. Then repeat those that were meant for \
+         these rows. The log keeps no values of a statement that found no row",
+        list_statements(.0)
+    )]
+    Hidden(Vec<String>),
     #[error("it changed no row and no definition")]
     Nothing,
     /// The entry changed this table, whose rows SQL cannot compare or write.
@@ -101,6 +109,13 @@ fn list(first: &[Conflict], count: u64) -> String {
     };
     let more = count.saturating_sub(first.len() as u64);
     first.iter().map(line).chain((more > 0).then(|| format!("  and {more} more\n"))).collect()
+}
+
+/// One indented line for each of the first statements, and one for the rest.
+pub(crate) fn list_statements(all: &[String]) -> String {
+    let more = all.len().saturating_sub(LISTED_MAX);
+    let rest = (more > 0).then(|| format!("  and {more} more, which --json lists\n"));
+    all.iter().take(LISTED_MAX).map(|line| format!("  {line}\n")).chain(rest).collect()
 }
 
 fn explain(why: &str) -> String {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::hidden::{Footprint, Hidden};
 use crate::command::history;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::schema::{Element, Formula, Schema, Step, name_of};
@@ -16,12 +17,17 @@ use crate::db::sql::lexer::{self, Token};
 /// Begins the script of a revert. The number of the entry follows.
 pub(super) const COMMENT: &str = "/* revert of entry ";
 
+/// Begins the script of a restore of tables.
+pub(super) const RESTORE_COMMENT: &str = "/* restore of tables */";
+
 /// The entry that is taken back.
 pub(super) struct Entry {
     pub(super) number: u64,
     /// `None` for all its requests.
     pub(super) request: Option<usize>,
     pub(super) later: Later,
+    pub(super) footprints: Vec<Footprint>,
+    pub(super) hidden: Hidden,
     pub(super) assumed: RefCell<Vec<Assumed>>,
 }
 
@@ -131,10 +137,7 @@ impl Later {
         // A text may have failed after its first statements.
         let is_single = statements.clone().count() == 1 && !history::is_partial(sql);
         let has_failed = change["failed"] == true && !tokens.iter().any(|it| it.is_word("fail"));
-        if is_single && (has_failed || change["rows"] == 0)
-            || change["rolled_back"] == true
-            || change["entry"].as_u64().is_some_and(|entry| self.reverted.contains(&entry))
-        {
+        if is_single && (has_failed || change["rows"] == 0) || self.is_undone(change) {
             return;
         }
         let is_other = |rest: &str| {
@@ -154,6 +157,11 @@ impl Later {
                 statements.for_each(|statement| self.note_statement(statement));
             }
         }
+    }
+
+    pub(super) fn is_undone(&self, change: &Value) -> bool {
+        change["rolled_back"] == true
+            || change["entry"].as_u64().is_some_and(|entry| self.reverted.contains(&entry))
     }
 
     fn note_statement(&mut self, tokens: &[Token<'_>]) {

@@ -19,6 +19,7 @@
 //! | `entry` | what an entry changed, and whether the live schema still fits |
 //! | `separate` | the states around one request of a shared entry |
 //! | `later` | what the statements since an entry may have done |
+//! | `hidden` | the later writes that changed nothing because of the entry |
 //! | `tables`, `feeds` | which definitions, indexes and sums a restore keeps |
 //! | `script` | puts the statements in order; the entry point, and the rehearsal |
 //! | `stage` | copies rows of a state into a temporary table |
@@ -35,6 +36,7 @@ mod entry;
 mod error;
 mod feeds;
 mod guards;
+mod hidden;
 mod indexes;
 mod keys;
 mod later;
@@ -47,6 +49,6 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use error::MendError;
+pub(crate) use error::{MendError, list_statements};
 pub(crate) use script::{Choices, Plan};
 pub(crate) use separate::Shared;

@@ -18,6 +18,9 @@ use crate::db::schema::{Element, Schema, Table};
 
 const CHANGED: &str = "it has been changed";
 
+const PUT_BACK: &str = "it has been deleted and inserted again; --skip-statements treats it as \
+    the row that the entry left";
+
 /// The script for one table.
 pub(super) struct Work<'w> {
     pub(super) script: &'w Script<'w>,
@@ -30,9 +33,7 @@ pub(super) struct Work<'w> {
 impl Work<'_> {
     /// Takes back changes of rows. The table keeps its live definition.
     pub(super) fn in_place(&mut self) -> Result<(), DiffError> {
-        if self.script.entry.is_none() {
-            return self.restore();
-        }
+        let Some(entry) = self.script.entry else { return self.restore() };
         let Script { wanted, seen, live, .. } = *self.script;
         let (Some(before), Some(after), Some(now)) =
             (self.shape(wanted)?, self.shape(seen)?, self.shape(live)?)
@@ -54,7 +55,14 @@ impl Work<'_> {
             self.count_equal(&gone, "other", why)?;
             self.remove_by_value(&made, &has_values)?;
         } else {
+            entry.hidden.keep(self.table, &gone, self.out)?;
             self.merge(&made, &gone)?;
+            if !self.script.choices.skip_statements
+                && let Some(was_deleted) = entry.hidden.was_deleted(self.table, &made, self.out)?
+            {
+                let test = format!("{was_deleted} AND {}", exists(&made, &is_same(&made)));
+                self.refuse_staged(&made, PUT_BACK, &test)?;
+            }
             let kept = self.keep(&gone, &now)?;
             self.remove_by_key(&made, &has_values, Some(&kept))?;
             self.insert(&kept)?;

@@ -13,7 +13,7 @@ use rusqlite::config::DbConfig;
 use super::derived::Keeper;
 use super::error::{CONFLICTS, LISTED_MAX, MendError, OUTDATED};
 use super::indexes::Choice;
-use super::later::{COMMENT, Entry};
+use super::later::{COMMENT, Entry, RESTORE_COMMENT};
 use super::rows::Work;
 use crate::db::check::rehearse::{self, RehearsalError};
 use crate::db::copies::dump::literal::{literal_of, quote_name};
@@ -49,6 +49,10 @@ pub(crate) struct Choices {
     pub(crate) keep_columns: bool,
     /// A row that still conflicts stays as it is.
     pub(crate) skip_rows: bool,
+    /// The user will repeat the later statements whose effect the revert may undo.
+    pub(crate) skip_statements: bool,
+    /// A column is set back even if a later statement has given it the entry's value again.
+    pub(crate) reset_columns: bool,
 }
 
 impl Choices {
@@ -144,7 +148,7 @@ impl<'p> Script<'p> {
     /// the entry did is gone.
     pub(super) fn comment(entry: Option<&Entry>, choices: &Choices) -> String {
         let Some(Entry { number, request, .. }) = entry else {
-            return "/* restore of tables */".to_owned();
+            return RESTORE_COMMENT.to_owned();
         };
         let request = request.map(|request| format!("request {request} ")).unwrap_or_default();
         let part = if choices.skip_rows || choices.keep_columns { "in part " } else { "" };
@@ -290,7 +294,7 @@ impl Plan {
         let (uses, way) = (writer.uses(), writer.way_out()?);
         drop(live);
         match rehearse::rehearse_on_copy(&mut File::open(script)?, copy) {
-            Ok(()) => uses.check(copy),
+            Ok(()) => uses.check(copy).and_then(|()| self.check_hidden()),
             Err(RehearsalError::Failed(why)) => Err(MendError::of_script(&why, way)),
             Err(RehearsalError::Fault(fault)) => Err(io::Error::other(fault.to_string()).into()),
         }

@@ -9,8 +9,8 @@
 
 use std::io::{self, Write};
 
-use rusqlite::Row;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row};
 
 use crate::db::copies::dump::literal::push_value;
 use crate::db::diff::DiffError;
@@ -162,7 +162,7 @@ pub(super) fn copy_rows(
     table: &str,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
-    Batch::new(table).copy(schema, query, out)
+    Batch::new(table).copy(&schema.connection, query, out)
 }
 
 /// Writes the statements that put all rows of a table into the empty one of the same definition.
@@ -175,7 +175,7 @@ pub(super) fn copy_table(
     let list = columns.chain(table.rowid).collect::<Vec<_>>().join(",");
     let batch =
         Batch { head: format!("INSERT OR ABORT INTO main.{name}({list})"), text: Vec::new() };
-    batch.copy(schema, &format!("SELECT {list} FROM main.{name} NOT INDEXED"), out)
+    batch.copy(&schema.connection, &format!("SELECT {list} FROM main.{name} NOT INDEXED"), out)
 }
 
 impl Batch {
@@ -184,8 +184,13 @@ impl Batch {
     }
 
     /// Writes the whole result of a query.
-    fn copy(mut self, schema: &Schema, query: &str, out: &mut dyn Write) -> Result<(), DiffError> {
-        let mut statement = schema.connection.prepare(query)?;
+    pub(super) fn copy(
+        mut self,
+        from: &Connection,
+        query: &str,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let mut statement = from.prepare(query)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             self.push(&values(row), out)?;

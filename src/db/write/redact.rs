@@ -149,7 +149,7 @@ fn masked(token: Token<'_>) -> &str {
     if is_literal { "?" } else { token.text }
 }
 
-fn is_variable(token: Token<'_>) -> bool {
+pub(in crate::db) fn is_variable(token: Token<'_>) -> bool {
     token.kind == Kind::Value && !token.text.starts_with(|first: char| first.is_ascii_digit())
 }
 

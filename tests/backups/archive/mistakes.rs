@@ -20,8 +20,14 @@ const LATER_WRITES: usize = 20;
 
 /// The options that a refusal may advise, in the order in which a user tries them. No later write
 /// reuses a key.
-const ADVICE: [&str; 5] =
-    ["--same-rows", "--same-parents", "--trust-keys", "--keep-columns", "--skip-rows"];
+const ADVICE: [&str; 6] = [
+    "--same-rows",
+    "--same-parents",
+    "--trust-keys",
+    "--keep-columns",
+    "--skip-rows",
+    "--skip-statements",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {

@@ -10,6 +10,8 @@ mod groups;
 #[cfg(test)]
 mod healing;
 #[cfg(test)]
+mod hidden;
+#[cfg(test)]
 mod histories;
 mod indexes;
 mod lives;
@@ -20,6 +22,8 @@ mod moments;
 mod offsite;
 #[cfg(test)]
 mod outages;
+#[cfg(test)]
+mod reload;
 mod revert;
 #[cfg(test)]
 mod rivals;

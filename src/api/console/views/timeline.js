@@ -27,7 +27,7 @@ import { undoControl } from "../undo.js";
 /**
  * @typedef {{ entry: number, unix_ms: number }} Point
  * @typedef {{ sql: string, parameters: string, user?: string, rows: number | null }} Statement
- * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean }} Change
+ * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean }} Change
  * @typedef {{ why: string } | null} Locked
  * @typedef {{ changes: Change[], next: number | null, gaps: string[], oldest: Point, locked?: Locked }} Page
  * @typedef {Point & import("../comparison.js").Description & { tag: string }} State
@@ -49,10 +49,11 @@ const OFFER = /: get it with before=(\d+)/g;
 const inLocalTime = (text) => text.replace(TIME, (time) => moment(time.replace(" ", "T")));
 
 /** @param {Change} change */
-function statement({ sql, parameters, rows, failed, rolled_back }) {
+function statement({ sql, parameters, rows, failed, rolled_back, unchanged }) {
   const text = parameters === "[]" ? sql : `${sql}  ${parameters}`;
   const showAll = () => ask("Statement", el("pre", {}, coloured(text)));
   let outcome = rows !== null && badge("", count(rows, "row"));
+  if (unchanged) outcome = badge("", "changed nothing");
   if (rolled_back) outcome = badge("warn", "rolled back");
   if (failed) outcome = badge("bad", "failed");
   const more = text.length > SQL_MAX && button("Show all", showAll, "plain");
@@ -64,7 +65,7 @@ function entryLine(changes, oldest, open) {
   const { entry, unix_ms } = changes[0];
   const users = [...new Set(changes.flatMap((it) => it.user ?? []))].join(", ");
   const about = el("span", "quiet", ` entry ${entry}`, users && ` by ${users}`);
-  const kept = changes.filter((it) => !it.failed && !it.rolled_back);
+  const kept = changes.filter((it) => !it.failed && !it.rolled_back && !it.unchanged);
   const removes = kept.find((it) => ["DELETE", "DROP"].includes(verb(it.sql)));
   const sql = removes?.sql ?? kept.map((it) => it.sql).join("\n");
   const look = button(

@@ -10,6 +10,7 @@ use crate::db::check::rehearse::rehearse_on_copy;
 use serde_json::json;
 
 mod derived;
+mod hidden;
 
 const SHOP: &str = "
     CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE ON CONFLICT REPLACE);
@@ -190,10 +191,10 @@ impl Story {
         let mut plan =
             Plan::of_entry((7, None), [&self.file("before"), &self.file("after")], choices)?;
         if let Some(sql) = later {
-            plan.read_later(|note| -> Result<(), MendError> {
+            plan.read_later(&self.file("replay"), |note| -> Result<(), MendError> {
                 note(&json!({ "sql": sql }));
                 Ok(())
-            })?;
+            })??;
         }
         let copy = self.file("copy");
         fs::copy(self.file(name), &copy).unwrap();
@@ -446,7 +447,7 @@ fn only_the_columns_of_the_entry_are_set_back() {
     check(story, none, query, "A22,a12");
     let story = ["", story[1], "REPLACE INTO w VALUES('a', 1, 7, 2)"];
     check(story, none, query, "w, row ('a',1): it has been changed, or");
-    check(story, same, query, "A21,a12");
+    check(story, same, query, "A21,a72");
 }
 
 #[test]

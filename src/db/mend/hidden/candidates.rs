@@ -1,0 +1,324 @@
+//! Picks the later statements that write to the tables of an entry, and says which can run again.
+//!
+//! One can if the log has its values, and if it reads only the row that it writes. Nothing here
+//! runs SQL.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::super::later::{COMMENT, Later, RESTORE_COMMENT};
+use super::Named;
+use super::footprint::{Columns, Footprint, Matched, has_query, names};
+use crate::command::history::{self, LEFT_OUT};
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::diff::{Change, Comparison};
+use crate::db::schema::{Formula, Step, Trigger, name_of};
+use crate::db::sql::class::Class;
+use crate::db::sql::lexer::{self, Token};
+use crate::db::sql::splitter::Splitter;
+use crate::db::write::redact;
+use crate::memory;
+
+/// Memory for statements, which is enough for about 100,000. Older ones lose their values.
+const BYTES_MAX: usize = 24 << 20;
+
+/// Words whose value in a second run may be another. The clock is set, and so is not among them.
+const VOLATILE: [&str; 7] = [
+    "random",
+    "randomblob",
+    "changes",
+    "total_changes",
+    "last_insert_rowid",
+    "'localtime'",
+    "'utc'",
+];
+
+/// Collects statements, the newest first.
+pub(in crate::db::mend) struct Candidates<'p> {
+    preview: &'p Comparison,
+    triggers: Vec<Trigger<'p>>,
+    /// The places of those that a statement may have fired.
+    fired: BTreeSet<usize>,
+    /// Whether a revert or a restore has written rows. The history does not say which.
+    has_own_script: bool,
+    tables: Vec<Written<'p>>,
+    doubtful: Named,
+    /// The statements without values so far. A poller repeats one many times.
+    known: BTreeSet<String>,
+    /// The entry and number of the last request with a failure, which may have undone all of it.
+    failed: Option<[Value; 2]>,
+    bytes: usize,
+}
+
+/// A table of the entry with its later statements.
+pub(super) struct Written<'p> {
+    pub(super) footprint: &'p Footprint,
+    pub(super) writes: Vec<Candidate>,
+    /// Whether a statement has inserted rows.
+    pub(super) has_grown: bool,
+    /// The changed columns that `writes` may have set again.
+    pub(super) set_again: Columns,
+}
+
+/// One later statement.
+pub(super) struct Candidate {
+    pub(super) entry: u64,
+    pub(super) unix_ms: i64,
+    pub(super) sql: String,
+    pub(super) parameters: Vec<Value>,
+    /// See [`Footprint::may_hide`]. Any other statement only prepares the rows for such a one.
+    pub(super) may_hide: bool,
+    matched: Matched,
+    /// Whether it is known to have lasted, and with which values.
+    is_exact: bool,
+}
+
+impl<'p> Candidates<'p> {
+    pub(in crate::db::mend) fn new(preview: &'p Comparison, footprints: &'p [Footprint]) -> Self {
+        let table = |footprint| Written {
+            footprint,
+            writes: Vec::new(),
+            has_grown: false,
+            set_again: Columns::new(),
+        };
+        Self {
+            preview,
+            triggers: preview.old.triggers().collect(),
+            fired: BTreeSet::new(),
+            has_own_script: false,
+            tables: footprints.iter().map(table).collect(),
+            doubtful: Named::default(),
+            known: BTreeSet::new(),
+            failed: None,
+            bytes: 0,
+        }
+    }
+
+    /// Takes note of a text as the history lists it. `later` must know the newer ones.
+    pub(in crate::db::mend) fn note(&mut self, change: &Value, later: &Later) {
+        let sql = change["sql"].as_str().unwrap_or_default();
+        let (entry, pieces) = (change["entry"].as_u64().unwrap_or(0), Splitter::pieces(sql));
+        let request = Some([change["entry"].clone(), change["request"].clone()]);
+        let is_single = pieces.len() == 1;
+        if change["failed"] == true {
+            self.failed.clone_from(&request);
+            if is_single && !lexer::solid(sql).any(|it| it.is_word("fail")) {
+                return;
+            }
+        }
+        // These write only what differs, so nothing of them is hidden.
+        let is_own_script = sql.starts_with(COMMENT) || sql.starts_with(RESTORE_COMMENT);
+        self.has_own_script |= is_own_script;
+        if is_own_script || later.is_undone(change) {
+            return;
+        }
+        if history::is_partial(sql) {
+            return self.doubtful.add(entry, &format!("(the log lacks a part) {sql}"));
+        }
+        let undoes = |it: &&str| matches!(Class::of(it), Class::Rollback | Class::RollbackTo);
+        let has_lasted = self.failed != request && !pieces.iter().any(undoes);
+        let mut parameters = change["parameters"].as_array().cloned().unwrap_or_default();
+        // Nothing says which of several statements has taken which value.
+        parameters.retain(|value| is_single && *value != json!([LEFT_OUT]));
+        let matched =
+            if is_single && change["rows"] == 0 { Matched::None } else { Matched::Perhaps };
+        for piece in pieces.into_iter().rev() {
+            let has_values =
+                !parameters.is_empty() || !lexer::solid(piece).any(redact::is_variable);
+            self.note_statement(Candidate {
+                entry,
+                unix_ms: change["unix_ms"].as_i64().unwrap_or(0),
+                sql: piece.to_owned(),
+                parameters: parameters.clone(),
+                may_hide: false,
+                matched,
+                is_exact: has_lasted && has_values,
+            });
+        }
+    }
+
+    fn note_statement(&mut self, mut write: Candidate) {
+        let tokens = tokens_of(&write.sql);
+        let Some(step) = Step::of(&tokens) else {
+            if self.repeats_definition(&tokens) {
+                self.doubtful.add_write(&write);
+            }
+            return;
+        };
+        // SQLite counts no rows for a view.
+        let is_view = self.preview.old.find("view", &step.target).is_some();
+        if is_view || write.matched == Matched::Perhaps {
+            let fired = self.fired_by(&step);
+            if fired.iter().any(|place| self.has_hidden_write(&self.triggers[*place])) {
+                self.doubtful.add_write(&write);
+            }
+            self.fired.extend(fired);
+        }
+        let mut tables = self.tables.iter_mut();
+        let Some(table) = tables.find(|it| it.footprint.table == step.target) else { return };
+        table.has_grown |= step.verb == "INSERT";
+        write.may_hide = table.footprint.may_hide(&step, write.matched);
+        if table.footprint.only_adds(&step) || write.matched == Matched::None && !write.may_hide {
+            return;
+        }
+        let is_full = self.bytes > memory::scaled(BYTES_MAX);
+        if is_full {
+            write.sql = redact::idle_sql(&write.sql);
+            (write.parameters, write.is_exact) = (Vec::new(), false);
+        }
+        if write.matched == Matched::None && !write.is_exact {
+            self.doubtful.add_write(&write);
+        } else if !is_full || self.known.insert(write.sql.clone()) {
+            let value_bytes = |value: &Value| size_of::<Value>() + value.to_string().len();
+            self.bytes += size_of::<Candidate>() + write.sql.len();
+            self.bytes += write.parameters.iter().map(value_bytes).sum::<usize>();
+            table.writes.push(write);
+        }
+    }
+
+    /// Whether it creates, drops or sets what the entry has, and so may have found nothing to do.
+    fn repeats_definition(&self, tokens: &[Token<'_>]) -> bool {
+        let Some(first) = tokens.first() else { return false };
+        if first.is_word("PRAGMA") {
+            let is_set = |name| tokens[..tokens.len() - 1].iter().any(|it| it.is_word(name));
+            return self.preview.pragmas.iter().any(|(name, _)| is_set(name));
+        }
+        // The preview leads from the state after the entry to the one before.
+        let undone = if first.is_word("DROP") { Change::Added } else { Change::Removed };
+        let name = match tokens.splitn(2, |token| token.is_word("EXISTS")).nth(1) {
+            Some([_, dot, name, ..]) if dot.is_sign(".") => name_of(name),
+            Some([name, ..]) => name_of(name),
+            Some([]) | None => None,
+        };
+        let mut all = self.preview.differences.iter().filter(|it| it.change() == undone);
+        name.is_some_and(|name| all.any(|it| it.name.eq_ignore_ascii_case(&name)))
+    }
+
+    /// Whether the entry may hide what a trigger writes. The module `derived`
+    /// judges sums, times, and what triggers make of the rows that the entry changed.
+    fn has_hidden_write(&self, trigger: &Trigger<'_>) -> bool {
+        let footprint =
+            |name: &str| self.tables.iter().map(|it| it.footprint).find(|it| it.table == name);
+        trigger.steps.iter().any(|step| {
+            let Some(target) = footprint(&step.target) else { return false };
+            let set = step.assignments();
+            let is_derived = |formula| matches!(formula, Formula::Sum | Formula::Clock);
+            if !set.is_empty() && set.iter().all(|one| is_derived(one.formula(&[], false))) {
+                return false;
+            }
+            match footprint(&trigger.element.owner) {
+                None => target.may_hide(step, Matched::Perhaps),
+                Some(source) => {
+                    source.table == target.table
+                        && trigger.event == "UPDATE"
+                        && !target.set_again(step).is_empty()
+                        && !set.iter().any(|one| source.reads(one.value, &source.changed))
+                }
+            }
+        })
+    }
+
+    /// The places of the triggers that a statement may fire, also through others.
+    fn fired_by(&self, first: &Step<'_>) -> BTreeSet<usize> {
+        let (mut open, mut fired) = (vec![first], BTreeSet::new());
+        while let Some(step) = open.pop() {
+            for (place, trigger) in self.triggers.iter().enumerate() {
+                let updates = trigger.event == "UPDATE" && step.has_word("SET");
+                let is_event = trigger.event == step.verb || updates;
+                if is_event && trigger.element.owner == step.target && fired.insert(place) {
+                    open.extend(&trigger.steps);
+                }
+            }
+        }
+        fired
+    }
+
+    /// Returns the statements to run again, the oldest first, and those that should but cannot.
+    pub(super) fn finish(mut self) -> (Vec<Written<'p>>, Named) {
+        let mut tables = std::mem::take(&mut self.tables);
+        for table in &mut tables {
+            table.choose(self.written_otherwise(table.footprint), &mut self.doubtful);
+        }
+        (tables, self.doubtful)
+    }
+
+    /// The columns that triggers, foreign keys or our own scripts may have written since.
+    fn written_otherwise(&self, footprint: &Footprint) -> Columns {
+        let has = |table: &str, words: [&str; 2]| {
+            let table = self.preview.old.find("table", table);
+            table.is_some_and(|table| words.iter().any(|word| table.has_word(word)))
+        };
+        let mut columns = Columns::new();
+        if self.has_own_script {
+            columns.extend(footprint.shape.columns.iter().map(|it| it.to_ascii_lowercase()));
+        } else if has(&footprint.table, ["update", "set"]) {
+            columns.clone_from(&footprint.keys);
+        }
+        for part in &footprint.shape.key {
+            columns.remove(&part.column.to_ascii_lowercase());
+        }
+        for (place, trigger) in self.triggers.iter().enumerate() {
+            if self.fired.contains(&place) || has(&trigger.element.owner, ["cascade", "set"]) {
+                let steps = trigger.steps_to(&footprint.table);
+                columns.extend(steps.flat_map(|step| footprint.written(step)));
+            }
+        }
+        columns
+    }
+}
+
+impl Written<'_> {
+    /// Leaves the statements that must and can run again. `unknown` has the columns whose values
+    /// such a run does not know, and grows with each statement that is left out.
+    fn choose(&mut self, mut unknown: Columns, doubtful: &mut Named) {
+        let (footprint, mut needed) = (self.footprint, Columns::new());
+        for write in self.writes.iter().filter(|write| write.may_hide) {
+            needed.extend(names(&tokens_of(&write.sql)));
+        }
+        for write in std::mem::take(&mut self.writes).into_iter().rev() {
+            let tokens = tokens_of(&write.sql);
+            let Some(step) = Step::of(&tokens) else { continue };
+            let (written, set_again) = (footprint.written(&step), footprint.set_again(&step));
+            let is_needed = write.may_hide
+                || !written.is_disjoint(&needed)
+                || step.verb == "DELETE" && self.has_grown;
+            let can_run = write.is_exact && footprint.can_replay && !tokens[0].is_word("WITH");
+            match unknown_after(&step, footprint, &unknown) {
+                Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
+                    unknown.extend(more);
+                    self.set_again.extend(set_again);
+                    self.writes.push(write);
+                }
+                Some(_) | None => {
+                    unknown.extend(written);
+                    if write.may_hide {
+                        doubtful.add_write(&write);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The columns to which a second run may give other values. `None` if it may find other rows.
+fn unknown_after(step: &Step<'_>, footprint: &Footprint, unknown: &Columns) -> Option<Columns> {
+    let is_volatile =
+        |it: &Token<'_>| VOLATILE.iter().any(|word| it.text.eq_ignore_ascii_case(word));
+    let is_unknown =
+        |part: &[Token<'_>]| part.iter().any(is_volatile) || footprint.reads(part, unknown);
+    let set = step.assignments();
+    let finds_others = match step.verb {
+        "DELETE" => is_unknown(&step.rest),
+        "INSERT" if step.rest.iter().any(is_volatile) => true,
+        _ => set.iter().any(|one| is_unknown(one.filter)),
+    };
+    if finds_others || has_query(&step.rest) {
+        return None;
+    }
+    Some(set.iter().filter(|one| is_unknown(one.value)).map(|it| quote_name(&it.column)).collect())
+}
+
+fn tokens_of(sql: &str) -> Vec<Token<'_>> {
+    lexer::solid(sql).filter(|token| !token.is_sign(";")).collect()
+}

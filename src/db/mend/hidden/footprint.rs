@@ -1,0 +1,187 @@
+//! What an entry did to one table, and which later statements that may hide, by their words alone.
+
+use std::collections::BTreeSet;
+
+use super::super::stage::{Shape, same};
+use crate::db::copies::dump::Rows;
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::diff::{Change, Comparison};
+use crate::db::schema::{Element, Formula, Step, name_of};
+use crate::db::sql::lexer::Token;
+
+/// Quoted names of columns, in lower case.
+pub(super) type Columns = BTreeSet<String>;
+
+/// The changes of an entry to a table that exists before and after it.
+pub(in crate::db::mend) struct Footprint {
+    /// In lower case.
+    pub(super) table: String,
+    /// The columns and the key that both states have.
+    pub(super) shape: Shape,
+    /// The columns that differ in a row of both states.
+    pub(super) changed: Columns,
+    /// Without a key, a changed row counts as deleted and inserted.
+    has_deleted: bool,
+    has_inserted: bool,
+    /// These may follow from any other column.
+    pub(super) generated: Columns,
+    /// The columns of its primary key and its foreign keys.
+    pub(super) keys: Columns,
+    /// Whether its definition has an ON CONFLICT clause.
+    resolves_conflicts: bool,
+    /// Whether a scratch table can stand for it in both states.
+    pub(super) can_replay: bool,
+}
+
+/// Whether a statement has found a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Matched {
+    None,
+    Perhaps,
+}
+
+impl Footprint {
+    /// Each state of the `preview` must have the other attached.
+    pub(in crate::db::mend) fn all(preview: &Comparison) -> rusqlite::Result<Vec<Self>> {
+        let mut all = Vec::new();
+        for table in preview.tables() {
+            if let [Some(after), Some(before)] = preview.sides("table", &table.name)
+                && [after, before].iter().all(|side| side.rows() == Rows::Own)
+            {
+                all.extend(Self::read(preview, [before, after], table.change())?);
+            }
+        }
+        Ok(all)
+    }
+
+    fn read(
+        preview: &Comparison,
+        [before, after]: [&Element; 2],
+        change: Change,
+    ) -> rusqlite::Result<Option<Self>> {
+        let (wanted, seen) = (&preview.new, &preview.old);
+        let (old, mut shape) = (Shape::read(wanted, before)?, Shape::read(seen, after)?);
+        if !old.key.iter().map(|it| &it.column).eq(shape.key.iter().map(|it| &it.column)) {
+            shape.key.clear();
+        }
+        shape.rowid.take_if(|id| old.rowid != Some(*id));
+        shape.columns.retain(|column| old.place(column).is_some());
+        if shape.columns.is_empty() {
+            return Ok(None);
+        }
+        let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect();
+        let mut keys = seen.columns(&after.name, "pk")?;
+        keys.extend(seen.links(&after.name)?.into_iter().flat_map(|link| link.from));
+        let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
+        let mut own = Self {
+            table: after.owner.clone(),
+            changed: Columns::new(),
+            has_deleted: false,
+            has_inserted: false,
+            generated: lower(seen.columns(&after.name, "hidden > 1")?),
+            keys: lower(keys),
+            resolves_conflicts: after.has_word("conflict"),
+            can_replay: change == Change::Changed && after.module.is_none() && has_ids,
+            shape,
+        };
+        own.compare(preview)?;
+        Ok(Some(own))
+    }
+
+    fn compare(&mut self, preview: &Comparison) -> rusqlite::Result<()> {
+        let (shape, wanted, seen) = (&self.shape, &preview.new, &preview.old);
+        if shape.key.is_empty() {
+            self.has_deleted = shape.has_own_rows(wanted)?;
+            self.has_inserted = shape.has_own_rows(seen)?;
+            return Ok(());
+        }
+        let (name, has_key) = (&shape.name, shape.has_key(&shape.values("s")));
+        let own = format!(
+            "SELECT 1 FROM main.{name} s WHERE NOT EXISTS(SELECT 1 FROM other.{name} l WHERE {has_key})"
+        );
+        self.has_deleted = wanted.connection.prepare(&own)?.exists([])?;
+        self.has_inserted = seen.connection.prepare(&own)?.exists([])?;
+        let differs =
+            |it| format!("total(NOT {})>0", same(&[format!("s.{it}")], &[format!("l.{it}")]));
+        let list = shape.columns.iter().map(differs).collect::<Vec<_>>().join(",");
+        let sql =
+            format!("SELECT {list} FROM main.{name} s CROSS JOIN other.{name} l ON {has_key}");
+        seen.connection.query_row(&sql, [], |row| {
+            for (at, column) in shape.columns.iter().enumerate() {
+                if row.get(at)? {
+                    self.changed.insert(column.to_ascii_lowercase());
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Whether this is an INSERT that fails if a row is in its way. Its effect always shows.
+    pub(super) fn only_adds(&self, step: &Step<'_>) -> bool {
+        let has_condition = ["CONFLICT", "WHERE", "EXCEPT"].iter().any(|it| step.has_word(it));
+        step.verb == "INSERT" && !(self.replaces(step) || step.ignores || has_condition)
+    }
+
+    fn replaces(&self, step: &Step<'_>) -> bool {
+        step.verb == "INSERT" && (step.replaces || self.resolves_conflicts)
+    }
+
+    /// The columns that a statement may write in a row that exists.
+    pub(super) fn written(&self, step: &Step<'_>) -> Columns {
+        if self.replaces(step) {
+            return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
+        }
+        step.assignments().iter().map(|one| quote_name(&one.column)).collect()
+    }
+
+    /// Those of them that the entry changed. A sum is left out, because what was added shows.
+    pub(super) fn set_again(&self, step: &Step<'_>) -> Columns {
+        let mut set = &self.written(step) & &self.changed;
+        for one in step.assignments().iter().filter(|it| it.formula(&[], false) == Formula::Sum) {
+            set.remove(&quote_name(&one.column));
+        }
+        set
+    }
+
+    /// Whether these tokens may read one of the `columns`.
+    pub(super) fn reads(&self, tokens: &[Token<'_>], columns: &Columns) -> bool {
+        let is_read = |name: String| columns.contains(&name) || self.generated.contains(&name);
+        !columns.is_empty() && names(tokens).any(is_read)
+    }
+
+    /// Whether the statement may have had an effect on the entry's rows that the entry hides.
+    pub(super) fn may_hide(&self, step: &Step<'_>, matched: Matched) -> bool {
+        let sets_again = !self.set_again(step).is_empty();
+        let is_misled = |filter: &[Token<'_>]| {
+            self.reads(filter, &self.changed) || !self.changed.is_empty() && has_query(filter)
+        };
+        match (step.verb, matched) {
+            ("INSERT", _) => !self.only_adds(step) && (self.has_inserted || sets_again),
+            ("DELETE", _) => self.has_deleted || is_misled(&step.rest),
+            (_, Matched::None) => {
+                let was_misled = step.assignments().iter().any(|one| is_misled(one.filter));
+                self.has_deleted || sets_again && was_misled
+            }
+            // New keys move a row and its children out of the way of those that come back.
+            (_, Matched::Perhaps) => {
+                sets_again || self.has_deleted && !self.written(step).is_subset(&self.keys)
+            }
+        }
+    }
+}
+
+/// The tokens that may name a column, as [`Columns`] has them.
+pub(super) fn names(tokens: &[Token<'_>]) -> impl Iterator<Item = String> {
+    let unquoted = tokens.iter().filter(|token| !token.text.starts_with('\''));
+    unquoted.filter_map(name_of).map(|name| quote_name(&name))
+}
+
+/// Whether these tokens read other rows than the one that is written.
+pub(super) fn has_query(tokens: &[Token<'_>]) -> bool {
+    (0..tokens.len()).any(|at| {
+        let is_from = tokens[at].is_word("FROM") && !tokens[at.max(1) - 1].is_word("DISTINCT");
+        let is_in =
+            tokens[at].is_word("IN") && tokens.get(at + 1).is_some_and(|it| !it.is_sign("("));
+        is_from || is_in || tokens[at].is_word("LIMIT")
+    })
+}

@@ -1,0 +1,151 @@
+//! The later writes that no state shows, because the entry had done their work already.
+//!
+//! After `UPDATE users SET active=0`, the intended statement with its WHERE changes no byte. After
+//! a DELETE of all rows, it finds none. Only the history has such statements. A value that one has
+//! set again stays. A statement whose effect is not certain is named, and the revert refuses.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `footprint` | what the entry did to a table, and which statements that may hide |
+//! | `candidates` | picks the statements from the history, and says which can run again |
+//! | `replay` | runs them on the entry's rows, with the entry and without it |
+
+mod candidates;
+mod footprint;
+mod replay;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::path::Path;
+
+pub(super) use candidates::Candidates;
+pub(super) use footprint::Footprint;
+
+use super::error::MendError;
+use super::stage::{Stage, staged};
+use crate::db::diff::Comparison;
+use candidates::Candidate;
+
+/// Characters shown of a statement. `quorlite history` has the rest.
+const CHARACTERS_MAX: usize = 200;
+
+/// What the later statements mean for a revert.
+#[derive(Default)]
+pub(super) struct Hidden {
+    /// The statements whose effect the revert may undo.
+    pub(super) doubtful: Named,
+    /// Those whose values stay.
+    pub(super) honoured: Named,
+    kept: Vec<Kept>,
+    /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
+    deleted: BTreeMap<String, Listed>,
+}
+
+/// Statements as a message shows them, each with its newest entry.
+#[derive(Default)]
+pub(super) struct Named(BTreeMap<String, u64>);
+
+/// The values of one quoted column that stay, each behind the key of its row.
+#[derive(PartialEq, Eq)]
+struct Kept {
+    table: String,
+    column: String,
+    rows: Listed,
+}
+
+/// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that makes it.
+#[derive(PartialEq, Eq)]
+struct Listed {
+    name: String,
+    sql: Vec<u8>,
+}
+
+impl Hidden {
+    /// Judges the statements. `scratch` names a file that may be written.
+    pub(super) fn find(
+        candidates: Candidates<'_>,
+        preview: &Comparison,
+        scratch: &Path,
+    ) -> Result<Self, MendError> {
+        let (tables, doubtful) = candidates.finish();
+        let mut hidden = Self { doubtful, ..Self::default() };
+        for (number, table) in tables.iter().enumerate().filter(|(_, it)| !it.writes.is_empty()) {
+            replay::judge(table, number, preview, scratch, &mut hidden)?;
+        }
+        Ok(hidden)
+    }
+
+    /// Lets the revert set back the values that were set again.
+    pub(super) fn keep_nothing(&mut self) {
+        (self.kept, self.honoured) = (Vec::new(), Named::default());
+    }
+
+    pub(super) fn keeps_the_same(&self, other: &Self) -> bool {
+        self.kept == other.kept
+    }
+
+    /// Puts the values that stay into the rows before the entry, as if it had not changed them.
+    pub(super) fn keep(&self, table: &str, gone: &Stage, out: &mut dyn Write) -> io::Result<()> {
+        let key = gone.shape.key_of(&gone.values());
+        for kept in self.kept.iter().filter(|kept| kept.table.eq_ignore_ascii_case(table)) {
+            // The column may have been dropped since.
+            let Some(at) = gone.shape.place(&kept.column) else {
+                continue;
+            };
+            out.write_all(&kept.rows.sql)?;
+            writeln!(
+                out,
+                "UPDATE {} AS s SET c{at}=k.c{} FROM {} k WHERE ({})=({});",
+                gone.name,
+                key.len(),
+                kept.rows.name,
+                staged("k.", key.len()).join(","),
+                key.join(",")
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Tests that a later statement has deleted the row `s`, and another may have put it back.
+    pub(super) fn was_deleted(
+        &self,
+        table: &str,
+        made: &Stage,
+        out: &mut dyn Write,
+    ) -> io::Result<Option<String>> {
+        let Some(keys) = self.deleted.get(&table.to_ascii_lowercase()) else { return Ok(None) };
+        out.write_all(&keys.sql)?;
+        Ok(Some(format!("({}) IN {}", made.shape.key_of(&made.values()).join(","), keys.name)))
+    }
+}
+
+impl Named {
+    fn add(&mut self, entry: u64, text: &str) {
+        let words = text.split_whitespace().take(CHARACTERS_MAX);
+        let mut text = words.collect::<Vec<_>>().join(" ");
+        if let Some((end, _)) = text.char_indices().nth(CHARACTERS_MAX) {
+            text.replace_range(end.., "...");
+        }
+        let newest = self.0.entry(text).or_default();
+        *newest = entry.max(*newest);
+    }
+
+    fn add_write(&mut self, write: &Candidate) {
+        if write.parameters.is_empty() {
+            self.add(write.entry, &write.sql);
+        } else {
+            let parameters = serde_json::json!(write.parameters);
+            self.add(write.entry, &format!("{} {parameters}", write.sql));
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// One line for each statement, the oldest first.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let sorted: BTreeSet<_> = self.0.iter().map(|(text, entry)| (entry, text)).collect();
+        sorted.iter().map(|(entry, text)| format!("entry {entry}: {text}")).collect()
+    }
+}

@@ -1,0 +1,352 @@
+//! Runs later statements again, on a scratch table that has only the rows of the entry.
+//!
+//! The first run begins with the rows after the entry, and so shows what has happened. The second
+//! begins with those before it, and shows what would have happened without the entry. An effect
+//! that only the second has is hidden.
+//!
+//! In the SQL, `g` is a row before the entry, `s` is that row after it, `r` is the result of the
+//! first run, and `l` is the row in the scratch table.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Connection, params_from_iter};
+use serde_json::json;
+
+use super::super::error::MendError;
+use super::super::stage::{self, Shape, Taken, same, staged};
+use super::candidates::{Candidate, Written};
+use super::footprint::Columns;
+use super::{Hidden, Kept, Listed, Named};
+use crate::command::{Batch, Stamp, parse_statements};
+use crate::db::check::rehearse;
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::diff::Comparison;
+use crate::db::run::outcome::StatementResult;
+use crate::db::schema::{KeyPart, Schema};
+use crate::db::sql::lexer;
+use crate::db::write::apply::{Applier, Task};
+use crate::raft::EntryId;
+
+/// Stages with the rows before and after the entry. Their column `other` links a changed row.
+const GONE: &str = "quorlite_gone";
+const MADE: &str = "quorlite_made";
+
+/// Statements that may share a transaction. A commit costs more than a small statement.
+const STATEMENTS_AT_ONCE: usize = 256;
+
+struct Replay<'r> {
+    table: &'r Written<'r>,
+    shape: &'r Shape,
+    preview: &'r Comparison,
+    applier: Applier,
+    /// Begins the names of its tables in the script.
+    prefix: String,
+}
+
+/// Adds to `hidden` what the statements of the table with this `number` mean.
+pub(super) fn judge(
+    table: &Written<'_>,
+    number: usize,
+    preview: &Comparison,
+    scratch: &Path,
+    hidden: &mut Hidden,
+) -> Result<(), MendError> {
+    File::create(scratch)?;
+    let applier = rehearse::open_scratch(scratch, false).map_err(io::Error::other)?;
+    let (shape, prefix) = (&table.footprint.shape, format!("quorlite_hidden_{number}"));
+    let mut replay = Replay { table, shape, preview, applier, prefix };
+    replay.prepare()?;
+    if replay.run_with_entry(hidden)? && replay.run_without_entry()? {
+        replay.judge_rows(hidden)?;
+        return replay.judge_columns(hidden);
+    }
+    table.writes.iter().filter(|it| it.may_hide).for_each(|it| hidden.doubtful.add_write(it));
+    Ok(())
+}
+
+impl Replay<'_> {
+    fn prepare(&mut self) -> Result<(), MendError> {
+        let (shape, preview, table) = (self.shape, self.preview, &self.table.footprint.table);
+        for kind in ["table", "index"] {
+            for one in
+                preview.old.elements.iter().filter(|it| it.kind == kind && it.owner == *table)
+            {
+                self.execute(&one.sql)?;
+            }
+        }
+        let columns = staged("", shape.columns.len()).join(",");
+        self.execute(&format!(
+            "CREATE TABLE quorlite_running AS SELECT 0 statement;
+             CREATE TABLE quorlite_met(statement);
+             CREATE TABLE quorlite_touched(gone INTEGER, statement);
+             CREATE TABLE quorlite_result(made INTEGER PRIMARY KEY,{columns})"
+        ))?;
+        for (stage, schema) in [(GONE, &preview.new), (MADE, &preview.old)] {
+            self.execute(&format!("CREATE TABLE {stage}(id,n,own,other,{columns})"))?;
+            self.applier.unguarded(|scratch| fill(stage, shape, schema, scratch))?;
+            self.execute(&format!(
+                "UPDATE {stage} SET other=NULL; CREATE INDEX {stage}_key ON {stage}({})",
+                self.staged_key("")
+            ))?;
+        }
+        if !shape.key.is_empty() {
+            let is_pair = format!("({})=({})", self.staged_key("g."), self.staged_key("s."));
+            self.execute(&format!(
+                "UPDATE {GONE} AS g SET other=(SELECT s.rowid FROM {MADE} s WHERE {is_pair});
+                 UPDATE {MADE} AS s SET other=(SELECT g.rowid FROM {GONE} g WHERE {is_pair})"
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Also names each INSERT that meets a row which the entry has inserted.
+    fn run_with_entry(&mut self, hidden: &mut Hidden) -> Result<bool, MendError> {
+        let (shape, mut tests) = (self.shape, vec!["0".to_owned()]);
+        for (number, parts) in self.unique_keys()?.iter().enumerate() {
+            let (mut columns, mut test) = ("other".to_owned(), "other ISNULL".to_owned());
+            // An expression is left out, so more rows seem to be in the way than are.
+            for KeyPart { column, collate } in parts {
+                let Some(at) = shape.place(column) else { continue };
+                columns += &format!(",c{at}{collate}");
+                test += &format!(" AND c{at}{collate}=+new.{column}");
+            }
+            self.execute(&format!("CREATE INDEX {MADE}_{number} ON {MADE}({columns})"))?;
+            tests.push(format!("EXISTS(SELECT 1 FROM {MADE} WHERE {test})"));
+        }
+        let (name, is_it) = (&shape.name, self.is_row_of("s."));
+        let trigger = format!(
+            "CREATE TRIGGER quorlite_meet BEFORE INSERT ON {name} WHEN {} BEGIN
+               INSERT INTO quorlite_met SELECT * FROM quorlite_running; END",
+            tests.join(" OR ")
+        );
+        let has_run = self.run(MADE, &trigger)?;
+        self.execute(&format!(
+            "INSERT INTO quorlite_result SELECT s.rowid,{} FROM {MADE} s CROSS JOIN {name} l ON {is_it};
+             DROP TRIGGER quorlite_meet; DELETE FROM {name}",
+            shape.values("l").join(",")
+        ))?;
+        self.name("SELECT DISTINCT statement FROM quorlite_met", &mut hidden.doubtful)?;
+        let deleted = format!("{MADE} s WHERE s.rowid NOT IN (SELECT made FROM quorlite_result)");
+        if self.table.has_grown && !shape.key.is_empty() && self.has(&deleted)? {
+            let keys = self.list("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
+            hidden.deleted.insert(self.table.footprint.table.clone(), keys);
+        }
+        Ok(has_run)
+    }
+
+    /// Also notes which statements write which rows.
+    fn run_without_entry(&mut self) -> Result<bool, MendError> {
+        let trigger = |(event, row)| {
+            let mut key = self.shape.key_of(&self.shape.values(row));
+            if key.is_empty() {
+                key.push(self.shape.id(row));
+            }
+            format!(
+                "CREATE TRIGGER quorlite_{event} AFTER {event} ON {} BEGIN
+                   INSERT INTO quorlite_touched SELECT g.rowid,statement
+                     FROM quorlite_running, {GONE} g WHERE ({})=(+{}); END;",
+                self.shape.name,
+                self.staged_key("g."),
+                key.join(",+")
+            )
+        };
+        let triggers = [("INSERT", "new"), ("UPDATE", "old"), ("DELETE", "old")].map(trigger);
+        self.run(GONE, &triggers.concat())
+    }
+
+    /// Runs all statements on the rows of a stage. Returns false if a row or a statement is refused.
+    fn run(&mut self, stage: &str, triggers: &str) -> Result<bool, MendError> {
+        let (name, mut values) = (&self.shape.name, self.values(""));
+        let mut columns = self.shape.columns.clone();
+        if let Some(id) = self.shape.rowid {
+            columns.push(id.to_owned());
+            values.push("id".to_owned());
+        }
+        let (columns, values) = (columns.join(","), values.join(","));
+        self.execute(&format!(
+            "INSERT OR IGNORE INTO {name}({columns}) SELECT {values} FROM {stage}; {triggers}"
+        ))?;
+        if self.has(&format!(
+            "(SELECT count(*) n FROM {name}) WHERE n<(SELECT count(*) FROM {stage})"
+        ))? {
+            return Ok(false);
+        }
+        let (writes, mut done) = (&self.table.writes, 0);
+        while done < writes.len() {
+            let next = writes.iter().enumerate().skip(done).take(STATEMENTS_AT_ONCE);
+            let Some(batches) = next.map(batch_of).collect::<Option<Vec<_>>>() else {
+                return Ok(false);
+            };
+            let id = EntryId::default();
+            let tasks = batches.iter().map(|(stamp, batch)| Task { id, stamp: *stamp, batch });
+            let applied = self.applier.apply(&Vec::from_iter(tasks)).map_err(io::Error::other)?;
+            let mut outcomes = applied.iter().flat_map(|it| &it.outcomes);
+            if outcomes.any(|it| matches!(it.result, StatementResult::Failed(_))) {
+                return Ok(false);
+            }
+            done += applied.len();
+        }
+        Ok(true)
+    }
+
+    /// Names the statements that would have changed a deleted row, or deleted a changed one.
+    fn judge_rows(&mut self, hidden: &mut Hidden) -> rusqlite::Result<()> {
+        let found = format!("SELECT 1 FROM {} l WHERE {}", self.shape.name, self.is_row_of("g."));
+        let is_intact = same(&self.values("g."), &self.shape.values("l"));
+        let rows = format!(
+            "{GONE} g WHERE iif(g.other ISNULL, NOT EXISTS({found} AND {is_intact}),
+               NOT EXISTS({found}) AND g.other IN (SELECT made FROM quorlite_result))"
+        );
+        self.name(&writers_of(&rows), &mut hidden.doubtful)
+    }
+
+    /// Judges the values that the entry changed, and that still look as it left them.
+    fn judge_columns(&mut self, hidden: &mut Hidden) -> Result<(), MendError> {
+        let (shape, table) = (self.shape, self.table);
+        let pairs = format!(
+            "{GONE} g CROSS JOIN {MADE} s ON s.rowid=g.other
+             CROSS JOIN quorlite_result r ON r.made=g.other CROSS JOIN {} l ON {}",
+            shape.name,
+            self.is_row_of("g.")
+        );
+        // A second run of the mistake sets all its values again. To keep them would revert nothing.
+        let is_repeated = same(&self.values("r."), &shape.values("l"));
+        let is_rerun = !self.has(&format!("{pairs} WHERE NOT {is_repeated}"))?;
+        for column in &table.set_again {
+            let Some(at) = shape.place(column) else { continue };
+            let [old, new, real] = ["g", "s", "r"].map(|row| [format!("{row}.c{at}")]);
+            let meant = [format!("l.{column}")];
+            let (is_same, looks_untouched) = (same(&meant, &new), same(&real, &new));
+            let mut rows = format!(
+                "{pairs} WHERE {looks_untouched} AND NOT {} AND NOT {}",
+                same(&old, &new),
+                same(&meant, &old)
+            );
+            let kept = format!("{rows} AND {is_same}");
+            if !is_rerun && !self.has_trigger_on(column) && self.has(&kept)? {
+                self.name(&writers_of(&kept), &mut hidden.honoured)?;
+                let list = [shape.key_of(&self.values("g.")), new.to_vec()].concat();
+                hidden.kept.push(Kept {
+                    table: table.footprint.table.clone(),
+                    column: column.clone(),
+                    rows: self.list(&at.to_string(), &list, &kept)?,
+                });
+                rows += &format!(" AND NOT {is_same}");
+            }
+            self.name(&writers_of(&rows), &mut hidden.doubtful)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a trigger may derive data from a column. The revert takes all of that data back.
+    fn has_trigger_on(&self, column: &str) -> bool {
+        let (footprint, column) = (self.table.footprint, Columns::from([column.to_owned()]));
+        let mut triggers = self.preview.old.triggers().map(|trigger| trigger.element);
+        triggers.any(|trigger| {
+            trigger.owner == footprint.table
+                && footprint.reads(&Vec::from_iter(lexer::solid(&trigger.sql)), &column)
+        })
+    }
+
+    fn unique_keys(&self) -> rusqlite::Result<Vec<Vec<KeyPart>>> {
+        let sql = "SELECT x.seqno, coalesce(x.name, ''), x.coll
+                   FROM pragma_index_list(?1, 'main') i, pragma_index_xinfo(i.name, 'main') x
+                   WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
+        let (mut keys, mut key) = (Vec::new(), self.shape.key.clone());
+        let mut statement = self.preview.old.connection.prepare(sql)?;
+        for part in statement.query_map([&self.table.footprint.table], |row| row.try_into())? {
+            let (place, column, collation): (i64, String, String) = part?;
+            if place == 0 {
+                keys.push(std::mem::take(&mut key));
+            }
+            let collate = format!(" COLLATE {}", quote_name(&collation));
+            key.push(KeyPart { column: quote_name(&column), collate });
+        }
+        keys.push(key);
+        keys.retain(|key| !key.is_empty());
+        Ok(keys)
+    }
+
+    fn values(&self, prefix: &str) -> Vec<String> {
+        staged(prefix, self.shape.columns.len())
+    }
+
+    /// The key of a staged row with its collations, or else its row id.
+    fn staged_key(&self, prefix: &str) -> String {
+        let parts = self.shape.key_of(&self.values(prefix)).into_iter().zip(&self.shape.key);
+        let key: Vec<_> = parts.map(|(value, part)| value + &part.collate).collect();
+        if key.is_empty() { format!("{prefix}id") } else { key.join(",") }
+    }
+
+    /// Tests that `l` is the staged row.
+    fn is_row_of(&self, prefix: &str) -> String {
+        if self.shape.key.is_empty() {
+            return format!("{}={prefix}id", self.shape.id("l"));
+        }
+        self.shape.has_key(&self.values(prefix))
+    }
+
+    fn execute(&mut self, sql: &str) -> rusqlite::Result<()> {
+        self.applier.unguarded(|scratch| scratch.execute_batch(sql))
+    }
+
+    /// `rows` is the rest of a query.
+    fn has(&mut self, rows: &str) -> rusqlite::Result<bool> {
+        self.applier.unguarded(|it| it.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([]))
+    }
+
+    /// Adds the statements whose numbers a query gives.
+    fn name(&mut self, query: &str, named: &mut Named) -> rusqlite::Result<()> {
+        self.applier.unguarded(|scratch| {
+            for number in scratch.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
+                let write = &self.table.writes[number? as usize];
+                if write.may_hide {
+                    named.add_write(write);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Copies `values` of `rows` for the script.
+    fn list(&mut self, purpose: &str, values: &[String], rows: &str) -> Result<Listed, MendError> {
+        let (name, mut sql) = (format!("{}_{purpose}", self.prefix), Vec::new());
+        let columns = staged("", values.len()).join(",");
+        writeln!(sql, "CREATE TEMP TABLE {name}({columns},UNIQUE({columns}));")?;
+        let query = format!("SELECT {} FROM {rows}", values.join(","));
+        self.applier.unguarded(|it| stage::Batch::new(&name).copy(it, &query, &mut sql))?;
+        Ok(Listed { name, sql })
+    }
+}
+
+/// Copies the rows that only this state has into a stage.
+fn fill(stage: &str, shape: &Shape, state: &Schema, scratch: &Connection) -> rusqlite::Result<()> {
+    let mut select = state.connection.prepare(&shape.select(Taken::Own))?;
+    let marks = vec!["?"; select.column_count()].join(",");
+    let mut insert = scratch.prepare(&format!("INSERT INTO {stage} VALUES({marks})"))?;
+    let (transaction, mut rows) = (scratch.unchecked_transaction()?, select.query([])?);
+    while let Some(row) = rows.next()? {
+        insert
+            .execute(params_from_iter(stage::values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
+    }
+    transaction.commit()
+}
+
+/// The request that runs a statement at the time of its entry.
+fn batch_of((number, write): (usize, &Candidate)) -> Option<(Stamp, Batch)> {
+    let text = [vec![json!(write.sql)], write.parameters.clone()].concat();
+    let request = json!([["UPDATE quorlite_running SET statement=?", number], text]);
+    let (statements, _) = parse_statements(request.to_string().as_bytes()).ok()?;
+    let stamp = Stamp { unix_milliseconds: write.unix_ms, ..Stamp::default() };
+    Some((stamp, Batch { statements, transaction: true, ..Batch::default() }))
+}
+
+/// A query for the statements that have written one of the rows `g` in the second run.
+fn writers_of(rows: &str) -> String {
+    format!(
+        "SELECT DISTINCT statement FROM quorlite_touched WHERE gone IN (SELECT g.rowid FROM {rows})"
+    )
+}
