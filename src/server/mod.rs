@@ -160,9 +160,8 @@ pub(crate) fn serve(
 }
 
 fn start_node(config: &Config, settings: &Settings, parts: &Parts) -> Result<Node, StartError> {
-    let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
     let file = config.auto_backup.clone().map(BackupFile);
-    Node::start_with(settings, capture, file.as_ref().map(|file| file as &dyn Archives))
+    Node::start_with(settings, parts.capture(), file.as_ref().map(|file| file as &dyn Archives))
 }
 
 fn obey_extras(node: &Node, extras: &Extras) {
