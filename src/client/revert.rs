@@ -201,10 +201,11 @@ impl Revert {
 
 /// Says what becomes of the later statements that the preview cannot show.
 fn tell_statements(plan: &Plan, report: &mut Value) {
-    let kept = "these later statements set values of the entry again, and those values stay \
-        (--reset-columns sets them back too)";
-    let doubtful =
-        "after the revert, repeat those of these statements that were meant for its rows";
+    let kept = "these later statements set values of the entry again, and those values stay. \
+        --reset-columns sets them back too. To use it after the revert, first revert the revert's \
+        own entry, which quorlite history --grep revert lists";
+    let doubtful = "after the revert, repeat those of these statements that were meant for its \
+        rows, and only on those rows: they have already run on the others";
     for (key, text, all) in [
         ("kept_statements", kept, plan.kept_statements()),
         ("doubtful_statements", doubtful, plan.doubtful_statements()),

@@ -31,7 +31,8 @@ pub(crate) enum MendError {
     #[error(
         "later statements may have been meant for its rows, and the revert would not keep their \
          effect:\n{}--skip-statements reverts all the same. Then repeat those that were meant for \
-         these rows. The log keeps no values of a statement that found no row",
+         these rows, and only on these rows: they have already run on the others. The log \
+         keeps no values of a statement that found no row",
         list_statements(.0)
     )]
     Hidden(Vec<String>),

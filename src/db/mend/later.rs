@@ -78,16 +78,16 @@ pub(super) enum Reuse {
 }
 
 /// An ALTER TABLE that takes a name away.
-struct Alter {
-    table: String,
+pub(super) struct Alter {
+    pub(super) table: String,
     /// `None` if the table itself is renamed.
-    column: Option<String>,
+    pub(super) column: Option<String>,
     /// `None` if the column is dropped.
-    to: Option<String>,
+    pub(super) to: Option<String>,
 }
 
 impl Alter {
-    fn parse(tokens: &[Token<'_>]) -> Option<Self> {
+    pub(super) fn parse(tokens: &[Token<'_>]) -> Option<Self> {
         let (table, verb, rest) = match tokens {
             [alter, ..] if !alter.is_word("alter") => return None,
             [_, _, _, dot, table, verb, rest @ ..] if dot.is_sign(".") => (table, verb, rest),

@@ -110,3 +110,71 @@ fn the_routes_keep_what_is_certain_and_name_what_the_log_lacks() {
         (200, json!("23456789"))
     );
 }
+
+#[test]
+fn a_write_under_another_name_is_named() {
+    for [rename, write, back] in [
+        [
+            "ALTER TABLE users RENAME active TO en",
+            "UPDATE users SET en = 0 WHERE id = 2",
+            "ALTER TABLE users RENAME en TO active",
+        ],
+        [
+            "ALTER TABLE users RENAME TO f",
+            "UPDATE f SET active = 0 WHERE id = 2",
+            "ALTER TABLE f RENAME TO users",
+        ],
+        [
+            "ALTER TABLE users RENAME TO f; ALTER TABLE f RENAME active TO en",
+            "UPDATE f SET en = 0 WHERE id = 2",
+            "ALTER TABLE f RENAME TO users; ALTER TABLE users RENAME en TO active",
+        ],
+    ] {
+        let mishap = Mishap::of(LOCK_ALL, &[]);
+        mishap.server.execute(&[rename, back]);
+        mishap.revert(&["--dry-run"], 0, "");
+        mishap.server.execute(&[rename]);
+        mishap.server.execute(&[write]);
+        mishap.revert(&[], 1, "rename it back");
+        mishap.server.execute(&[back]);
+        mishap.revert(&[], 1, write);
+        mishap.revert(&["--skip-statements"], 0, write);
+        mishap.server.execute(&[rename, write, back]);
+        assert_eq!(mishap.active(), "13456789");
+    }
+}
+
+#[test]
+fn a_wrong_value_that_was_saved_again_can_be_reset_after_the_revert() {
+    let mishap = Mishap::of(LOCK_ALL, &[]);
+    mishap.server.post("/db/execute", &json!([[LOCK, 2]]));
+    mishap.revert(&["-y"], 0, "own entry, which quorlite history --grep revert lists");
+    assert_eq!(mishap.active(), "13456789");
+    let own = applied(&mishap.server).to_string();
+    let (_, listed) = mishap.run(&["history", "--grep", "revert"]);
+    assert!(
+        listed.contains("revert of entry") && listed.split_whitespace().any(|it| it == own),
+        "{listed}"
+    );
+    assert_eq!(mishap.run(&["revert", &own]).0, 0);
+    mishap.revert(&["--reset-columns"], 0, "");
+    assert_eq!(mishap.active(), "123456789");
+}
+
+#[test]
+fn a_statement_that_cannot_run_again_leaves_the_others_certain() {
+    let mishap = Mishap::of("DELETE FROM users WHERE id = 2", &[]);
+    mishap.server.execute(&[
+        "ALTER TABLE users ADD z",
+        "UPDATE users SET z = 1 WHERE id = 3",
+        "UPDATE users SET active = active - 10 WHERE id = 4",
+        "UPDATE users SET active = 5 WHERE id < 3",
+    ]);
+    for (option, status) in [("-y", 1), ("--skip-statements", 0)] {
+        let (code, said) = mishap.run(&["revert", &mishap.entry, option]);
+        assert!(code == status && !said.contains("active - 10"), "{said}");
+        for text in ["z = 1", "active = 5", "already run on the others"] {
+            assert!(said.contains(text), "{said}");
+        }
+    }
+}

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::super::later::{COMMENT, Later, RESTORE_COMMENT};
 use super::Named;
 use super::footprint::{Columns, Footprint, Matched, has_query, names};
+use super::renames::Renames;
 use crate::command::history::{self, LEFT_OUT};
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
@@ -44,6 +45,7 @@ pub(in crate::db::mend) struct Candidates<'p> {
     has_own_script: bool,
     tables: Vec<Written<'p>>,
     doubtful: Named,
+    renames: Renames,
     /// The statements without values so far. A poller repeats one many times.
     known: BTreeSet<String>,
     /// The entry and number of the last request with a failure, which may have undone all of it.
@@ -59,9 +61,12 @@ pub(super) struct Written<'p> {
     pub(super) has_grown: bool,
     /// The changed columns that `writes` may have set again.
     pub(super) set_again: Columns,
+    /// The columns that were written while they or the table had another name.
+    written_renamed: Columns,
 }
 
 /// One later statement.
+#[derive(Clone)]
 pub(super) struct Candidate {
     pub(super) entry: u64,
     pub(super) unix_ms: i64,
@@ -74,6 +79,17 @@ pub(super) struct Candidate {
     is_exact: bool,
 }
 
+impl Candidate {
+    /// The statement with its values.
+    pub(super) fn text(&self) -> String {
+        if self.parameters.is_empty() {
+            self.sql.clone()
+        } else {
+            format!("{} {}", self.sql, json!(self.parameters))
+        }
+    }
+}
+
 impl<'p> Candidates<'p> {
     pub(in crate::db::mend) fn new(preview: &'p Comparison, footprints: &'p [Footprint]) -> Self {
         let table = |footprint| Written {
@@ -81,6 +97,7 @@ impl<'p> Candidates<'p> {
             writes: Vec::new(),
             has_grown: false,
             set_again: Columns::new(),
+            written_renamed: Columns::new(),
         };
         Self {
             preview,
@@ -89,6 +106,7 @@ impl<'p> Candidates<'p> {
             has_own_script: false,
             tables: footprints.iter().map(table).collect(),
             doubtful: Named::default(),
+            renames: Renames::default(),
             known: BTreeSet::new(),
             failed: None,
             bytes: 0,
@@ -105,6 +123,12 @@ impl<'p> Candidates<'p> {
             self.failed.clone_from(&request);
             if is_single && !lexer::solid(sql).any(|it| it.is_word("fail")) {
                 return;
+            }
+        }
+        // A rename that was reverted counts too, because writes may have used its name.
+        for piece in &pieces {
+            if lexer::solid(piece).next().is_some_and(|first| first.is_word("ALTER")) {
+                self.renames.note_rename(&tokens_of(piece));
             }
         }
         // These write only what differs, so nothing of them is hidden.
@@ -146,15 +170,8 @@ impl<'p> Candidates<'p> {
             }
             return;
         };
-        // SQLite counts no rows for a view.
-        let is_view = self.preview.old.find("view", &step.target).is_some();
-        if is_view || write.matched == Matched::Perhaps {
-            let fired = self.fired_by(&step);
-            if fired.iter().any(|place| self.has_hidden_write(&self.triggers[*place])) {
-                self.doubtful.add_write(&write);
-            }
-            self.fired.extend(fired);
-        }
+        self.renames.note_write(write.clone());
+        self.note_triggers(&step, &write);
         let mut tables = self.tables.iter_mut();
         let Some(table) = tables.find(|it| it.footprint.table == step.target) else { return };
         table.has_grown |= step.verb == "INSERT";
@@ -174,6 +191,48 @@ impl<'p> Candidates<'p> {
             self.bytes += size_of::<Candidate>() + write.sql.len();
             self.bytes += write.parameters.iter().map(value_bytes).sum::<usize>();
             table.writes.push(write);
+        }
+    }
+
+    fn note_triggers(&mut self, step: &Step<'_>, write: &Candidate) {
+        // SQLite counts no rows for a view.
+        let is_view = self.preview.old.find("view", &step.target).is_some();
+        if is_view || write.matched == Matched::Perhaps {
+            let fired = self.fired_by(step);
+            if fired.iter().any(|place| self.has_hidden_write(&self.triggers[*place])) {
+                self.doubtful.add_write(write);
+            }
+            self.fired.extend(fired);
+        }
+    }
+
+    /// Names a write that may be hidden under another name. Such a one cannot run again.
+    fn note_renamed(&mut self, write: &Candidate, renames: &Renames) {
+        let tokens = tokens_of(&write.sql);
+        let Some(mut step) = Step::of(&tokens) else { return };
+        let target = step.target.clone();
+        for name in renames.table_names(&target) {
+            let is_table_renamed = name != target;
+            step.target = name;
+            if is_table_renamed {
+                self.note_triggers(&step, write);
+            }
+            let mut tables = self.tables.iter_mut();
+            let Some(table) = tables.find(|it| it.footprint.table == step.target) else { continue };
+            let footprint = table.footprint;
+            table.has_grown |= step.verb == "INSERT";
+            let written = footprint.written(&step);
+            let used = names(&tokens).chain(written.iter().cloned()).collect();
+            let renamed = renames.columns_behind(footprint, &used);
+            if footprint.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
+                continue;
+            }
+            table.written_renamed.extend(renames.columns_behind(footprint, &written));
+            table.written_renamed.extend(written);
+            let uses_changed = !renamed.is_disjoint(&(&footprint.changed | &footprint.generated));
+            if uses_changed || footprint.may_hide(&step, write.matched) {
+                self.doubtful.add_write(write);
+            }
         }
     }
 
@@ -236,9 +295,14 @@ impl<'p> Candidates<'p> {
 
     /// Returns the statements to run again, the oldest first, and those that should but cannot.
     pub(super) fn finish(mut self) -> (Vec<Written<'p>>, Named) {
+        let renames = std::mem::take(&mut self.renames);
+        for write in renames.writes() {
+            self.note_renamed(write, &renames);
+        }
         let mut tables = std::mem::take(&mut self.tables);
         for table in &mut tables {
-            table.choose(self.written_otherwise(table.footprint), &mut self.doubtful);
+            let unknown = &self.written_otherwise(table.footprint) | &table.written_renamed;
+            table.choose(unknown, &mut self.doubtful);
         }
         (tables, self.doubtful)
     }
@@ -269,6 +333,14 @@ impl<'p> Candidates<'p> {
 }
 
 impl Written<'_> {
+    /// Leaves out the statements at these places, and those that read what they have written.
+    pub(super) fn leave_out(&mut self, places: &[usize], doubtful: &mut Named) {
+        for place in places {
+            self.writes[*place].is_exact = false;
+        }
+        self.choose(Columns::new(), doubtful);
+    }
+
     /// Leaves the statements that must and can run again. `unknown` has the columns whose values
     /// such a run does not know, and grows with each statement that is left out.
     fn choose(&mut self, mut unknown: Columns, doubtful: &mut Named) {

@@ -8,10 +8,12 @@
 //! |---|---|
 //! | `footprint` | what the entry did to a table, and which statements that may hide |
 //! | `candidates` | picks the statements from the history, and says which can run again |
+//! | `renames` | the other names under which a statement may have written |
 //! | `replay` | runs them on the entry's rows, with the entry and without it |
 
 mod candidates;
 mod footprint;
+mod renames;
 mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,9 +69,9 @@ impl Hidden {
         preview: &Comparison,
         scratch: &Path,
     ) -> Result<Self, MendError> {
-        let (tables, doubtful) = candidates.finish();
+        let (mut tables, doubtful) = candidates.finish();
         let mut hidden = Self { doubtful, ..Self::default() };
-        for (number, table) in tables.iter().enumerate().filter(|(_, it)| !it.writes.is_empty()) {
+        for (number, table) in tables.iter_mut().enumerate() {
             replay::judge(table, number, preview, scratch, &mut hidden)?;
         }
         Ok(hidden)
@@ -131,12 +133,7 @@ impl Named {
     }
 
     fn add_write(&mut self, write: &Candidate) {
-        if write.parameters.is_empty() {
-            self.add(write.entry, &write.sql);
-        } else {
-            let parameters = serde_json::json!(write.parameters);
-            self.add(write.entry, &format!("{} {parameters}", write.sql));
-        }
+        self.add(write.entry, &write.text());
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -37,6 +37,10 @@ const MADE: &str = "quorlite_made";
 /// Statements that may share a transaction. A commit costs more than a small statement.
 const STATEMENTS_AT_ONCE: usize = 256;
 
+/// Attempts for one table. Leaving out a statement seldom makes another fail, and each attempt
+/// copies the entry's rows.
+const ATTEMPTS_MAX: usize = 4;
+
 struct Replay<'r> {
     table: &'r Written<'r>,
     shape: &'r Shape,
@@ -48,20 +52,31 @@ struct Replay<'r> {
 
 /// Adds to `hidden` what the statements of the table with this `number` mean.
 pub(super) fn judge(
-    table: &Written<'_>,
+    table: &mut Written<'_>,
     number: usize,
     preview: &Comparison,
     scratch: &Path,
     hidden: &mut Hidden,
 ) -> Result<(), MendError> {
-    File::create(scratch)?;
-    let applier = rehearse::open_scratch(scratch, false).map_err(io::Error::other)?;
-    let (shape, prefix) = (&table.footprint.shape, format!("quorlite_hidden_{number}"));
-    let mut replay = Replay { table, shape, preview, applier, prefix };
-    replay.prepare()?;
-    if replay.run_with_entry(hidden)? && replay.run_without_entry()? {
-        replay.judge_rows(hidden)?;
-        return replay.judge_columns(hidden);
+    for _ in 0..ATTEMPTS_MAX {
+        if table.writes.is_empty() {
+            break;
+        }
+        File::create(scratch)?;
+        let applier = rehearse::open_scratch(scratch, false).map_err(io::Error::other)?;
+        let (shape, prefix) = (&table.footprint.shape, format!("quorlite_hidden_{number}"));
+        let mut replay = Replay { table, shape, preview, applier, prefix };
+        replay.prepare()?;
+        let mut failed = replay.run_with_entry(hidden)?;
+        if failed.is_empty() {
+            failed = replay.run_without_entry()?;
+        }
+        if failed.is_empty() {
+            replay.judge_rows(hidden)?;
+            return replay.judge_columns(hidden);
+        }
+        drop(replay);
+        table.leave_out(&failed, &mut hidden.doubtful);
     }
     table.writes.iter().filter(|it| it.may_hide).for_each(|it| hidden.doubtful.add_write(it));
     Ok(())
@@ -103,7 +118,7 @@ impl Replay<'_> {
     }
 
     /// Also names each INSERT that meets a row which the entry has inserted.
-    fn run_with_entry(&mut self, hidden: &mut Hidden) -> Result<bool, MendError> {
+    fn run_with_entry(&mut self, hidden: &mut Hidden) -> Result<Vec<usize>, MendError> {
         let (shape, mut tests) = (self.shape, vec!["0".to_owned()]);
         for (number, parts) in self.unique_keys()?.iter().enumerate() {
             let (mut columns, mut test) = ("other".to_owned(), "other ISNULL".to_owned());
@@ -122,7 +137,7 @@ impl Replay<'_> {
                INSERT INTO quorlite_met SELECT * FROM quorlite_running; END",
             tests.join(" OR ")
         );
-        let has_run = self.run(MADE, &trigger)?;
+        let failed = self.run(MADE, &trigger)?;
         self.execute(&format!(
             "INSERT INTO quorlite_result SELECT s.rowid,{} FROM {MADE} s CROSS JOIN {name} l ON {is_it};
              DROP TRIGGER quorlite_meet; DELETE FROM {name}",
@@ -134,11 +149,11 @@ impl Replay<'_> {
             let keys = self.list("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
             hidden.deleted.insert(self.table.footprint.table.clone(), keys);
         }
-        Ok(has_run)
+        Ok(failed)
     }
 
     /// Also notes which statements write which rows.
-    fn run_without_entry(&mut self) -> Result<bool, MendError> {
+    fn run_without_entry(&mut self) -> Result<Vec<usize>, MendError> {
         let trigger = |(event, row)| {
             let mut key = self.shape.key_of(&self.shape.values(row));
             if key.is_empty() {
@@ -157,8 +172,8 @@ impl Replay<'_> {
         self.run(GONE, &triggers.concat())
     }
 
-    /// Runs all statements on the rows of a stage. Returns false if a row or a statement is refused.
-    fn run(&mut self, stage: &str, triggers: &str) -> Result<bool, MendError> {
+    /// Runs all statements on the rows of a stage. Returns the places of those that cannot run.
+    fn run(&mut self, stage: &str, triggers: &str) -> Result<Vec<usize>, MendError> {
         let (name, mut values) = (&self.shape.name, self.values(""));
         let mut columns = self.shape.columns.clone();
         if let Some(id) = self.shape.rowid {
@@ -172,24 +187,28 @@ impl Replay<'_> {
         if self.has(&format!(
             "(SELECT count(*) n FROM {name}) WHERE n<(SELECT count(*) FROM {stage})"
         ))? {
-            return Ok(false);
+            return Ok((0..self.table.writes.len()).collect());
         }
-        let (writes, mut done) = (&self.table.writes, 0);
+        let (writes, mut done, mut failed) = (&self.table.writes, 0, Vec::new());
         while done < writes.len() {
             let next = writes.iter().enumerate().skip(done).take(STATEMENTS_AT_ONCE);
-            let Some(batches) = next.map(batch_of).collect::<Option<Vec<_>>>() else {
-                return Ok(false);
-            };
+            let batches: Vec<_> = next.map_while(batch_of).collect();
+            if batches.is_empty() {
+                failed.push(done);
+                done += 1;
+                continue;
+            }
             let id = EntryId::default();
             let tasks = batches.iter().map(|(stamp, batch)| Task { id, stamp: *stamp, batch });
             let applied = self.applier.apply(&Vec::from_iter(tasks)).map_err(io::Error::other)?;
-            let mut outcomes = applied.iter().flat_map(|it| &it.outcomes);
-            if outcomes.any(|it| matches!(it.result, StatementResult::Failed(_))) {
-                return Ok(false);
+            for one in &applied {
+                if one.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_))) {
+                    failed.push(done);
+                }
+                done += 1;
             }
-            done += applied.len();
         }
-        Ok(true)
+        Ok(failed)
     }
 
     /// Names the statements that would have changed a deleted row, or deleted a changed one.
