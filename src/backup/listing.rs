@@ -144,7 +144,8 @@ impl Runner {
     /// Records that this cluster still runs, if another was restored from it, as in a drill.
     fn record_sign_of_life(&mut self, catalogue: &mut Catalogue) {
         let now = os::unix_milliseconds().unsigned_abs();
-        let Some(alive_at) = past::sign_of_life(catalogue, now) else { return };
+        let Some(newest) = catalogue.newest() else { return };
+        let Some(alive_at) = past::sign_of_life(newest, &catalogue.others, now) else { return };
         if self.check_keys(catalogue).is_err() {
             return;
         }

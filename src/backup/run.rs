@@ -28,7 +28,7 @@ use crate::db::lineage::Lineage;
 use crate::node::Content;
 use crate::os;
 use crate::past::catalogue::{Catalogue, Entry, Log, moment};
-use crate::past::shelf;
+use crate::past::{shelf, sign_of_life};
 use crate::places::throttle::{self, Metered};
 use crate::places::{Copy, PlaceError, Seen};
 use crate::stats::{self, Stat};
@@ -307,11 +307,13 @@ impl Runner {
         };
         let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
         let same_data = catalogue.newest().filter(|newest| newest.tag == copy.tag);
+        copy.alive_at = same_data.and_then(|newest| newest.alive_at);
+        let now = os::unix_milliseconds().unsigned_abs();
         Ok(Entry {
             sequence: catalogue.sequence + 1,
             log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.plan.timestamp && !self.is_scheduled,
-            alive_at: same_data.and_then(|newest| newest.alive_at),
+            alive_at: sign_of_life(&copy, &catalogue.others, now).or(copy.alive_at),
             replaces: self.origin.replaced(),
             ..copy
         })

@@ -11,7 +11,7 @@ mod ranking;
 
 use std::cmp::Reverse;
 
-use super::catalogue::{Catalogue, Entry};
+use super::catalogue::Entry;
 use crate::db::lineage::{Forebear, Lineage, Stretch};
 use crate::raft::EntryId;
 
@@ -312,10 +312,10 @@ fn short_name(state: &Stored) -> String {
 
 /// The sign of life that a running cluster must add to its newest copy, if a cluster that was
 /// restored from it would outrank it otherwise.
-pub(crate) fn sign_of_life(catalogue: &Catalogue, now: u64) -> Option<u64> {
-    let newest = Stored::of(0, catalogue.newest()?.clone());
+pub(crate) fn sign_of_life(newest: &Entry, others: &[Entry], now: u64) -> Option<u64> {
+    let newest = Stored::of(0, newest.clone());
     let own = History(vec![&newest]);
-    let foreign = catalogue.others.iter().filter(|copy| copy.cluster() != newest.copy.cluster());
+    let foreign = others.iter().filter(|copy| copy.cluster() != newest.copy.cluster());
     let known =
         foreign.filter_map(|copy| Stored::of(0, copy.clone()).succeeds_as_of(&own)).max()?;
     (own.alive_at()..FOR_EVER).contains(&known).then(|| now.max(known + 1))

@@ -117,10 +117,8 @@ fn a_restored_cluster_does_not_outrank_one_that_was_seen_alive_afterwards() {
     ] {
         let mut states = stored(&[PRODUCTION, drill]);
         let sign = |states: &[Stored]| {
-            let [entries, others] =
-                [0, 1].map(|it| vec![Entry { is_taken: true, ..states[it].copy.clone() }]);
             // The clock of production is behind that of the drill.
-            sign_of_life(&Catalogue { entries, others, ..Catalogue::default() }, 5)
+            sign_of_life(&states[0].copy, std::slice::from_ref(&states[1].copy), 5)
         };
         assert_eq!(heads(&states), "2", "{drill:?}");
         states[0].copy.alive_at = sign(&states);

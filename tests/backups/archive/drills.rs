@@ -93,9 +93,16 @@ fn a_drill_that_wrote_nothing_raises_no_question() {
 
 #[test]
 fn a_drill_does_not_outrank_an_idle_cluster_that_is_alive() {
+    drill_beside_idle_cluster(write);
+    // The next backup of production is then a new copy.
+    drill_beside_idle_cluster(|production, _| write_to_log(production));
+}
+
+fn drill_beside_idle_cluster(last_write: fn(&Server, &Shelf) -> Vec<String>) {
     let shelf = Shelf::new();
     let production = archiving(&shelf.config(&fields()));
-    let real = write(&production, &shelf);
+    let timeline = crate::backups::shelf::status(&production)["log"]["timeline"].take();
+    let real = last_write(&production, &shelf);
     let drill = start_restored(&shelf, &json!({ "at": "latest" }));
     write(&drill, &shelf);
     let time = jiff::Timestamp::now().to_string();
@@ -109,7 +116,8 @@ fn a_drill_does_not_outrank_an_idle_cluster_that_is_alive() {
         assert_refused(restored(&shelf, moment), 2, &["--timeline="]);
     }
     let (_, question) = restored(&shelf, &LATEST).unwrap_err();
-    let new = start_restored(&shelf, &json!({ "at": "latest", "timeline": names(&question)[1] }));
+    assert!(names(&question).contains(&timeline.as_str().unwrap()), "{question}");
+    let new = start_restored(&shelf, &json!({ "at": "latest", "timeline": timeline }));
     assert_eq!(contents(&new), real);
     let now = write(&new, &shelf);
     assert_eq!(restored(&shelf, &LATEST), Ok(now));
