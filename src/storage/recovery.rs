@@ -99,6 +99,8 @@ pub(super) struct Restored {
     checkpoint: Index,
     /// And up to this position.
     watermark: Position,
+    /// No power cut erases the watermark. A broken end of the log is then damage too.
+    is_watermark_erased: bool,
     /// The end of the last segment's records, all of which are synced.
     pub(super) end: u64,
     /// The last segment's file length. It holds zeros from `end` to here.
@@ -116,8 +118,14 @@ pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, Open
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
     let stored = Stored::read(folder)?;
-    let (watermark, is_garbled) = (stored.watermark().synced, stored == Stored::Erased);
-    let mut restored = Restored { checkpoint, watermark, is_garbled, ..Restored::default() };
+    let (watermark, is_watermark_erased) = (stored.watermark().synced, stored == Stored::Erased);
+    let mut restored = Restored {
+        checkpoint,
+        watermark,
+        is_watermark_erased,
+        is_garbled: is_watermark_erased,
+        ..Restored::default()
+    };
     if segments.is_empty() {
         restored.begin(folder)?;
     }
@@ -179,7 +187,7 @@ impl Restored {
             let mut was_synced = || window.was_synced(self.end, head.salt).map_err(at);
             self.view.last.index < self.checkpoint
                 || Position { sequence, offset: self.end } < self.watermark
-                || (!is_blank && (flaw == Flaw::Order || was_synced()?))
+                || (!is_blank && (self.is_watermark_erased || flaw == Flaw::Order || was_synced()?))
         } else {
             !is_blank
         };

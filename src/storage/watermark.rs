@@ -55,7 +55,7 @@ pub(crate) struct Watermark {
     /// The last applied entry that has changed data. It is committed.
     pub(crate) changed: EntryId,
     /// The node has stopped in order, so the log never went further.
-    pub(crate) is_final: bool,
+    pub(super) is_final: bool,
 }
 
 /// What the file holds.
@@ -96,6 +96,12 @@ impl Stored {
 }
 
 impl Watermark {
+    /// Whether a log with this last entry is known to be whole. A release without watermarks may
+    /// have added to it since the stop.
+    pub(crate) const fn has_ended_at(&self, last: Index) -> bool {
+        self.is_final && self.last == last
+    }
+
     /// Records that the log in `folder` once reached `last`. From then on it counts as damaged.
     pub(crate) fn record_loss(folder: &Path, last: EntryId) -> io::Result<()> {
         let synced = Position { sequence: u64::MAX, offset: 0 };

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::manual::run;
 use super::program::quorlite_alone;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::logs::bring_lost_writes_back;
 use crate::support::server::{Options, Server};
 use crate::support::{eventually, rot};
 
@@ -181,6 +182,7 @@ fn each_mishap_is_mended_by_its_command() {
         for command in cells[2].split('`').skip(1).step_by(2) {
             match cells[1] {
                 "one of two boxes is lost" => lose_one_of_two(command),
+                "a node reports `lost_writes`" => bring_lost_writes_back(false, command),
                 what => rescue(what, command),
             }
         }

@@ -217,40 +217,47 @@ fn two_of_three_elect_a_leader_after_a_power_cut_that_tears_their_last_write() {
 #[test]
 fn a_member_keeps_the_writes_that_the_others_have_lost_without_a_trace() {
     for is_compacted in [false, true] {
-        let Some(mut cluster) = cluster() else { return };
-        let [keeper, victim, lagging] = stop_with_two_copies(&mut cluster);
-        erase_half(&cluster, victim, 0);
-        fs::remove_file(segment(&cluster, victim).with_file_name("watermark")).unwrap();
-        cluster.spawn(victim);
-        cluster.spawn(lagging);
-        // The lost rows must find their keys free.
-        write(&cluster, "CREATE TABLE IF NOT EXISTS later (v)");
-        if is_compacted {
-            (0..ROWS).for_each(|_| write(&cluster, "INSERT INTO later VALUES(1)"));
-            cluster.node(cluster.leader()).request("POST", "/snapshot?trailing_logs=1", b"");
-        }
-        cluster.spawn(keeper);
-        let alarm = |cluster: &Cluster| {
-            cluster.node(keeper).ask("/status?key=store.quorlite")["lost_writes"].take()
-        };
-        let advice =
-            eventually("the alarm", CONVERGE_MAX, || alarm(&cluster).as_str().map(str::to_owned));
-        cluster.await_all_ready(CONVERGE_MAX);
-        await_rows(&cluster, keeper, ROWS / 2);
-        assert!(cluster.node(keeper).get("/metrics").text().contains("lost_writes 1\n"));
-        assert!(client(&cluster, victim, &["nodes"]).stderr.contains(&advice));
-
-        let advice = advice.replace("NAME", "t");
-        let commands: Vec<Vec<&str>> =
-            advice.split('`').skip(1).step_by(2).map(|words| words.split(' ').collect()).collect();
-        assert!(client(&cluster, keeper, &commands[0][1..]).stdout.contains("later"));
-        client(&cluster, keeper, &commands[1][1..]).expect();
-        for number in 1..=3 {
-            await_rows(&cluster, number, ROWS);
-        }
-        fs::remove_file(commands[1][2]).unwrap();
-        assert!(alarm(&cluster).is_null());
+        bring_lost_writes_back(is_compacted, "restore FILE --table NAME --only-missing");
     }
+}
+
+/// Lets a cluster lose writes that one member has. Its alarm must advise `command`, which is run.
+pub(crate) fn bring_lost_writes_back(is_compacted: bool, command: &str) {
+    let Some(mut cluster) = cluster() else { return };
+    let [keeper, victim, lagging] = stop_with_two_copies(&mut cluster);
+    erase_half(&cluster, victim, 0);
+    fs::remove_file(segment(&cluster, victim).with_file_name("watermark")).unwrap();
+    cluster.spawn(victim);
+    cluster.spawn(lagging);
+    // The lost rows must find their keys free.
+    write(&cluster, "CREATE TABLE IF NOT EXISTS later (v)");
+    if is_compacted {
+        (0..ROWS).for_each(|_| write(&cluster, "INSERT INTO later VALUES(1)"));
+        cluster.node(cluster.leader()).request("POST", "/snapshot?trailing_logs=1", b"");
+    }
+    cluster.spawn(keeper);
+    let alarm = |cluster: &Cluster| {
+        cluster.node(keeper).ask("/status?key=store.quorlite")["lost_writes"].take()
+    };
+    let advice =
+        eventually("the alarm", CONVERGE_MAX, || alarm(&cluster).as_str().map(str::to_owned));
+    cluster.await_all_ready(CONVERGE_MAX);
+    await_rows(&cluster, keeper, ROWS / 2);
+    assert!(cluster.node(keeper).get("/metrics").text().contains("lost_writes 1\n"));
+    assert!(client(&cluster, victim, &["nodes"]).stderr.contains(&advice));
+
+    let advice = advice.replace("NAME", "t");
+    let commands: Vec<Vec<&str>> =
+        advice.split('`').skip(1).step_by(2).map(|words| words.split(' ').collect()).collect();
+    assert!(client(&cluster, keeper, &commands[0][1..]).stdout.contains("later"));
+    let expected = command.replace("NAME", "t").replace("FILE", commands[1][2]);
+    assert_eq!(commands[1][1..].join(" "), expected);
+    client(&cluster, keeper, &commands[1][1..]).expect();
+    for number in 1..=3 {
+        await_rows(&cluster, number, ROWS);
+    }
+    fs::remove_file(commands[1][2]).unwrap();
+    assert!(alarm(&cluster).is_null());
 }
 
 #[test]

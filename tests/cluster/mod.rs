@@ -29,7 +29,8 @@ mod judged;
 mod kills;
 mod large;
 mod loads;
-mod logs;
+#[cfg(test)]
+pub(crate) mod logs;
 mod loners;
 mod machines;
 mod members;

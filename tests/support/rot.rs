@@ -28,7 +28,7 @@ pub(crate) fn count_text(path: &Path, text: &str) -> usize {
     places_of(path, text).len()
 }
 
-fn places_of(path: &Path, text: &str) -> Vec<usize> {
+pub(crate) fn places_of(path: &Path, text: &str) -> Vec<usize> {
     let bytes = fs::read(path).expect("it can be read");
     let places = bytes.windows(text.len()).enumerate();
     places.filter(|(_, found)| *found == text.as_bytes()).map(|(at, _)| at).collect()

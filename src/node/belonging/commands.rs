@@ -76,6 +76,8 @@ impl Desk {
         }
         let lacking = consensus.known_commit().saturating_sub(record.last.1);
         let mut warning = rules::cost(&record, &answers, lacking);
+        warning += " An archive may have the lost writes: before the takeover, save them with \
+                    `quorlite restore --at latest -o FILE`, or afterwards with --timeline.";
         if !lacking_flags.is_empty() {
             let flags = lacking_flags.join(" and ");
             warning += &format!(" It runs without {flags}: add what the others had.");

@@ -102,7 +102,8 @@ impl LogStart<'_> {
         let (members, applied) =
             (self.members(recovered.memberships.last()), self.standing.applied);
         let fits = log.term_at(applied.index) == Some(applied.term);
-        if self.watermark.is_final || self.has_peers(members.as_ref()) || !fits {
+        let is_whole = self.watermark.has_ended_at(log.last().index);
+        if is_whole || self.has_peers(members.as_ref()) || !fits {
             return Ok(log);
         }
         let refill = self.refill(&mut log, members.as_ref(), End::Unremarkable)?;

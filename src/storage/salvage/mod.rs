@@ -62,6 +62,8 @@ pub(crate) struct Salvage {
     pub(crate) known_end: Option<Index>,
     /// The end of the last intact record.
     reached: Position,
+    /// The log ends with a broken record, which a power cut may have left.
+    has_broken_end: bool,
     checkpoint: EntryId,
     /// The index at which the old log ended, as of the last record read.
     end: Index,
@@ -99,6 +101,7 @@ impl Salvage {
             has_bad_blocks: false,
             known_end: None,
             reached: Position::default(),
+            has_broken_end: false,
             checkpoint,
             end: 0,
             is_foreign: false,
@@ -136,6 +139,13 @@ impl Salvage {
         let watermark = match stored {
             Stored::Sound(watermark) => watermark,
             Stored::Unknown => return,
+            Stored::Erased if self.has_broken_end => {
+                (self.known_end, self.is_vote_known) = (Some(self.end), false);
+                self.lose(format!(
+                    "{path} is damaged at byte {offset}, and its watermark is erased"
+                ));
+                return;
+            }
             Stored::Erased => {
                 self.garbled.get_or_insert_with(|| format!("the watermark of {path} is erased"));
                 return;
@@ -242,6 +252,7 @@ impl Salvage {
                     && (flaw == Flaw::Blank || !window.has_bad_block_from(offset));
                 if may_be_torn && !window.was_synced(offset, salt)? {
                     let is_garbled = !window.lacks_sector(offset, salt)?;
+                    self.has_broken_end = true;
                     self.garbled = is_garbled.then(|| place(path, offset, flaw));
                     return Ok(());
                 }

@@ -175,3 +175,24 @@ fn a_node_that_has_lost_more_than_the_archive_has_stops_and_its_advice_keeps_the
         assert_eq!(server.value("SELECT count(*) FROM t"), rows);
     }
 }
+
+#[test]
+fn a_broken_end_beside_an_erased_watermark_is_no_power_cut() {
+    let shelf = Shelf::new();
+    let mut server = archiving(&shelf.config(&fields()));
+    for byte in [0, u8::MAX] {
+        insert_rows(&server);
+        await_archived(&server);
+        let before = contents(&server);
+        server.kill9();
+        let log = rot::last_segment_in(server.directory());
+        let inside = rot::places_of(&log, FIRST_LOST).pop().unwrap();
+        rot::overwrite(&log, inside, &vec![byte; fs::read(&log).unwrap().len() - inside]);
+        fs::write(server.directory().join("raft/watermark"), [byte; 1024]).unwrap();
+        fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
+        assert!(refusal(&mut server).contains("start the node again"));
+        fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
+        server.start();
+        assert_eq!(contents(&server), before, "{byte}");
+    }
+}
