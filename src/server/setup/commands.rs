@@ -165,9 +165,14 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
 
 /// Fails if the running node has not taken up one of the `given` flags, and warns of any other.
 fn pending_notes(own: &Grant, given: &[String]) -> Result<String, SetupError> {
-    match given.iter().find_map(|line| own.pending.get(remembered::name_of(line))) {
+    let Some(pending) = &own.pending else {
+        let note = "warning: the node runs an older release, which reads an edited file of \
+                    -auto-backup only at its start: restart it\n";
+        return Ok(note.to_owned());
+    };
+    match given.iter().find_map(|line| pending.get(remembered::name_of(line))) {
         Some(why) => Err(SetupError::NotInEffect(why.clone())),
-        None => Ok(own.pending.values().flat_map(|why| ["warning: ", why, "\n"]).collect()),
+        None => Ok(pending.values().flat_map(|why| ["warning: ", why, "\n"]).collect()),
     }
 }
 

@@ -43,9 +43,10 @@ pub(super) struct Grant {
     /// The Raft and HTTP address of each member, beginning with the one that answers.
     pub(super) members: Vec<(String, String)>,
     pub(super) files: Files,
-    /// For the box's own commands, the settings that are not in effect.
+    /// For the box's own commands, the settings that are not in effect. Release 0.4.0 does not
+    /// tell them.
     #[serde(default)]
-    pub(super) pending: Reasons,
+    pub(super) pending: Option<Reasons>,
 }
 
 /// Stands before the API of a node that was set up.
@@ -116,6 +117,11 @@ impl Desk {
                 return Err(SetupError::OldFlags);
             }
             pending = self.pending.after_reload();
+            if self.flags.lines().any(|line| line == "-fk=false") && self.node.has_foreign_keys() {
+                let why = "the cluster still enforces foreign keys, because -fk=false only leaves \
+                           them as they are: run quorlite execute 'PRAGMA foreign_keys=OFF'";
+                pending.insert("fk".to_owned(), why.to_owned());
+            }
             let old = self.agree()?;
             if path == ASK_NEW_TOKEN {
                 self.store(Some(Secret::after(Some(old))))?;
@@ -126,7 +132,7 @@ impl Desk {
         let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
         let files = files.collect::<Result<_, SetupError>>()?;
         let members = [self.own.clone()].into_iter().chain(others).collect();
-        Ok(json!(Grant { members, files, pending }).to_string())
+        Ok(json!(Grant { members, files, pending: Some(pending) }).to_string())
     }
 
     fn others(&self) -> Vec<Member> {

@@ -89,3 +89,17 @@ fn keys_in_the_file_of_a_follower_alone_give_no_clear_backup() {
     let copy = its.with_file_name("target").join(said.split_whitespace().last().unwrap());
     assert!(fs::read(copy).unwrap().starts_with(b"age-encryption.org"));
 }
+
+#[test]
+fn init_says_how_to_turn_foreign_keys_off() {
+    let mut place = Place::new();
+    done(ran(&mut place.set_up("init", &["-fk"])));
+    place.start();
+    place.client(&["execute", "CREATE TABLE t(id INTEGER PRIMARY KEY, parent REFERENCES t)"]);
+    let (code, _, err) = ran(&mut place.set_up("init", &["-fk=false"]));
+    assert_eq!(code, Some(1), "{err}");
+    place.client(&["ready", "--wait", "2m"]);
+    place.client(&["execute", err.rsplit('\'').nth(1).unwrap()]);
+    place.client(&["execute", "INSERT INTO t VALUES(1, 2)"]);
+    done(ran(&mut place.set_up("init", &["-fk=false"])));
+}
