@@ -193,6 +193,13 @@ fn rolled_back(statements: &[(String, Vec<Value>)], succeeded: &[bool]) -> Vec<b
         let has_stopped = succeeded.len() < statements.len();
         let first = if has_stopped { Some(0) } else { open.first().map(|first| first.1) };
         undone[first.unwrap_or(statements.len())..].fill(true);
+    } else if let (Some(false), Some((_, first))) = (succeeded.last(), open.first())
+        && is_whole
+    {
+        // The writes of such a transaction fail with it.
+        for (is_undone, is_done) in undone.iter_mut().zip(succeeded).skip(*first) {
+            *is_undone |= !is_done;
+        }
     }
     undone
 }
