@@ -15,7 +15,8 @@ import { number, sentence } from "./format.js";
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
 
-const REPEAT = "Afterwards, repeat the listed statements that were meant for its rows.";
+const REPEAT =
+  "Afterwards, repeat the listed statements that were meant for its rows, and only on those rows: they have already run on the others.";
 
 /** Later statements that a notice lists. They fit on a screen. */
 const LISTED_MAX = 20;
