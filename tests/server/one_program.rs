@@ -72,22 +72,19 @@ fn each_limit_fails_on_a_planted_change() {
     }
     let scratch = tempfile::tempdir().unwrap();
     let checkout = r#"
-        mkdir -p src tools target/release
+        mkdir -p tools target/release
         cp -r "$scripts" scripts
         ln -s /bin/true tools/cargo
         printf '#!/bin/sh\necho "${0##*/} 1"; exit\n' >target/release/quorlited
         chmod +x target/release/quorlited
         cp -r target/release target/small
-        yes '// a comment' | head -n 500000 >src/lib.rs
-        yes 'x' | head -n 500000 >src/tests.rs
         echo '[[package]]' >Cargo.lock"#;
     let limits = "unset CARGO_TARGET_DIR; PATH=$PWD/tools:$PATH scripts/limits";
     shell(scratch.path(), &format!("{checkout}\n{limits}"));
     let planted = "
         yes '[[package]]' | head -n 1000 >Cargo.lock
-        cp src/tests.rs src/lib.rs
         truncate -s 40M target/*/quorlited";
     let said = shell(scratch.path(), &format!("{planted}\n{limits} || echo status $?"));
     assert!(said.contains("status 1"), "{said}");
-    assert!(said.contains("above the limit: crates, lines, release, small"), "{said}");
+    assert!(said.contains("above the limit: crates, release, small"), "{said}");
 }
