@@ -55,6 +55,8 @@ impl Disk {
 
     /// Frees the space that `fill` took.
     pub(crate) fn release(&self) {
+        // A process that another test is starting may hold the file open, and with it the space.
+        std::fs::write(self.balloon(), "").expect("it can be emptied");
         std::fs::remove_file(self.balloon()).expect("the disk was filled");
     }
 }
