@@ -42,7 +42,7 @@ pub(crate) enum NotLeading {
 
 /// Whether this node is the one to write to the target now.
 pub(crate) fn is_on_duty(node: &Handle) -> bool {
-    // A backup taken before a restore finishes could replace the copy that the restore needs.
+    // A backup taken before a restore finishes could replace the backup that the restore needs.
     node.is_leader() && node.is_caught_up() && !node.is_restoring()
 }
 
@@ -74,7 +74,7 @@ impl Shown {
         Self { first: time, last: time, at, entry }
     }
 
-    /// Takes the next look at the clock. Returns the times that it will show again.
+    /// Records the next reading of the clock. Returns the times that it will show again.
     pub(super) fn follow(&mut self, now: Self) -> Option<Setback> {
         let passed = os::milliseconds(now.at.saturating_duration_since(self.at));
         let expected = self.last.saturating_add(passed);

@@ -1,7 +1,7 @@
 //! Holds a stopping node back until the archive can restore its writes.
 //!
 //! The data directory may not outlive the process, as in a container without a volume. The log
-//! alone is not enough then: a new timeline or a load also needs its copy.
+//! alone is not enough then: a new timeline or a load also needs its backup.
 
 use std::sync::Arc;
 use std::thread::sleep;
@@ -21,7 +21,7 @@ pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 /// The longest wait. It is enough to copy some gigabytes.
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
-/// The longest wait while no log file arrives and no needed copy is running.
+/// The longest wait while no log file arrives and no needed backup is running.
 const STILL_MAX: Duration = Duration::from_secs(20);
 
 /// A second attempt gets over a replaced index. More would only delay the stop.
@@ -123,7 +123,7 @@ impl Archiving {
         Ok(())
     }
 
-    /// Stays while a leader that stops too needs a majority to store its copy.
+    /// Stays while a leader that stops too needs a majority to store its backup.
     fn stand_by(&self, is_hurried: &mut dyn FnMut() -> bool) {
         let began = os::now();
         while os::since(began) < WAIT_MAX && !is_hurried() {
@@ -153,7 +153,7 @@ const NO_COPY: &str = "the copy that it needs has failed";
 /// Why the node stops although the archive is behind.
 #[derive(Debug, thiserror::Error)]
 enum Undrained {
-    /// The last error of the archive or of the copy.
+    /// The last error of the archive or of the backup.
     #[error("{0}")]
     Failed(String),
     #[error("this node leads no longer")]

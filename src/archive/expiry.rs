@@ -72,8 +72,8 @@ fn remove_series(store: &Store, pieces: &Run) -> Result<(), ArchiveError> {
     paths.iter().rev().try_for_each(|path| store.remove(path))
 }
 
-/// Removes from all timelines what only the `copies` need, and the merged pieces. It changes no
-/// index, because the leader does that when it misses the copies. It takes from `copies` those
+/// Removes from all timelines what only the `backups` need, and the merged pieces. It changes no
+/// index, because the leader does that when it misses the backups. It takes from `backups` those
 /// that an archive cannot do without, and adds those of `redundant` to which its log leads.
 pub(crate) fn prune(
     store: &Store,
@@ -102,7 +102,7 @@ pub(crate) fn prune(
     Ok(())
 }
 
-/// Those of the named copies to which the log leads from a copy that exists.
+/// Those of the named backups to which the log leads from a backup that exists.
 fn confirm_redundant(
     store: &Store,
     index: &Index,

@@ -10,10 +10,10 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::status::{Settings, SharedStatus};
+use crate::past::Archive;
 use crate::past::index::Index;
 use crate::past::log_file::Defect;
 use crate::past::store::{ArchiveError, Flaw, Store, TIMELINES};
-use crate::past::{Archive, Moment};
 use crate::places::memory::{Fact, Memory};
 use crate::stop::Stop;
 use crate::{hex, os};
@@ -91,7 +91,7 @@ impl Presence {
 }
 
 impl SharedStatus {
-    /// The name of the timeline that this node writes, once it has a copy.
+    /// The name of the timeline that this node writes, once it has a backup.
     pub(crate) fn timeline(&self) -> Result<String, ArchiveError> {
         let (timeline, error) = self.with(|status| {
             let index = status.index.as_ref().filter(|index| !index.bases.is_empty());
@@ -105,7 +105,7 @@ impl SharedStatus {
         let settings = self.with(|status| status.settings.clone());
         let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
         let store = Store::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
-        Ok(Archive::pick(Archive::all(&store, Some(timeline), stop)?, Moment::Latest)?)
+        Ok(Archive::all(&store, Some(timeline), stop)?.remove(0))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::past::store::Flaw;
 use crate::places::Address;
 use crate::{duration, os};
 
-/// After this many entries, a scheduled copy is taken even if they changed nothing.
+/// After this many entries, a scheduled backup is taken even if they changed nothing.
 const ENTRIES_WITHOUT_COPY_MAX: u64 = 10_000;
 
 const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
@@ -23,18 +23,18 @@ pub(crate) struct Status {
     pub(super) settings: Option<Settings>,
     /// The index as it is stored. `None` unless this node writes the archive.
     pub(super) index: Option<Index>,
-    /// The copies in the catalogue with their timelines. `None` until the catalogue is read.
+    /// The backups in the catalogue with their timelines. `None` until the catalogue is read.
     pub(crate) copies: Option<Vec<(String, Base)>>,
-    /// The entry of the newest copy that retention has begun to remove.
+    /// The entry of the newest backup that retention has begun to remove.
     pub(super) retired: u64,
-    /// The later copies of the index that retention has begun to remove. Their log stays.
+    /// The later backups of the index that retention has begun to remove. Their log stays.
     redundant: Vec<String>,
-    /// The size of the database in the newest copy.
+    /// The size of the database in the newest backup.
     pub(crate) newest_bytes: u64,
     /// A backup is running.
     pub(crate) is_copying: bool,
     pub(crate) has_backup_failed: bool,
-    /// A copy is gone, and the archive's thread has not looked for its index since.
+    /// A backup is gone, and the archive's thread has not looked for its index since.
     pub(crate) is_doubted: bool,
     /// Somebody waits for the newest entries to be sent.
     pub(crate) is_awaited: bool,
@@ -73,13 +73,13 @@ impl SharedStatus {
 }
 
 impl Status {
-    /// The catalogue's copies of a timeline, if the catalogue is known.
+    /// The catalogue's backups of a timeline, if the catalogue is known.
     pub(super) fn copies_of(&self, timeline: &str) -> Option<Vec<Base>> {
         let own = self.copies.as_ref()?.iter().filter(|(of, _)| of == timeline);
         Some(own.map(|(_, base)| base.clone()).collect())
     }
 
-    /// Whether the index has this copy, and retention has not begun to remove it.
+    /// Whether the index has this backup, and retention has not begun to remove it.
     pub(super) fn lists(&self, base: &Base) -> bool {
         let is_it = |copy: &Base| copy.name == base.name && copy.start == base.start;
         self.index.iter().flat_map(|index| &index.bases).any(is_it)
@@ -91,7 +91,8 @@ impl Status {
         self.index.as_ref().map(|index| index.timeline.clone())
     }
 
-    /// Whether the timeline will be known in a moment. A copy without one is of no use to the log.
+    /// Whether the timeline will be known in a moment. A backup without one is of no use to the
+    /// log.
     pub(crate) fn is_opening(&self) -> bool {
         self.index.is_none() && self.error.is_none()
     }
@@ -120,7 +121,7 @@ impl Status {
         self.settings.as_ref().is_some_and(|settings| settings.keys.lack_identity())
     }
 
-    /// Whether no copy lies behind the last break, so that the newest entries cannot be restored.
+    /// Whether no backup lies behind the last break, so that the newest entries cannot be restored.
     pub(crate) fn needs_copy(&self) -> bool {
         let Some(index) = &self.index else { return false };
         let needed = needed(index);
@@ -128,7 +129,7 @@ impl Status {
         !copies.any(|(timeline, base)| *timeline == index.timeline && base.entry() >= needed)
     }
 
-    /// Asks whether retention may remove a copy. Restores and the next proof need the newest one
+    /// Asks whether retention may remove a backup. Restores and the next proof need the newest one
     /// that the index has.
     pub(crate) fn refuses_removal(&mut self, name: &str) -> bool {
         let Some(index) = &self.index else { return false };
@@ -141,7 +142,7 @@ impl Status {
         false
     }
 
-    /// Asks whether retention may remove a copy whose moments must stay.
+    /// Asks whether retention may remove a backup whose moments must stay.
     pub(crate) fn refuses_redundant(&mut self, name: &str) -> bool {
         let Some(index) = &self.index else { return true };
         if !index.is_redundant(name, self.archived) {
@@ -152,8 +153,8 @@ impl Status {
         false
     }
 
-    /// Whether a backup must not be skipped although the pages are those of the newest copy. Only
-    /// a new copy lets old log expire, and only a new proof ends the alarm of a failed one.
+    /// Whether a backup must not be skipped although the pages are those of the newest backup. Only
+    /// a new backup lets old log expire, and only a new proof ends the alarm of a failed one.
     pub(crate) fn wants_copy(&self) -> bool {
         let copied = self.copies.iter().flatten().last().map_or(0, |(_, base)| base.entry());
         let newest = self.copies.iter().flatten().last().map(|(_, base)| base.name.as_str());
@@ -162,19 +163,19 @@ impl Status {
             || matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
     }
 
-    /// The newest proof that was tried, with the name of its copy.
+    /// The newest proof that was tried, with the name of its backup.
     fn proof(&self) -> Option<(&str, &Proof)> {
         let mut bases = self.index.as_ref()?.bases.iter().rev();
         let tried = bases.find(|base| base.proof != Proof::Untried)?;
         Some((&tried.name, &tried.proof))
     }
 
-    /// Whether a proof has failed because this copy is damaged.
+    /// Whether a proof has failed because this backup is damaged.
     pub(crate) fn blames(&self, name: &str) -> bool {
         self.index.iter().any(|index| Flaw::is_blamed(index, name))
     }
 
-    /// The ranges of entries that cannot be restored: from a break up to the next copy.
+    /// The ranges of entries that cannot be restored: from a break up to the next backup.
     fn gaps(&self) -> Vec<[u64; 2]> {
         let Some(index) = &self.index else { return Vec::new() };
         let gaps = index.breaks.iter().filter_map(|found| {
@@ -244,7 +245,7 @@ pub(crate) struct Settings {
     /// The interval at which entries are sent.
     pub(crate) every: Duration,
     pub(crate) proves: bool,
-    /// Whether the log is removed together with its copies.
+    /// Whether the log is removed together with its backups.
     pub(crate) expires: bool,
     /// Bytes of disk space to leave free.
     pub(crate) min_free: u64,

@@ -12,9 +12,10 @@ use serde_json::json;
 
 use super::cluster::{Peers, Progress, Shown, is_on_duty};
 use super::drain::{self, Archiving};
+use super::error::WriteError;
 use super::presence::Presence;
 use super::status::{Settings, SharedStatus};
-use super::writer::{WriteError, Writer, is_garbled};
+use super::writer::{Writer, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 use crate::past::Archive;
@@ -23,7 +24,7 @@ use crate::past::store::{ArchiveError, Store};
 use crate::places::{Place, Purpose};
 use crate::stop::Stop;
 
-/// Maximum interval between checks of leadership and of new copies.
+/// Maximum interval between checks of leadership and of new backups.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// Maximum pause after an error, however long the interval is.
@@ -35,7 +36,7 @@ const SEND_MAX: Duration = Duration::from_mins(1);
 /// How long a stopping node tries to send its last entries.
 const LAST_SEND_MAX: Duration = Duration::from_secs(5);
 
-/// Pause after a proof that could not be tried. Each attempt downloads a copy.
+/// Pause after a proof that could not be tried. Each attempt downloads a backup.
 const PROOF_RETRY: Duration = Duration::from_mins(10);
 
 /// The folder in the data directory in which a proof builds its database.
@@ -44,13 +45,13 @@ const PROOF_FOLDER: &str = "proof";
 /// Disk space for a proof besides the database: its WAL and one detached body.
 const PROOF_BYTES: u64 = 256 << 20;
 
-/// A running proof and its two copies.
+/// A running proof and its two backups.
 type Proving = (JoinHandle<Result<(), ArchiveError>>, [Base; 2]);
 
 struct Archiver {
     settings: Settings,
     store: Store,
-    /// The place of the copies. Only it notices a disk that is full or not mounted.
+    /// The backend of the backups. Only it notices a disk that is full or not mounted.
     target: Box<dyn Place>,
     presence: Presence,
     node: Handle,
@@ -65,7 +66,7 @@ struct Archiver {
     retry_at: Instant,
     proof: Option<Proving>,
     prove_at: Instant,
-    /// A copy whose proof needs a key that this node lacks.
+    /// A backup whose proof needs a key that this node lacks.
     locked: Option<String>,
     /// The timeline whose index came back garbled. Nothing is sent while it does.
     garbled: Option<String>,
@@ -150,7 +151,7 @@ impl Archiver {
         if let Err(why) = self.send() {
             log::info!("the last entries are left to the next leader's archive: {why}");
         }
-        // Retention may have removed a copy since the last tick. The expired log is left to the
+        // Retention may have removed a backup since the last tick. The expired log is left to the
         // next leader, because removing it can take long.
         if is_on_duty(&self.node)
             && let Err(why) = self.follow_catalogue()
@@ -175,7 +176,10 @@ impl Archiver {
 
     fn tick(&mut self) {
         let (is_leading, term) = (is_on_duty(&self.node), self.node.term());
-        self.setbacks.extend(self.shown.follow(Shown::now(&self.node)).filter(|_| is_leading));
+        let step_back = self.shown.follow(Shown::now(&self.node));
+        if is_leading {
+            self.setbacks.extend(step_back);
+        }
         if !is_leading && self.status.with(|status| status.is_stopping) {
             // The writer stays for the last upload, because the successor may be stopping too.
             return;
@@ -238,7 +242,7 @@ impl Archiver {
         let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
         let Some(Ok(answer)) = answer else { return };
         let is_same_target = answer["target"] == self.presence.key;
-        if let Some(timeline) = answer["timeline"].as_str().filter(|_| is_same_target) {
+        if is_same_target && let Some(timeline) = answer["timeline"].as_str() {
             self.presence.remember(timeline);
         }
         if let Some(archived) = answer["archived"].as_u64() {
@@ -263,7 +267,7 @@ impl Archiver {
             self.writer.as_mut().map_or(Ok(()), Writer::check_index)?;
             self.status.with(|status| status.is_doubted = false);
         }
-        // This comes first, because it can make room at a full target.
+        // This comes first, because it can free disk space at a full target.
         let updated = self.update_index();
         let archived = self.writer.as_ref().map_or(0, |it| it.archived);
         if os::now() >= self.due || self.node.has_load_after(archived) {
@@ -313,7 +317,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Brings the index up to date with the copies and the proof, and removes the expired log.
+    /// Brings the index up to date with the backups and the proof, and removes the expired log.
     fn update_index(&mut self) -> Result<(), WriteError> {
         if self.status.with(|status| status.copies.is_none()) {
             return Ok(());
@@ -326,7 +330,7 @@ impl Archiver {
             let mut unproven = None;
             match thread.join().unwrap_or_else(panicked) {
                 Ok(()) => writer.note_proof(&pair[1], Proof::Passed),
-                // Retention may have removed the older copy during the proof.
+                // Retention may have removed the older backup during the proof.
                 Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
                 Err(ArchiveError::Damaged(why)) => writer.note_proof(&pair[1], Proof::Failed(why)),
                 Err(why) if why.is_locked() => {
@@ -350,7 +354,10 @@ impl Archiver {
         let is_possible = self.settings.proves && !self.settings.keys.lack_identity();
         let is_wanted = is_possible && !self.status.with(|status| status.is_stopping);
         let is_due = is_wanted && self.proof.is_none() && os::now() >= self.prove_at;
-        let Some(writer) = self.writer.as_ref().filter(|_| is_due) else { return Ok(()) };
+        if !is_due {
+            return Ok(());
+        }
+        let Some(writer) = &self.writer else { return Ok(()) };
         let Some(pair) = writer.index.unproven(writer.archived) else { return Ok(()) };
         let is_locked = self.locked.as_ref() == Some(&pair[1].name);
         if is_locked || !self.status.with(|status| status.lists(&pair[0])) {

@@ -11,16 +11,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::cluster::{NotLeading, SETBACK_MIN_MS, confirm_lead};
+use super::cluster::{SETBACK_MIN_MS, confirm_lead};
+use super::error::WriteError;
 use super::expiry;
 use super::presence::Presence;
 use crate::db::lineage::Lineage;
-use crate::encrypt::WasEncrypted;
 use crate::node::{Fork, Handle, body_of};
 use crate::past::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback, Takeover};
 use crate::past::log_file::{self, Defect, Summary, ZSTD_LEVEL, is_load, time_of};
 use crate::past::store::{ArchiveError, Flaw, Store};
-use crate::places::PlaceError;
 use crate::places::throttle::Metered;
 use crate::stop::Stop;
 use crate::storage::Entry;
@@ -48,41 +47,6 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_mins(5);
 /// Files in which a new leader looks for the last time. A file has none after an idle restart, or
 /// if an older release has encrypted it.
 const FILES_SEARCHED_MAX: usize = 16;
-
-/// Why the log is not archived now. The thread tries again after a pause.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum WriteError {
-    #[error(transparent)]
-    Place(#[from] PlaceError),
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    #[error("the target has {0} bytes free, less than min_free")]
-    Full(u64),
-    /// A new writer must continue from the target's index.
-    #[error("the index of the archive is gone or was replaced")]
-    Orphaned,
-    /// Holds the timeline whose index was stored.
-    #[error(
-        "the target does not give back what was stored there, so nothing more is sent. If \
-         \"command\" encrypts or packs, \"fetch\" must undo that. Or leave it to \"encrypt\""
-    )]
-    Garbled(String),
-    #[error(transparent)]
-    WasEncrypted(#[from] WasEncrypted),
-    #[error("the archive has changed while it was read")]
-    Unsteady,
-    #[error(transparent)]
-    NotLeading(#[from] NotLeading),
-    #[error("leadership has changed")]
-    NewTerm,
-    /// The node cannot give its log.
-    #[error("{0}")]
-    Node(String),
-    #[error(transparent)]
-    Local(#[from] io::Error),
-    #[error("cannot start a thread: {0}")]
-    NoThread(io::Error),
-}
 
 /// Consecutive entries, unpacked.
 #[derive(Clone, Default)]
@@ -121,7 +85,7 @@ pub(super) struct Writer {
     has_merged_pieces: bool,
     /// The value of `index.expired` for which all files are removed.
     cleared: u64,
-    /// Copies that the catalogue has forgotten although they exist.
+    /// Backups that the catalogue has forgotten although they exist.
     uncatalogued: BTreeSet<String>,
 }
 
@@ -327,7 +291,10 @@ impl Writer {
     /// Records a step back of the clock, so that readers know of it without reading all the log.
     fn follow_time(&mut self, entry: &Entry) -> Result<(), WriteError> {
         let ((last, from), index) = (self.timed, entry.id.index);
-        let Some(to) = time_of(entry).filter(|_| index > last) else { return Ok(()) };
+        if index <= last {
+            return Ok(());
+        }
+        let Some(to) = time_of(entry) else { return Ok(()) };
         if from.saturating_sub(to) > SETBACK_MIN_MS {
             self.note_setback(Setback { entry: index, from, to })?;
         }
@@ -342,7 +309,7 @@ impl Writer {
         self.save()
     }
 
-    /// Records the lineage of an archived state, if it has a new stretch or new forebears.
+    /// Records the lineage of an archived state, if it has a new term range or new ancestors.
     pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), WriteError> {
         let id = |it: &Lineage| it.stretches.last().map(|last| (last.term, last.id));
         if id(&lineage) != id(&self.index.lineage)
@@ -353,8 +320,8 @@ impl Writer {
         if self.index.lineage == self.saved.lineage { Ok(()) } else { self.save() }
     }
 
-    /// Adds the catalogue's new copies to the index, and forgets the removed ones. `retired` is
-    /// the entry of the newest copy that retention has removed.
+    /// Adds the catalogue's new backups to the index, and forgets the removed ones. `retired` is
+    /// the entry of the newest backup that retention has removed.
     pub(super) fn follow_catalogue(
         &mut self,
         copies: &[Base],
@@ -363,7 +330,7 @@ impl Writer {
         let names =
             |all: &[Base]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
         for copy in copies {
-            // The name of a removed copy may be used again.
+            // The name of a removed backup may be used again.
             let is_it = |base: &Base| base.name == copy.name && base.start == copy.start;
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&copy.name, retired);

@@ -1,0 +1,43 @@
+//! The errors of the thread that writes the archive.
+
+use std::io;
+
+use super::cluster::NotLeading;
+use crate::encrypt::WasEncrypted;
+use crate::past::store::ArchiveError;
+use crate::places::PlaceError;
+
+/// Why the log is not archived now. The thread tries again after a pause.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error(transparent)]
+    Place(#[from] PlaceError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("the target has {0} bytes free, less than min_free")]
+    Full(u64),
+    /// A new writer must continue from the target's index.
+    #[error("the index of the archive is gone or was replaced")]
+    Orphaned,
+    /// Holds the timeline whose index was stored.
+    #[error(
+        "the target does not give back what was stored there, so nothing more is sent. If \
+         \"command\" encrypts or packs, \"fetch\" must undo that. Or leave it to \"encrypt\""
+    )]
+    Garbled(String),
+    #[error(transparent)]
+    WasEncrypted(#[from] WasEncrypted),
+    #[error("the archive has changed while it was read")]
+    Unsteady,
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    #[error("leadership has changed")]
+    NewTerm,
+    /// The node cannot give its log.
+    #[error("{0}")]
+    Node(String),
+    #[error(transparent)]
+    Local(#[from] io::Error),
+    #[error("cannot start a thread: {0}")]
+    NoThread(io::Error),
+}
