@@ -1,24 +1,27 @@
-//! Chooses among the archives at several targets.
+//! Opens the archives at all targets, and reads what the planner needs to choose among them.
 //!
-//! Each target has timelines of its own. The best one reaches the wanted moment, or ends last.
+//! The decision itself is in `planner`. This file also words its warnings and refusals.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::error::FetchError;
 use super::location::Location;
 use super::moment::{Moment, Point, local_time};
-use super::plan::{self, History};
+use super::plan::Stored;
+use super::planner::{
+    self, ArchiveFacts, LogSearch, NamedBy, PlanInput, PlanRefusal, PlanWarning, RestorePlan,
+    SearchOutcome,
+};
 use super::reader::Archive;
 use super::rebuild::{Step, empty};
 use super::shelf::Shelf;
 use super::store::ArchiveError;
 use super::survey::{Survey, Wish, question, timelines};
-use super::takeover;
+use super::takeover::ParentArchive;
 use crate::stop::Stop;
 
-/// Takes a sentence about a target that is passed over or chosen.
+/// Receives a warning about a target that is passed over or chosen.
 pub(crate) type Tell<'a> = &'a mut dyn FnMut(String);
 
 /// The timelines of each target. There is at least one.
@@ -27,13 +30,20 @@ pub(crate) struct Choice {
     /// For each location. A target that does not answer has none.
     targets: Vec<Vec<Archive>>,
     wish: Wish,
-    /// Whether the user or the live cluster has named the timelines.
-    is_named: bool,
+    /// Whether the running cluster has named its timelines.
+    is_named_by_cluster: bool,
     stop: Stop,
 }
 
+/// The planner's input, and the open archives that its ids stand for.
+struct ReadArchives<'a> {
+    input: PlanInput<'a>,
+    archives: Vec<&'a Archive>,
+    parents: BTreeMap<usize, ParentArchive>,
+}
+
 impl Choice {
-    /// Opens the named timeline, or all that have a copy. Fails only if no target has one.
+    /// Opens the named timeline, or all that have a backup. Fails only if no target has one.
     pub(crate) fn open(
         locations: &[Location],
         wish: Wish,
@@ -43,35 +53,50 @@ impl Choice {
         let (mut targets, mut failures) = (Vec::new(), Vec::new());
         let has_log = locations.iter().any(|location| !location.lacks_log);
         for location in locations {
-            let is_wanted = !(has_log && location.lacks_log);
-            let all = is_wanted.then(|| timelines(location, wish.timeline.as_deref(), stop));
-            let all =
-                all.and_then(|all| all.map_err(|why| failures.push((&location.label, why))).ok());
-            targets.push(all.unwrap_or_default());
+            let mut archives = Vec::new();
+            if !has_log || !location.lacks_log {
+                match timelines(location, wish.timeline.as_deref(), stop) {
+                    Ok(found) => archives = found,
+                    Err(why) => failures.push((&location.label, why)),
+                }
+            }
+            targets.push(archives);
         }
-        let (last, is_named) =
-            (failures.pop_if(|_| targets.iter().all(Vec::is_empty)), wish.timeline.is_some());
-        // A timeline is at one target only.
-        for (label, why) in failures.iter().filter(|_| !is_named || last.is_some()) {
-            warn(format!("target {label} is left out, and may have a later state: {why}"));
+        let fatal = if targets.iter().all(Vec::is_empty) { failures.pop() } else { None };
+        // A named timeline is at one target only, so the others are expected to fail.
+        if wish.timeline.is_none() || fatal.is_some() {
+            for (label, why) in failures {
+                warn(format!("target {label} is left out, and may have a later state: {why}"));
+            }
         }
-        let (locations, stop) = (locations.to_vec(), stop.clone());
-        last.map_or(Ok(Self { locations, targets, wish, is_named, stop }), |(_, why)| Err(why))
+        if let Some((_, why)) = fatal {
+            return Err(why);
+        }
+        Ok(Self {
+            locations: locations.to_vec(),
+            targets,
+            wish,
+            is_named_by_cluster: false,
+            stop: stop.clone(),
+        })
     }
 
     pub(crate) fn timelines(&self) -> impl Iterator<Item = &Archive> {
         self.targets.iter().flatten()
     }
 
-    /// Leaves out the other timelines if there is a wanted one, and returns whether there is.
+    /// Keeps the timelines that the running cluster names. If there is none, it keeps all and
+    /// returns false.
     pub(crate) fn prefer(&mut self, is_wanted: impl Fn(&Archive) -> bool) -> bool {
         let has_one = self.timelines().any(&is_wanted);
-        self.targets.iter_mut().for_each(|all| all.retain(|it| !has_one || is_wanted(it)));
-        self.is_named |= has_one;
+        if has_one {
+            self.targets.iter_mut().for_each(|archives| archives.retain(&is_wanted));
+            self.is_named_by_cluster = true;
+        }
         has_one
     }
 
-    /// Reads the copies of the targets too.
+    /// Reads the backups of the targets too.
     fn survey(&self) -> (Vec<Shelf>, Survey) {
         let open = |(location, all): (&Location, &Vec<Archive>)| {
             Some((Shelf::of(location, &self.stop).ok()?, all.clone()))
@@ -85,120 +110,185 @@ impl Choice {
         (shelves, survey)
     }
 
-    /// Leaves out the drills that wrote nothing. Fails for a time at which one that has written ran
-    /// beside the cluster that it was restored from.
-    fn leave_out_drills(&mut self, moment: Moment) -> Result<(), FetchError> {
-        let (_, survey) = self.survey();
-        let has = |history: &History<'_>, archive: &Archive| {
-            history.logs().any(|end| end.timeline() == Some(archive.timeline()))
-        };
-        let idle = plan::idle_restores(&survey.states);
-        self.prefer(|archive| !idle.iter().any(|history| has(history, archive)));
-        let Moment::At(at) = moment else { return Ok(()) };
-        let rivals = plan::unbeaten(&survey.states);
-        for drill in rivals.iter().filter(|new| rivals.iter().any(|old| new.is_outlived_by(old))) {
-            if self.timelines().any(|archive| has(drill, archive) && archive.first().time <= at) {
-                return Err(question(&rivals, &self.wish));
-            }
-        }
-        Ok(())
-    }
-
-    /// Leaves at each target the last timeline of the newest history, or of the named one.
-    fn keep_newest(&mut self) -> Result<(), FetchError> {
-        let (shelves, survey) = self.survey();
-        // An earlier timeline of a history is meant as it is.
-        let is_meant = |it: &History<'_>| self.wish.timeline.iter().all(|name| *name == it.name());
-        let Some(history) = survey.choose(&self.wish)?.filter(is_meant) else { return Ok(()) };
-        let (head, own) = (history.head(), history.logs().next());
-        if let Some(end) = own.or(survey.states.iter().rfind(|state| state.is_log))
-            && own
-                .is_none_or(|end| end.position.changed < head.position.changed && !head.is_missing)
-            && !self.wish.takes_any
-        {
-            let (place, timeline) =
-                (shelves[head.target].place.locate(&head.copy.name), &end.copy.name);
-            let end = Point { entry: end.copy.index, time: end.copy.taken_at };
-            return Err(FetchError::Archive(ArchiveError::Usage(format!(
-                "the archive ends at {end}, but {place} of {} is later. Get that with restore \
-                 --newest-copy, or the end of the archive with --timeline={timeline} --before {}",
-                local_time(head.copy.taken_at),
-                end.entry + 1
-            ))));
-        }
-        if self.is_named {
-            return Ok(());
-        }
-        let mut targets = BTreeSet::new();
-        let last: Vec<_> = history.logs().filter(|end| targets.insert(end.target)).collect();
-        self.targets.clone_from(&survey.archives);
-        self.prefer(|archive| last.iter().any(|end| end.copy.name == archive.timeline()));
-        Ok(())
-    }
-
-    /// Takes the timeline that has the best state for `moment`.
+    /// Reads the targets, and returns the archive that the planner chooses for `moment`.
     pub(crate) fn pick(mut self, moment: Moment, warn: Tell<'_>) -> Result<Archive, FetchError> {
-        if moment == Moment::Latest && (!self.is_named || self.wish.timeline.is_some()) {
-            self.keep_newest()?;
-        } else if !self.is_named && self.targets.iter().any(|all| all.len() > 1) {
-            self.leave_out_drills(moment)?;
-        }
-        // A replaced cluster may still write to a target that its successor has not reached.
-        let in_force = takeover::in_force(&self.timelines().collect::<Vec<_>>(), moment)?;
-        self.prefer(|archive| in_force.contains(archive.timeline()));
-        let all = self.targets.into_iter().filter(|all| !all.is_empty());
-        let mut picked =
-            all.map(|all| Archive::pick(all, moment)).collect::<Result<Vec<_>, _>>()?;
-        if picked.len() == 1 {
-            return Ok(Archive { has_rivals: self.locations.len() > 1, ..picked.remove(0) });
-        }
-        let ends: Vec<_> = picked.iter().enumerate().map(|(at, archive)| archive.end(at)).collect();
-        let is_one_history = moment == Moment::Latest || History::all(&ends).len() == 1;
-        if matches!(moment, Moment::Before(_)) && !is_one_history {
-            return Err(Archive::ask_to_choose(&picked, "each with entry numbers of its own")?);
-        }
-        let reached = |archive: &Archive| Some(archive.search(moment).ok().filter(|it| !it.1)?.0);
-        let states: Vec<_> =
-            picked.iter().filter(|_| !is_one_history).filter_map(reached).collect();
-        if states.iter().any(|state| *state != states[0]) {
-            return Err(Archive::ask_to_choose(&picked, "and not one after the other")?);
-        }
-        // A target that ends before a step back of the clock seems to be the newest, and certain.
-        let mut setbacks = BTreeSet::new();
-        for archive in picked.iter().filter(|_| is_one_history) {
-            archive.start_for(moment)?;
-            setbacks.extend(archive.index.setbacks.iter().copied());
-        }
-        let steady = |at: &Point| {
-            let passed = setbacks.iter().filter(|setback| setback.entry <= at.entry);
-            passed.fold(at.time, |time, it| time.saturating_add(it.from.saturating_sub(it.to)))
-        };
-        let mut found: Vec<_> = picked.into_iter().map(|it| (it.search(moment), it)).collect();
-        // An archive that ends before the moment may lack writes. One that is still being written
-        // may soon have the moment.
-        crate::sorting::by_key(&mut found, |(state, archive)| {
-            Reverse(match state {
-                Ok((at, is_end)) => (true, !is_end, steady(at), at.entry),
-                Err(_) => (false, false, archive.last_time().unwrap_or(0), 0),
-            })
-        });
+        let (listings, survey) =
+            if self.needs_catalogues(moment) { self.survey() } else { Default::default() };
         if moment == Moment::Latest
-            && let (Ok((end, _)), sound) = &found[0]
-            && let Some(at) = found.iter().position(|(it, other)| it.is_err() && other.passes(*end))
+            && self.named_by() == NamedBy::Nobody
+            && !survey.states.is_empty()
         {
-            // Its error names its last good moment, which is better than the end of the sound one.
-            warn(sound.way_to_end(*end));
-            return Ok(Archive { has_rivals: true, ..found.remove(at).1 });
+            // These also have the backups that a stale index lacks.
+            self.targets = survey.archives;
         }
-        let (state, mut best) = found.remove(0);
-        for (other_state, other) in found {
-            match other_state {
-                Ok((point, _)) => best.spares.push((point, other)),
-                Err(why) if state.is_ok() => warn(format!("{} is left out: {why}", other.place())),
-                Err(_) => {}
+        let read = self.read_archives(moment, &survey.states);
+        match planner::plan_restore(&read.input) {
+            Ok(plan) => {
+                let source = read.into_source(plan, warn);
+                Ok(Archive { has_rivals: self.locations.len() > 1, ..source })
+            }
+            Err(refusal) => Err(read.explain(refusal, &listings, &self.wish)),
+        }
+    }
+
+    fn named_by(&self) -> NamedBy<'_> {
+        match &self.wish.timeline {
+            Some(name) => NamedBy::User(name),
+            None if self.is_named_by_cluster => NamedBy::Cluster,
+            None => NamedBy::Nobody,
+        }
+    }
+
+    /// The catalogues show backups that are later than a log, and which timelines are drills.
+    fn needs_catalogues(&self, moment: Moment) -> bool {
+        match self.named_by() {
+            NamedBy::Cluster => false,
+            NamedBy::User(_) => moment == Moment::Latest,
+            NamedBy::Nobody => {
+                moment == Moment::Latest || self.targets.iter().any(|archives| archives.len() > 1)
             }
         }
-        Ok(Archive { has_rivals: true, ..best })
+    }
+
+    fn read_archives<'a>(&'a self, moment: Moment, states: &'a [Stored]) -> ReadArchives<'a> {
+        let archives: Vec<&Archive> = self.timelines().collect();
+        let mut facts = Vec::new();
+        for (target, at_target) in self.targets.iter().enumerate() {
+            for archive in at_target {
+                let last_time = match archives.len() {
+                    1 => Ok(archive.last_backup_time()),
+                    _ => archive.last_time(),
+                };
+                facts.push(ArchiveFacts {
+                    id: facts.len(),
+                    target,
+                    index: &archive.index,
+                    last_time,
+                    search: None,
+                    shared_with_parent: Ok(None),
+                });
+            }
+        }
+        let (named_by, takes_any) = (self.named_by(), self.wish.takes_any);
+        let input = PlanInput { moment, named_by, takes_any, states, archives: facts };
+        // A search downloads all the log since a backup, which is too much for every old timeline.
+        let shortlist = planner::shortlist(&input).unwrap_or_default();
+        let ids: Vec<usize> = shortlist.iter().map(|archive| archive.id).collect();
+        let mut read = ReadArchives { input, archives, parents: BTreeMap::new() };
+        if ids.len() > 1 {
+            read.search_logs(&ids);
+        }
+        if let Moment::Before(entry) = moment
+            && self.is_named_by_cluster
+        {
+            read.open_parents(&ids, entry.saturating_sub(1));
+        }
+        read
+    }
+}
+
+impl ReadArchives<'_> {
+    fn search_logs(&mut self, ids: &[usize]) {
+        let moment = self.input.moment;
+        let results: Vec<_> = ids.iter().map(|id| self.archives[*id].search(moment)).collect();
+        let mut intact_ends = Vec::new();
+        if moment == Moment::Latest {
+            intact_ends.extend(results.iter().flatten().map(|(end, _)| *end));
+            intact_ends.dedup();
+        }
+        for (&id, result) in ids.iter().zip(results) {
+            let (archive, facts) = (self.archives[id], &mut self.input.archives[id]);
+            let outcome = match result {
+                Ok((state, is_end)) if is_end => SearchOutcome::EndsAt(state),
+                Ok((state, _)) => SearchOutcome::Reaches(state),
+                Err(error) => {
+                    let passed = intact_ends.iter().copied().filter(|end| archive.passes(*end));
+                    SearchOutcome::Fails { error, intact_beyond: passed.collect() }
+                }
+            };
+            let repeated_time = archive.start_for(moment).err();
+            facts.search =
+                Some(LogSearch { end: archive.end(facts.target), repeated_time, outcome });
+        }
+    }
+
+    fn open_parents(&mut self, ids: &[usize], entry: u64) {
+        for &id in ids {
+            let shared = &mut self.input.archives[id].shared_with_parent;
+            match self.archives[id].parent_with(entry) {
+                Ok(Some(parent)) => {
+                    *shared = Ok(Some(parent.archive.last_shared()));
+                    self.parents.insert(id, parent);
+                }
+                Ok(None) => {}
+                Err(error) => *shared = Err(error),
+            }
+        }
+    }
+
+    /// Prints the warnings of a plan, and returns its source with the fallbacks attached.
+    fn into_source(self, plan: RestorePlan, warn: Tell<'_>) -> Archive {
+        for warning in plan.warnings {
+            warn(match warning {
+                PlanWarning::LeftOut { archive, error } => {
+                    format!("{} is left out: {error}", self.archives[archive].place())
+                }
+                PlanWarning::IntactButEarlier { archive, end } => {
+                    self.archives[archive].way_to_end(end)
+                }
+            });
+        }
+        let mut source = if plan.uses_parent {
+            self.parents[&plan.source].archive.clone()
+        } else {
+            self.archives[plan.source].clone()
+        };
+        for (id, state) in plan.fallbacks {
+            source.spares.push((state, self.archives[id].clone()));
+        }
+        source
+    }
+
+    fn explain(&self, refusal: PlanRefusal<'_>, listings: &[Shelf], options: &Wish) -> FetchError {
+        match refusal {
+            PlanRefusal::Diverged(diverged) => question(&diverged, options),
+            PlanRefusal::BackupIsLater { backup, log_end } => {
+                let file = listings[backup.target].place.locate(&backup.copy.name);
+                let timeline = &log_end.copy.name;
+                let end = Point { entry: log_end.copy.index, time: log_end.copy.taken_at };
+                FetchError::Archive(ArchiveError::Usage(format!(
+                    "the archive ends at {end}, but {file} of {} is later. Get that with restore \
+                     --newest-copy, or the end of the archive with --timeline={timeline} \
+                     --before {}",
+                    local_time(backup.copy.taken_at),
+                    end.entry + 1
+                )))
+            }
+            PlanRefusal::AmbiguousEntry(ids) => {
+                self.ask_to_choose(&ids, "each with entry numbers of its own")
+            }
+            PlanRefusal::Overlapping(ids) => {
+                self.ask_to_choose(&ids, "and not one after the other")
+            }
+            PlanRefusal::NotSharedWithParent(id) => self.parents[&id].not_shared().into(),
+            PlanRefusal::Archive(error) => error.into(),
+        }
+    }
+
+    /// Lists the timelines, and says `why` the user must choose one.
+    fn ask_to_choose(&self, ids: &[usize], why: &str) -> FetchError {
+        let mut lines = String::new();
+        for &id in ids {
+            let from = local_time(self.archives[id].first().time);
+            let to = match &self.input.archives[id].last_time {
+                Ok(time) => local_time(*time),
+                Err(error) => return error.clone().into(),
+            };
+            lines += &format!("\n  {}  from {from} to {to}", self.archives[id].timeline());
+        }
+        FetchError::Rivals(format!(
+            "several clusters have written here, {why}. Choose one with --timeline:{lines}"
+        ))
     }
 }
 
@@ -213,7 +303,7 @@ impl Archive {
         if self.has_rivals { format!(" at {}", self.place()) } else { String::new() }
     }
 
-    /// Whether it has a sound state that is later than `point`.
+    /// Whether it has an intact state that is later than `point`.
     fn passes(&self, point: Point) -> bool {
         self.first().time > point.time
             || self.search(Moment::At(point.time)).is_ok_and(|(_, is_end)| !is_end)
@@ -225,7 +315,7 @@ impl Archive {
     }
 
     pub(crate) fn cluster(&self) -> Option<&str> {
-        Some(self.timeline().rsplit_once('-')?.0)
+        self.index.cluster()
     }
 
     /// Like [`Self::build`], but turns to another target that has the same state if this one

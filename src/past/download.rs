@@ -1,4 +1,4 @@
-//! Decrypts and unpacks a stored copy into a file, and compares its checksum.
+//! Decrypts and unpacks a stored backup into a file, and compares its checksum.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
@@ -15,12 +15,12 @@ use crate::stop::Stop;
 use crate::storage::durable;
 use crate::streams;
 
-/// Bytes that stay free on the disk while the copy is staged.
+/// Bytes that stay free on the disk while the backup is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
 const COPY_BYTES: usize = 256 << 10;
 
-/// Why a copy is not restored.
+/// Why a backup is not restored.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 pub(crate) struct Unfit {
@@ -32,7 +32,7 @@ pub(crate) struct Unfit {
 pub(crate) enum Fault {
     Reading,
     Content,
-    /// The copy may be sound, but no identity opens it.
+    /// The backup may be intact, but no identity opens it.
     Key,
     /// It is encrypted in a way that no key of ours can open.
     Foreign,
@@ -40,7 +40,7 @@ pub(crate) enum Fault {
 }
 
 impl Unfit {
-    /// The error about the copy that messages call `name`.
+    /// The error about the backup that messages call `name`.
     pub(crate) fn at(self, name: &str) -> ArchiveError {
         let text = format!("the copy {name}: {self}");
         match self.fault {
@@ -53,7 +53,7 @@ impl Unfit {
     }
 }
 
-/// Decrypts and unpacks a stored copy into `path`, and compares its SHA-256.
+/// Decrypts and unpacks a stored backup into `path`, and compares its SHA-256.
 pub(crate) fn download(
     stream: Reader,
     path: &Path,

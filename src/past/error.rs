@@ -10,7 +10,7 @@ use crate::places::PlaceError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
-    /// Only the user can choose among the histories that this text lists.
+    /// Only the user can choose among the timelines that this text lists.
     #[error("{0}")]
     Rivals(String),
     #[error("no history with a copy has the name {0}")]
@@ -44,7 +44,7 @@ pub(crate) enum FetchError {
 }
 
 impl FetchError {
-    /// Whether a key or a choice is lacking. The backups may well be sound then.
+    /// Whether a key or a choice is lacking. The backups may well be intact then.
     pub(crate) fn needs_user(&self) -> bool {
         match self {
             Self::Unfit { unfit, .. } => matches!(unfit.fault, Fault::Key | Fault::Foreign),

@@ -1,14 +1,10 @@
-//! Downloads, decompresses and checks the newest sound copy of some targets.
-//!
-//! `quorlite verify` takes the same way, to prove from another machine that a restore works.
+//! Downloads, decompresses and checks the newest intact backup of some targets.
 
 use std::path::Path;
 
-use super::choice::Choice;
 use super::download::{Fault, Unfit, download};
 use super::error::FetchError;
 use super::location::Location;
-use super::moment::{Moment, Point};
 use super::origin;
 use super::plan::{History, Stored};
 use super::shelf::Shelf;
@@ -16,25 +12,24 @@ use super::store::ArchiveError;
 use super::survey::{Survey, Wish};
 use crate::db::lineage::Lineage;
 use crate::db::load;
-use crate::fields::Fields;
 use crate::places::{PlaceKind, Reader};
 use crate::stop::Stop;
 use crate::storage::durable;
 
-/// The copies that are left to try.
+/// The backups that are left to try.
 pub(crate) struct Copies {
     shelves: Vec<Shelf>,
     wish: Wish,
     stop: Stop,
     /// `None` until the targets are read.
     survey: Option<Survey>,
-    /// The copy that was chosen last.
+    /// The backup that was chosen last.
     chosen: Option<Stored>,
-    /// What the chosen copy descends from.
+    /// What the chosen backup descends from.
     origin: Lineage,
 }
 
-/// A copy that has passed its checks.
+/// A backup that has passed its checks.
 pub(crate) struct Fetched {
     pub(crate) bytes: u64,
     pub(crate) place: String,
@@ -47,7 +42,7 @@ impl Copies {
         Self { shelves, wish, stop, survey: None, chosen: None, origin }
     }
 
-    /// The copies at the targets of a file of `-auto-backup`.
+    /// The backups at the targets of a file of `-auto-backup`.
     pub(crate) fn of(
         locations: &[Location],
         wish: Wish,
@@ -67,7 +62,7 @@ impl Copies {
         Ok(Self::new(shelves, wish, stop))
     }
 
-    /// How messages name the chosen copy, or else the targets.
+    /// How messages name the chosen backup, or else the targets.
     pub(crate) fn describe(&self) -> String {
         let plain = self.shelves.iter().map(|shelf| shelf.place.locate(shelf.place.name()));
         let chosen =
@@ -79,7 +74,7 @@ impl Copies {
         self.survey.get_or_insert_with(|| Survey::read(&mut self.shelves, Vec::new(), &self.stop))
     }
 
-    /// Chooses the best copy that is left. It may turn out to be missing. A target that cannot be
+    /// Chooses the best backup that is left. It may turn out to be missing. A target that cannot be
     /// read gives its error once.
     fn choose(&mut self) -> Result<Option<Stored>, FetchError> {
         self.chosen = None;
@@ -100,7 +95,7 @@ impl Copies {
         Ok(self.chosen.clone())
     }
 
-    /// Opens the best copy that exists, as it is stored.
+    /// Opens the best backup that exists, as it is stored.
     pub(crate) fn open(&mut self) -> Result<Option<Reader>, FetchError> {
         while let Some(best) = self.choose()? {
             let shelf = &self.shelves[best.target];
@@ -120,14 +115,14 @@ impl Copies {
         self.chosen.as_ref()?.copy.stored_sha256.clone()
     }
 
-    /// Rejects the chosen copy, and returns whether another is left. After a read error
-    /// (`is_unreadable`) a bucket gives no other, because the newest copy may well be intact.
+    /// Rejects the chosen backup, and returns whether another is left. After a read error
+    /// (`is_unreadable`) a bucket gives no other, because the newest backup may well be intact.
     pub(crate) fn pass_over(&mut self, is_unreadable: bool) -> bool {
         let shelf = self.chosen.as_ref().map(|chosen| &self.shelves[chosen.target]);
         self.give_up(is_unreadable && shelf.is_some_and(|it| it.place.kind() == PlaceKind::Bucket))
     }
 
-    /// Forgets the chosen copy, or its whole target. Returns whether a copy is left.
+    /// Forgets the chosen backup, or its whole target. Returns whether a backup is left.
     fn give_up(&mut self, is_target: bool) -> bool {
         let Some(survey) = &mut self.survey else { return false };
         if let Some(chosen) = &self.chosen {
@@ -138,7 +133,7 @@ impl Copies {
         !survey.failures.is_empty() || survey.states.iter().any(|it| !it.is_log && !it.is_spent)
     }
 
-    /// Fetches the newest sound copy into `path`, in bounded memory. On failure `path` is not
+    /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
     /// created.
     pub(crate) fn fetch(mut self, path: &Path) -> Result<Fetched, FetchError> {
         let (places, staged, mut first) = (self.describe(), durable::temporary_path(path), None);
@@ -156,7 +151,7 @@ impl Copies {
                     }
                     Err(why) => why,
                 };
-            // An older copy must not hide that the newest one only lacks its key.
+            // An older backup must not hide that the newest one only lacks its key.
             if why.needs_user() {
                 return Err(why);
             }
@@ -181,7 +176,7 @@ impl Copies {
         }))
     }
 
-    /// Fetches the best copy into `path`, and no other.
+    /// Fetches the best backup into `path`, and no other.
     pub(super) fn newest(&mut self, path: &Path) -> Result<Stored, FetchError> {
         let best = self.choose()?.ok_or_else(|| FetchError::NoCopy(self.describe()))?;
         let opened = self.shelves[best.target].open(&best.copy.name)?;
@@ -189,7 +184,7 @@ impl Copies {
         Ok(best)
     }
 
-    /// Unpacks the chosen copy into `path` and checks it. Returns the bytes of the database.
+    /// Unpacks the chosen backup into `path` and checks it. Returns the bytes of the database.
     fn check(&self, stream: Reader, path: &Path) -> Result<u64, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.shelves[target].location.identities()?;
@@ -206,7 +201,10 @@ impl Copies {
     /// A disk that is not mounted looks empty.
     fn warn_of_empty_targets(&mut self) {
         self.survey();
-        let Some(survey) = self.survey.as_ref().filter(|_| self.shelves.len() > 1) else { return };
+        if self.shelves.len() <= 1 {
+            return;
+        }
+        let Some(survey) = &self.survey else { return };
         for (target, Shelf { place, .. }) in self.shelves.iter().enumerate() {
             let mut own = survey.states.iter().filter(|state| state.target == target).peekable();
             let is_missing = || place.stat(place.name()).is_err();
@@ -219,7 +217,7 @@ impl Copies {
         }
     }
 
-    /// Says what the restored copy leaves out, and what is not known of it.
+    /// Says what the restored backup leaves out, and what is not known of it.
     fn warn_of_rest(&self) {
         let Some((survey, Stored { copy, .. })) = self.survey.as_ref().zip(self.chosen.as_ref())
         else {
@@ -263,50 +261,4 @@ impl Copies {
             );
         }
     }
-}
-
-/// What was found sound.
-pub(crate) struct Verified {
-    /// The name of the newest copy.
-    pub(crate) copy: String,
-    /// The time of the newest state, in milliseconds since 1970, if the target tells it.
-    pub(crate) time: Option<i64>,
-    /// The end of the log, if there is an archive.
-    pub(crate) end: Option<Point>,
-    /// The older copy from which the log leads to the newest one.
-    pub(crate) proven_from: Option<String>,
-    /// The question that a restore would ask. The history that was stored last is verified then.
-    pub(crate) question: Option<String>,
-}
-
-/// Checks the newest copy, and the archive if the other `fields` of the target name a log. It
-/// works in the empty folder `scratch`. Unlike a restore, it never turns to an older copy.
-pub(crate) fn verify(
-    location: &Location,
-    mut fields: Fields,
-    command: &str,
-    scratch: &Path,
-) -> Result<Verified, ArchiveError> {
-    let (stop, locations) = (Stop::default(), std::slice::from_ref(location));
-    let has_log = ["log", "at", "before"].iter().any(|name| fields.take(name).is_some());
-    let verify = |takes_any| -> Result<Verified, FetchError> {
-        let way = if has_log { "--at latest" } else { "--newest-copy" };
-        let wish = Wish { command: format!("{command} {way}"), takes_any, timeline: None };
-        if has_log {
-            let archive =
-                Choice::open(locations, wish, &stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
-            let (copy, end, proven_from) = archive.verify(scratch)?;
-            let (time, end) = (Some(end.time), Some(end));
-            return Ok(Verified { copy, time, end, proven_from, question: None });
-        }
-        let copy = Copies::of(locations, wish, &stop)?.newest(&scratch.join("copy"))?.copy;
-        let time = Some(copy.taken_at).filter(|time| *time > 0);
-        Ok(Verified { copy: copy.name, time, end: None, proven_from: None, question: None })
-    };
-    Ok(match verify(false) {
-        Err(FetchError::Rivals(question)) => Verified { question: Some(question), ..verify(true)? },
-        // Retention may have removed a file during the first attempt.
-        Err(FetchError::Archive(ArchiveError::Damaged(_))) => verify(true)?,
-        first => first?,
-    })
 }

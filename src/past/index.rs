@@ -1,4 +1,4 @@
-//! The index of a timeline: its copies, its runs of log files, and its breaks.
+//! The index of a timeline: its backups, its runs of log files, and its breaks.
 //!
 //! The index does not list each file, so it stays small and is rarely written. The last run may
 //! have more files than the index says.
@@ -41,25 +41,26 @@ pub(crate) struct Index {
     pub(crate) is_encrypted: bool,
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) takeover: Option<Takeover>,
-    /// That of a state which the log has reached. It is renewed for each stretch and each load.
+    /// The lineage of a state which the log has reached. It is renewed for each term range and each
+    /// load.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) lineage: Lineage,
 }
 
-/// The takeover with which the history of a timeline began.
+/// The takeover with which a timeline began.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Takeover {
     /// In milliseconds since 1970.
     pub(crate) unix_ms: i64,
     /// The clusters whose timelines end with it, whatever they have written since.
     pub(crate) replaces: Vec<String>,
-    /// The timeline of the history that the node had, if that is at this target.
+    /// The timeline that the node had before, if it is at this target.
     pub(crate) parent: Option<String>,
-    /// The term and index of the last entry that the node had of that history.
+    /// The term and index of the last entry that the node had of that timeline.
     pub(crate) last: (u64, u64),
 }
 
-/// A copy that entries can be applied to.
+/// A backup that entries can be applied to.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Base {
     pub(crate) name: String,
@@ -75,7 +76,7 @@ pub(crate) struct Base {
     pub(crate) proof: Proof,
 }
 
-/// Whether the copy before this one and the log gave the same pages.
+/// Whether the backup before this one and the log gave the same pages.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "StoredProof", into = "StoredProof")]
 pub(crate) enum Proof {
@@ -105,7 +106,7 @@ pub(crate) struct Run {
 pub(crate) struct Break {
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// Otherwise the node dropped the entries before they were archived.
+    /// Whether it is a load. Otherwise the node dropped the entries before they were archived.
     #[serde(rename = "load")]
     pub(crate) is_load: bool,
 }
@@ -168,6 +169,17 @@ impl Run {
 }
 
 impl Index {
+    /// The cluster that writes the timeline.
+    pub(super) fn cluster(&self) -> Option<&str> {
+        Some(self.timeline.rsplit_once('-')?.0)
+    }
+
+    /// Whether the timeline began with a takeover that replaced the cluster of `other`.
+    pub(super) fn replaces(&self, other: &Self) -> bool {
+        let mut replaced = self.takeover.iter().flat_map(|takeover| &takeover.replaces);
+        replaced.any(|cluster| other.cluster() == Some(cluster))
+    }
+
     /// Begins a run at this entry. Its name has the last part of the timeline's, so that it is
     /// found again if the index is lost.
     pub(crate) fn begin_run(&mut self, first: u64, random: u64) {
@@ -226,8 +238,8 @@ impl Index {
         }
     }
 
-    /// Forgets a removed copy. If retention has `retired` it, the log before the next copy expires
-    /// too. If it was lost, that log must stand in for it.
+    /// Forgets a removed backup. If retention has `retired` it, the log before the next backup
+    /// expires too. If it was lost, that log must stand in for it.
     pub(crate) fn forget_base(&mut self, name: &str, retired: u64) {
         let Some(place) = self.bases.iter().position(|base| base.name == name) else { return };
         if self.bases.remove(place).entry() > retired {
@@ -244,7 +256,7 @@ impl Index {
         self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
     }
 
-    /// The copies to which the log leads from the copy before, each with that one. Newest first.
+    /// The backups to which the log leads from the backup before, each with that one. Newest first.
     pub(crate) fn provable(&self, archived: u64) -> impl Iterator<Item = &[Base; 2]> {
         self.bases.array_windows().rev().filter(move |[old, new]| {
             old.entry() >= self.expired
@@ -253,8 +265,8 @@ impl Index {
         })
     }
 
-    /// Whether the log leads to this copy from the one before, so that no moment needs it. The
-    /// newest copy is never redundant.
+    /// Whether the log leads to this backup from the one before, so that no moment needs it. The
+    /// newest backup is never redundant.
     pub(crate) fn is_redundant(&self, name: &str, archived: u64) -> bool {
         self.bases.last().is_some_and(|newest| newest.name != name)
             && self
@@ -262,7 +274,7 @@ impl Index {
                 .any(|[_, new]| new.name == name && !matches!(new.proof, Proof::Failed(_)))
     }
 
-    /// The newest copy that waits for its proof, and the copy before it.
+    /// The newest backup that waits for its proof, and the backup before it.
     pub(crate) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
         self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)
     }

@@ -20,7 +20,7 @@ pub(crate) struct Location {
     pub(crate) address: Address,
     /// How messages name it among several targets.
     pub(crate) label: String,
-    /// Whether the file says that the target has copies only.
+    /// Whether the file says that the target has backups only.
     pub(crate) lacks_log: bool,
     /// They are read only when needed, so that a key can leave the machine after a restore.
     identity_files: Vec<PathBuf>,

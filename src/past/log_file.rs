@@ -109,8 +109,10 @@ pub(crate) fn seal(name: &str, content: &Sealed<'_>) -> Vec<u8> {
 /// Checks an envelope and returns its content.
 pub(crate) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<Sealed<'b>, Defect> {
     let (sealed, end) = bytes.split_at(bytes.len().saturating_sub(trailer(&[]).len()));
-    let line_end = memchr::memchr(b'\n', sealed).filter(|_| end == trailer(sealed).as_bytes());
-    let line_end = line_end.ok_or(Defect::Checksum)?;
+    if end != trailer(sealed).as_bytes() {
+        return Err(Defect::Checksum);
+    }
+    let line_end = memchr::memchr(b'\n', sealed).ok_or(Defect::Checksum)?;
     let line = String::from_utf8_lossy(&sealed[..line_end]);
     let content = &sealed[line_end + 1..];
     let words: Vec<&str> = line.split(' ').collect();

@@ -1,10 +1,10 @@
-//! Reads what `backup` and `archive` have stored, and decides which state a user gets.
+//! Restores a database from what `backup` and `archive` have stored at a target:
 //!
 //! ```text
-//! 20261218100000_NAME        a copy
-//! NAME.catalogue.json        the list of the copies
-//! NAME.log/timelines         the timelines at this place, one a line
-//! NAME.log/TIMELINE.index    its copies, runs and breaks
+//! 20261218100000_NAME        a backup
+//! NAME.catalogue.json        the list of the backups
+//! NAME.log/timelines         the timelines at this target, one a line
+//! NAME.log/TIMELINE.index    its backups, runs and breaks
 //! NAME.log/RUN-00000000      a piece: the entries of one interval
 //! NAME.log/RUN-m-00000000    the entries of up to 64 pieces, which are then removed
 //! NAME.log/TIMELINE.12345    the detached body of entry 12345
@@ -13,30 +13,37 @@
 //! A *timeline* is one sequence of entries. A cluster has one, until a takeover or until its data
 //! is set back by hand. A *run* is the series of files that one leader writes. No other node writes
 //! to it, so a leader that was deposed without knowing it cannot overwrite its successor's entries.
-//! A *break* is a load or a gap: the log cannot be replayed across it, so it makes a copy due.
+//! A *break* is a load or a gap: the log cannot be replayed across it, so it makes a backup due.
+//!
+//! A point-in-time restore has three steps. `archive_set` reads the targets, `planner` chooses an
+//! archive without any I/O, and `rebuild` applies its log to a backup.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `catalogue`, `index`, `log_file` | the formats |
 //! | `location`, `store` | the targets of a configuration; the files of an archive |
-//! | `shelf` | the copies at a target and their labels, whatever the lists say |
-//! | `survey` | what all targets hold |
-//! | `plan` | which state is the newest; pure |
-//! | `origin` | what a restored database descends from |
-//! | `fetch`, `download` | getting the newest sound copy; unpacking one |
-//! | `moment`, `choice` | times as people write them; the timeline of a moment |
-//! | `takeover` | which timeline counts before and after a takeover |
+//! | `listing` | the backups at a target, also those that its catalogue lacks |
+//! | `coverage` | the end of an archive, and the spans of time that it can restore |
+//! | `contents` | the backups and the ends of the archives at all targets |
+//! | `descent` | which of these states descends from which; pure |
+//! | `ancestry` | what a restored database descends from |
+//! | `fetch`, `download` | getting the newest intact backup; unpacking one |
+//! | `moment` | times as people write them |
+//! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
+//! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
-//! | `revert` | the steps of a revert; what a revert must know of the log |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
-//! | `inventory` | listing a target; what a timeline holds |
+//! | `history`, `revert`, `verify` | the commands of these names |
+//! | `inventory` | the list that `quorlite backups` prints |
 //! | `error` | why no state is fetched |
 
 pub(crate) mod catalogue;
 mod choice;
+mod coverage;
 mod download;
 mod error;
 mod fetch;
+mod history;
 pub(crate) mod index;
 mod inventory;
 mod location;
@@ -44,6 +51,7 @@ pub(crate) mod log_file;
 mod moment;
 mod origin;
 mod plan;
+mod planner;
 mod reader;
 mod rebuild;
 pub(crate) mod revert;
@@ -52,10 +60,11 @@ pub(crate) mod store;
 mod survey;
 mod tail;
 mod takeover;
+mod verify;
 
 pub(crate) use choice::Choice;
 pub(crate) use error::FetchError;
-pub(crate) use fetch::{Copies, Fetched, Verified, verify};
+pub(crate) use fetch::{Copies, Fetched};
 pub(crate) use inventory::{inventory, pointer};
 pub(crate) use location::{Location, parse_targets};
 pub(crate) use moment::TimeError;
@@ -68,3 +77,4 @@ pub(crate) use shelf::Shelf;
 pub(crate) use store::{ArchiveError, Store};
 pub(crate) use survey::{Wish, may_outrun};
 pub(crate) use tail::BackupFile;
+pub(crate) use verify::{Verified, verify};

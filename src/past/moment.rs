@@ -98,7 +98,9 @@ fn parse_time_at(
         time
     } else if text == "now" {
         now
-    } else if let Some(span) = text.parse::<Span>().ok().filter(|_| !text.contains(':')) {
+    } else if !text.contains(':')
+        && let Ok(span) = text.parse::<Span>()
+    {
         here.checked_sub(span.abs()).map_err(|_| wrong())?.timestamp()
     } else {
         let zone = name.map_or(local, |name| TimeZone::get(name).ok());
@@ -108,9 +110,10 @@ fn parse_time_at(
             None
         } else if clock.contains('-') {
             clock.parse::<DateTime>().ok()
+        } else if clock.contains(':') {
+            clock.parse::<Time>().ok().map(|time| today.to_datetime(time))
         } else {
-            let time = clock.parse::<Time>().ok().filter(|_| clock.contains(':'));
-            time.map(|time| today.to_datetime(time))
+            None
         };
         let civil = civil.ok_or_else(wrong)?;
         let zone = zone.ok_or_else(|| {
@@ -140,7 +143,10 @@ fn unix_time(text: &str) -> Option<Timestamp> {
     let is_long = |text: &&str| text.split('.').next().is_some_and(|it| it.len() == UNIX_DIGITS);
     let seconds = text.strip_prefix('@').or(Some(text).filter(is_long))?;
     let is_number = seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let since = format!("{seconds}s").parse::<SignedDuration>().ok().filter(|_| is_number)?;
+    if !is_number {
+        return None;
+    }
+    let since = format!("{seconds}s").parse::<SignedDuration>().ok()?;
     Timestamp::from_duration(since).ok()
 }
 

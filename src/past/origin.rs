@@ -1,7 +1,7 @@
-//! Says what a restored database descends from.
+//! Computes the ancestry of a restored database: the states that it descends from.
 //!
-//! That is the state which is loaded, and never a later one of the same history. Whoever names a
-//! history also gives up its rivals, so nobody is asked about them again.
+//! That is the state which is loaded, and never a later one of the same timeline. Whoever names a
+//! timeline also gives up those that diverged from it, so nobody is asked about them again.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use super::survey::Survey;
 use crate::db::lineage::{Forebear, Lineage};
 use crate::stop::Stop;
 
-/// The histories that a restored database names as given up. Each has named those before it.
+/// The timelines that a restored database names as given up. Each has named those before it.
 const HEADS_MAX: usize = 32;
 
-/// The origin of the state after an entry of a timeline.
+/// The ancestry of the state after an entry of a timeline.
 pub(crate) fn origin(
     locations: &[Location],
     timeline: &str,
@@ -28,7 +28,7 @@ pub(crate) fn origin(
     let own = states.iter().filter(|state| state.timeline() == Some(timeline));
     let Some(end) = own.clone().find(|state| state.is_log) else { return Lineage::default() };
     let mut loaded = Stored { position: end.position.back_to(entry), ..end.clone() };
-    // A later load may have added forebears. Each load is followed by a copy.
+    // A later load may have added ancestors. Each load is followed by a backup.
     let copies = own.filter(|state| !state.is_log && state.copy.index <= entry);
     if let Some(base) = copies.max_by_key(|state| state.copy.index) {
         loaded.position.lineage.forebears.clone_from(&base.position.lineage.forebears);
@@ -36,7 +36,7 @@ pub(crate) fn origin(
     of_state(&states, timeline, &loaded, is_named)
 }
 
-/// The origin of the state `loaded`, which belongs to the history with this name.
+/// The ancestry of the state `loaded`, which belongs to the timeline with this name.
 pub(super) fn of_state(states: &[Stored], name: &str, loaded: &Stored, is_named: bool) -> Lineage {
     let mut histories = Vec::new();
     let mut heads = vec![loaded];
@@ -50,7 +50,7 @@ pub(super) fn of_state(states: &[Stored], name: &str, loaded: &Stored, is_named:
         histories.insert(0, own);
     }
     let bequests: Vec<_> = heads.into_iter().map(Stored::bequest).collect();
-    // The last stretch of a history stands for all of it, as long as a target has that state.
+    // The last term range of a timeline stands for all of it, as long as a target has that state.
     let last_stretches = bequests.iter().filter_map(|all| all.first()).take(HEADS_MAX);
     let mut forebears: Vec<Forebear> = last_stretches.cloned().collect();
     for history in histories.iter().take(HEADS_MAX) {
@@ -64,7 +64,7 @@ pub(super) fn of_state(states: &[Stored], name: &str, loaded: &Stored, is_named:
     origin
 }
 
-/// The other histories whose place the restored database takes.
+/// The other timelines whose place the restored database takes.
 fn given_up<'s>(
     states: &'s [Stored],
     own: &History<'s>,
@@ -85,7 +85,7 @@ fn given_up<'s>(
         return others;
     }
     let is_newest = matches!(&plan::unbeaten(states)[..], [only] if only.head() == own.head());
-    // Otherwise `loaded` keeps what it has given up itself, through its forebears.
+    // Otherwise `loaded` keeps what it has given up itself, through its ancestors.
     let has_all = loaded.position.changed >= own.head().position.changed;
     if is_newest && has_all { others } else { Vec::new() }
 }

@@ -1,18 +1,14 @@
-//! Finds timelines, moments and statements in an archive.
+//! Opens the timelines of an archive, and finds the entry of a moment in their log files.
 
 use std::fmt::Display;
 use std::ops::Range;
 
-use serde_json::Value;
-
 use super::catalogue;
-use super::error::FetchError;
 use super::index::{Base, Index, Setback, is_name};
 use super::log_file::{Defect, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
 use super::takeover::Heir;
-use crate::command::history;
 use crate::os;
 use crate::stop::Stop;
 use crate::storage::Entry;
@@ -45,7 +41,7 @@ impl Archive {
         Self { store, index, stop, reserve, reindexes: false, has_rivals: false, spares, heir }
     }
 
-    /// Opens the named timeline, or all that have a copy. There is at least one.
+    /// Opens the named timeline, or all that have a backup. There is at least one.
     pub(crate) fn all(
         store: &Store,
         timeline: Option<&str>,
@@ -102,40 +98,12 @@ impl Archive {
         Ok(all)
     }
 
-    /// Takes the timeline of the moment from those of [`Self::all`]. Fails if only the user
-    /// can tell which one is meant.
-    pub(crate) fn pick(mut all: Vec<Self>, moment: Moment) -> Result<Self, FetchError> {
-        if all.len() > 1 && matches!(moment, Moment::Before(_)) {
-            return Err(Self::ask_to_choose(&all, "each with entry numbers of its own")?);
-        }
-        for [old, new] in all.array_windows() {
-            if old.last_time()? > new.first().time {
-                return Err(Self::ask_to_choose(&all, "and not one after the other")?);
-            }
-        }
-        let is_later = |it: &mut Self| matches!(moment, Moment::At(at) if it.first().time > at);
-        while all.len() > 1 && all.pop_if(is_later).is_some() {}
-        Ok(all.pop().expect("a target has one"))
-    }
-
-    /// Lists the timelines, and says `why` the user must choose one.
-    pub(super) fn ask_to_choose(all: &[Self], why: &str) -> Result<FetchError, ArchiveError> {
-        let mut lines = String::new();
-        for one in all {
-            let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
-            lines += &format!("\n  {}  from {from} to {to}", one.timeline());
-        }
-        Ok(FetchError::Rivals(format!(
-            "several clusters have written here, {why}. Choose one with --timeline:{lines}"
-        )))
-    }
-
     /// The name of the timeline. Together with an entry it identifies a state.
     pub fn timeline(&self) -> &str {
         &self.index.timeline
     }
 
-    /// A warning that names the other timelines at this place, if there are any. Each timeline
+    /// A warning that names the other timelines at this target, if there are any. Each timeline
     /// numbers its entries by itself, so a number alone may mean the wrong entry.
     pub fn others(&self) -> Option<String> {
         let (own, mut others) = (self.timeline(), self.store.timelines().ok()?);
@@ -162,20 +130,23 @@ impl Archive {
         moment: Moment,
         was_idle: impl FnOnce(u64, i64) -> bool,
     ) -> Result<(Point, bool), ArchiveError> {
-        match (self.search(moment)?, moment) {
-            ((end, true), Moment::At(at)) if !was_idle(end.entry, at) => {
-                Err(ArchiveError::Usage(format!(
-                    "the archive ends before {}, and the cluster has not confirmed that nothing \
-                     was written in between. If it still runs, try again after the interval of \
-                     \"log\". The last archived state is {}",
-                    local_time(at),
-                    self.way_to(end)
-                )))
-            }
-            (found, _) => Ok(found),
+        let (point, is_end) = self.search(moment)?;
+        if is_end
+            && let Moment::At(at) = moment
+            && !was_idle(point.entry, at)
+        {
+            return Err(ArchiveError::Usage(format!(
+                "the archive ends before {}, and the cluster has not confirmed that nothing was \
+                 written in between. If it still runs, try again after the interval of \"log\". \
+                 The last archived state is {}",
+                local_time(at),
+                self.way_to(point)
+            )));
         }
+        Ok((point, is_end))
     }
 
+    /// Finds the state at `moment`, and says whether the archive ends there.
     pub(super) fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
         match self.walk(moment, self.start_for(moment)?..u64::MAX)? {
             (_, Some(Next::Future(entry))) => Err(from_the_future(entry)),
@@ -275,7 +246,10 @@ impl Archive {
     }
 
     /// Narrows the files down to the last that `is_early`, given its first entry if it can be read.
-    fn bisect(&self, is_early: &dyn Fn(Option<u64>) -> bool) -> Result<Range<usize>, ArchiveError> {
+    pub(super) fn bisect(
+        &self,
+        is_early: &dyn Fn(Option<u64>) -> bool,
+    ) -> Result<Range<usize>, ArchiveError> {
         let mut files = 0..self.index.file_count();
         while files.len() > 1 {
             let middle = files.start.midpoint(files.end);
@@ -285,71 +259,13 @@ impl Archive {
         Ok(files)
     }
 
-    /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
-    /// Where entries are missing, `visit` gets a sentence.
-    pub(crate) fn statements_from(
-        &self,
-        last: Option<u64>,
-        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
-    ) -> Result<(), ArchiveError> {
-        let end = match last {
-            // An unreadable file counts as early enough. The loop below then starts later than it
-            // must, and skips the entries after `last`.
-            Some(last) => self.bisect(&|first| first.is_none_or(|first| first <= last))?.end,
-            None => self.index.file_count(),
-        };
-        let mut before = last.map(|last| last.saturating_add(1));
-        for position in (0..end).rev() {
-            let entries = match self.store.entries(&self.index, position) {
-                // The keys have changed there. The later statements are worth having.
-                Err(why) if why.is_locked() && position + 1 < end => {
-                    visit(Err(why.to_string()));
-                    return Ok(());
-                }
-                found => found?,
-            };
-            if matches!(entries, Err(Flaw::File(_, Defect::Missing))) && self.has_shrunk()? {
-                return Ok(());
-            }
-            let entries = entries.unwrap_or_else(|why| {
-                visit(Err(why.to_string()));
-                Vec::new()
-            });
-            for entry in entries.iter().rev() {
-                let index = entry.id.index;
-                match before {
-                    Some(before) if index >= before => continue,
-                    Some(before)
-                        if index + 1 < before && position + 1 == self.index.file_count() =>
-                    {
-                        visit(Err(format!("the archive has nothing after entry {index} so far")));
-                    }
-                    Some(before) if index + 1 < before => {
-                        visit(Err(format!("entries {} to {} are missing", index + 1, before - 1)));
-                    }
-                    Some(_) | None => {}
-                }
-                before = Some(index);
-                let changes = entry.command().map(|body| history::changes(index, body));
-                if !changes.into_iter().flatten().all(|change| visit(Ok(change))) {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether retention has removed the oldest files, which the index does not show yet.
-    fn has_shrunk(&self) -> Result<bool, ArchiveError> {
-        let Some(oldest) = self.index.file(0) else { return Ok(false) };
-        let now = self.store.stored_index(self.timeline())?;
-        let is_meant = now.is_ok_and(|now| now.expired > self.index.expired);
-        Ok((is_meant || self.store.has_versions()) && !self.store.has(&self.store.path(&oldest))?)
+    pub(super) fn last_backup_time(&self) -> i64 {
+        self.index.bases.last().map_or(0, |base| base.time)
     }
 
     /// The time of the newest state, as far as it can be read.
     pub(super) fn last_time(&self) -> Result<i64, ArchiveError> {
-        let copied = self.index.bases.last().map_or(0, |base| base.time);
+        let copied = self.last_backup_time();
         for position in (0..self.index.file_count()).rev() {
             let entries = match self.store.entries(&self.index, position) {
                 Err(why) if why.is_locked() => break,
@@ -363,7 +279,7 @@ impl Archive {
     }
 }
 
-/// Adds the copies that an index lacks because it is older than they are.
+/// Adds the backups that an index lacks because it is older than they are.
 pub(super) fn add_later_copies<'c>(
     index: &mut Index,
     copies: impl Iterator<Item = &'c catalogue::Entry>,

@@ -1,4 +1,4 @@
-//! Makes the database of a moment: the newest sound copy before it, plus the log up to it.
+//! Makes the database of a moment: the newest intact backup before it, plus the log up to it.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ use crate::storage::{Entry, durable};
 /// The progress of a restore.
 #[derive(Debug)]
 pub enum Step {
-    /// A copy is unusable for this reason, and an older one is tried.
+    /// A backup is unusable for this reason, and an older one is tried.
     Skipped(String),
     /// The database has reached this state.
     Reached(Point),
@@ -43,7 +43,7 @@ impl Archive {
         scratch: &Path,
         tell: &mut dyn FnMut(Step),
     ) -> Result<PathBuf, ArchiveError> {
-        // Errors must not recommend a copy that has just failed.
+        // Errors must not recommend a backup that has just failed.
         let (mut unusable, mut sound) = (None, self.clone());
         for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
             if let Some(why) = unusable.take() {
@@ -65,8 +65,8 @@ impl Archive {
         Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
     }
 
-    /// Builds the newest state from the newest copy, and proves that copy if the log leads to it.
-    /// Returns the copy, the state, and the older copy of the proof.
+    /// Builds the newest state from the newest backup, and proves that backup if the log leads to
+    /// it. Returns the backup, the state, and the older backup of the proof.
     pub(crate) fn verify(
         &self,
         scratch: &Path,
@@ -78,11 +78,11 @@ impl Archive {
         self.follow(&mut replay, end.entry, scratch, &mut drop)?;
         self.finish(replay)?;
         empty(scratch)?;
-        // The log that leads to the newest copy may still be on its way.
+        // The log that leads to the newest backup may still be on its way.
         let archived = self.archived()?;
         let pair = self.index.provable(archived).next();
         let proven = pair.map(|pair| self.prove(pair, scratch).map(|()| pair[0].name.clone()));
-        // After a change of keys, the older copy is not needed, and its key may be gone.
+        // After a change of keys, the older backup is not needed, and its key may be gone.
         let proven = proven.filter(|it| !it.as_ref().is_err_and(ArchiveError::is_locked));
         Ok((newest.name.clone(), end, proven.transpose()?))
     }
@@ -94,7 +94,7 @@ impl Archive {
         Ok(self.store.summary(&self.index, position)?.map_or(u64::MAX, |file| file.last))
     }
 
-    /// Checks that the copy `old` and the log give the pages of the copy `new`.
+    /// Checks that the backup `old` and the log give the pages of the backup `new`.
     pub(crate) fn prove(&self, [old, new]: &[Base; 2], scratch: &Path) -> Result<(), ArchiveError> {
         let mut replay = self.begin(old, scratch)?.map_err(Flaw::fatal)?;
         self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
@@ -107,7 +107,7 @@ impl Archive {
         Err(ArchiveError::Damaged(format!("{old} and the log do not give the database of {new}")))
     }
 
-    /// Downloads a copy and opens it for entries.
+    /// Downloads a backup and opens it for entries.
     fn begin(&self, base: &Base, scratch: &Path) -> Lookup<Replay> {
         let Some(stream) = self.store.open(&base.name)? else {
             return Ok(Err(Flaw::MissingCopy(base.name.clone())));

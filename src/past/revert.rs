@@ -1,6 +1,6 @@
-//! The steps of a revert, for the client and for the API. They differ only in their [`Site`].
+//! The steps of a revert, which takes back the changes of one entry and keeps the later ones.
 //!
-//! What a revert must know of the log: the requests of its entry, and the loads since.
+//! The client and the API share these steps. They differ only in their [`Site`].
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ pub(crate) trait Site {
     fn page(&mut self, last: u64) -> Result<Page, Self::Error>;
     /// Builds the state after an entry.
     fn state(&mut self, entry: u64) -> Result<PathBuf, Self::Error>;
-    /// Makes a copy of the live database, which the rehearsal changes.
+    /// Makes a copy of the live database, which the dry run changes.
     fn live(&mut self) -> Result<PathBuf, Self::Error>;
     /// Names a file that may be written.
     fn scratch(&mut self) -> Result<PathBuf, Self::Error>;
@@ -75,14 +75,14 @@ pub(crate) enum Refusal {
          reused one of its keys. Check the rows of the last writes in quorlite history"
     )]
     Overtaken(u64),
-    /// So does this.
+    /// This also comes after the revert.
     #[error("entry {0} is reverted, but that cannot be checked: {1}")]
     Unchecked(u64, String),
     #[error("{0}")]
     Mend(MendError),
 }
 
-/// The way back from an entry.
+/// The plan that reverts an entry.
 pub(crate) struct Planned {
     pub(crate) plan: Plan,
     /// The requests that it takes back.
@@ -94,8 +94,9 @@ pub(crate) struct Planned {
 }
 
 impl Revert {
-    /// Fails unless the archive has the entry, and all that the node's log lacks, or if the database
-    /// was loaded since. No load is left to find up to entry `checked`; the result is the next such.
+    /// Checks that the archive has the entry, and all later ones that the node's log lacks. Refuses
+    /// if a load has replaced the database since. The search for a load skips the entries up to
+    /// `checked`. Returns the value of `checked` for the next call.
     pub(crate) fn reach<E: From<ArchiveError>>(
         &self,
         archive: &mut Archive,
@@ -156,7 +157,7 @@ impl Revert {
         Ok(planned.plan.rehearse(&copy, &script).map(|()| script))
     }
 
-    /// Fails if the script no longer fits what was written during the rehearsal, or a question.
+    /// Fails if the script no longer fits what was written during the dry run, or a question.
     pub(crate) fn confirm<E: From<ArchiveError> + From<Refusal>>(
         &self,
         planned: &mut Planned,
@@ -264,7 +265,11 @@ impl Archive {
                     visit(&json!({ "sql": history::CUT }));
                     return true;
                 };
-                is_later(&change).then(|| visit(&change)).is_some()
+                if !is_later(&change) {
+                    return false;
+                }
+                visit(&change);
+                true
             })?;
         }
         Ok(())

@@ -1,8 +1,9 @@
-//! Finds the copies at one target. The catalogue is a hint, and the files are the truth.
+//! Finds the backups at one target. The catalogue is a hint, and the files are the truth.
 //!
-//! The catalogue may be stale or lost, so a copy has a label that says what it is. It is the copy's
-//! entry of the catalogue, in the extra field of the first gzip header (RFC 1952, section 2.3.1.1),
-//! followed by its CRC-32C. Programs that unpack the copy skip it. Other formats have no label.
+//! The catalogue may be stale or lost, so a backup has a label that says what it is. It is the
+//! backup's record of the catalogue, in the extra field of the first gzip header (RFC 1952, section
+//! 2.3.1.1), followed by its CRC-32C. Programs that unpack the backup skip it. Other formats have
+//! no label.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
@@ -24,13 +25,13 @@ use crate::places::{
 };
 use crate::stop::Stop;
 
-/// Digits of the time that begins the name of a timestamped copy: YYYYMMDDhhmmss.
+/// Digits of the time that begins the name of a timestamped backup: YYYYMMDDhhmmss.
 const TIME_DIGITS: usize = 14;
 
 /// The newest files that no list has are asked for their labels. Each costs a request.
 const LABELS_MAX: usize = 32;
 
-/// The length of a gzip header before its extra field, and the place of its flags.
+/// The length of a gzip header before its extra field, and the offset of its flags.
 const HEADER_BYTES: usize = 10;
 const FLAGS_AT: usize = 3;
 
@@ -46,7 +47,7 @@ type Dated<'f> = ((i64, u32), &'f Listed);
 pub(crate) struct Shelf {
     pub(super) location: Location,
     pub(super) place: Box<dyn Place>,
-    /// A command whose catalogue was with the nodes, and that shows no copies with a timestamp.
+    /// A command whose catalogue was with the nodes, and that shows no backups with a timestamp.
     pub(super) is_single: bool,
     /// The catalogue, if the nodes keep it.
     pub(super) known: Option<Catalogue>,
@@ -76,26 +77,29 @@ impl Shelf {
         }
     }
 
-    /// Reads the catalogue. The keys may allow reading only the copy.
+    /// Reads the catalogue. The keys may allow reading only the backup.
     pub(super) fn catalogue(&mut self) -> Result<Catalogue, FetchError> {
         let is_command = self.place.kind() == PlaceKind::Command;
         self.is_single = is_command && !versions::has_versions(&*self.place);
         let name = self.place.name().to_owned();
         let file = format!("{name}{CATALOGUE}");
-        match (!self.is_single).then(|| self.place.read(&file)) {
-            Some(Ok(bytes)) => Catalogue::parse(&bytes).map_err(|why| FetchError::Catalogue {
+        if self.is_single {
+            return Ok(self.known.clone().unwrap_or_default());
+        }
+        match self.place.read(&file) {
+            Ok(bytes) => Catalogue::parse(&bytes).map_err(|why| FetchError::Catalogue {
                 place: self.place.locate(&file),
                 why,
                 name,
             }),
-            None | Some(Err(PlaceError::Missing(_) | PlaceError::Denied(_))) => {
+            Err(PlaceError::Missing(_) | PlaceError::Denied(_)) => {
                 Ok(self.known.clone().unwrap_or_default())
             }
-            Some(Err(error)) => Err(error.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
-    /// The states of the copies: those of the lists, and those that only a listing shows. The file
+    /// The states of the backups: those of the lists, and those that only a listing shows. The file
     /// of the configured name is always among them. `has_others` says that it is not the only one.
     pub(super) fn copies(
         &mut self,
@@ -110,7 +114,9 @@ impl Shelf {
         copies.retain(|copy| copy.is_taken || is_shown(&copy.name));
         let is_new = |copies: &[Entry], name: &str| copies.iter().all(|copy| copy.name != name);
         for copy in archives.iter().flat_map(Archive::copies) {
-            copies.extend(is_new(&copies, &copy.name).then_some(copy));
+            if is_new(&copies, &copy.name) {
+                copies.push(copy);
+            }
         }
         let known: BTreeSet<String> = copies.iter().map(|copy| copy.name.clone()).collect();
         let unknown = files.iter().filter(|file| !known.contains(&file.name));
@@ -120,7 +126,8 @@ impl Shelf {
         crate::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
         let mut mute = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
-            match (count < LABELS_MAX).then(|| self.label(&file.name)).flatten() {
+            let label = if count < LABELS_MAX { self.label(&file.name) } else { None };
+            match label {
                 Some(copy) => copies.push(copy),
                 None => mute.push((time, file)),
             }
@@ -128,7 +135,10 @@ impl Shelf {
         self.is_single &= copies.is_empty() && mute.is_empty();
         let may_exist = is_shown(&plain);
         let is_compared = has_others || !copies.is_empty();
-        if let Some(found) = (may_exist && is_compared).then(|| self.label(&plain)).flatten() {
+        if may_exist
+            && is_compared
+            && let Some(found) = self.label(&plain)
+        {
             relabel(&mut copies, found);
         }
         let has_plain = !is_new(&copies, &plain);
@@ -141,7 +151,10 @@ impl Shelf {
             let mut last = Stored::of(target, Entry { name: plain.clone(), ..Entry::default() });
             // Without any list, the configured name counts as the newest.
             let has_no_list = all.iter().all(|it| it.position.cluster.is_empty());
-            if let Some(newest) = all.last().filter(|_| has_no_list && may_exist) {
+            if has_no_list
+                && may_exist
+                && let Some(newest) = all.last()
+            {
                 (last.position, last.copy.taken_at) =
                     (newest.position.clone(), newest.copy.taken_at);
                 last.copy.index = u64::MAX;
@@ -158,9 +171,12 @@ impl Shelf {
         self.place.stat(name).is_ok()
     }
 
-    /// The bytes of a file, if the place tells them without a download.
+    /// The bytes of a file, if the backend tells them without a download.
     pub(super) fn size(&self, name: &str) -> Option<u64> {
-        (self.place.kind() == PlaceKind::Folder).then(|| self.place.stat(name).ok()?.bytes)?
+        if self.place.kind() != PlaceKind::Folder {
+            return None;
+        }
+        self.place.stat(name).ok()?.bytes
     }
 
     /// What a file says of itself.
@@ -170,7 +186,7 @@ impl Shelf {
         Some(Entry { name: name.to_owned(), is_taken: true, ..copy })
     }
 
-    /// The files beside the copies, as far as the place tells.
+    /// The files beside the backups, as far as the backend tells.
     fn list(&self) -> Vec<Listed> {
         match self.place.list("") {
             Ok(files) => return files.unwrap_or_default(),
@@ -182,7 +198,7 @@ impl Shelf {
     }
 }
 
-/// Corrects the entry of a name that copies take in turn, by the label that is `found` there.
+/// Corrects the record of a name that backups take in turn, by the label that is `found` there.
 fn relabel(copies: &mut Vec<Entry>, found: Entry) {
     let Some(listed) = copies.iter_mut().find(|copy| copy.name == found.name) else {
         return copies.push(found);
@@ -193,13 +209,14 @@ fn relabel(copies: &mut Vec<Entry>, found: Entry) {
             *listed = found;
         }
     } else if listed.stored_sha256.is_none() || !old.continues(&new, false) {
-        // The listed copy may have been set aside, or be lost. An older file is damage.
+        // The listed backup may have been set aside, or be lost. An older file is damage.
         copies.push(found);
     }
 }
 
-/// Places the `mute` files, which only their names describe, behind the last `known` copy. It takes
-/// those that are later than all of these. Those that are older than all are of no known cluster.
+/// Places the `unlabelled` files, which only their names describe, behind the last `known` backup.
+/// It takes those that are later than all of these. Those that are older than all are of no known
+/// cluster.
 fn by_name(
     target: usize,
     known: &[Stored],
@@ -218,7 +235,7 @@ fn by_name(
         // A name has whole seconds. One with a time in the future is from a wrong clock.
         last_taken.is_none_or(|last| (last - last % 1000..=now).contains(time))
             && file.stored_at.is_none_or(|stored| Some(stored) > last_stored)
-            // With copies of one name, a file with a time is one that was set aside.
+            // With backups of one name, a file with a time is one that was set aside.
             && last.is_none_or(|last| last.copy.name != plain)
     });
     crate::sorting::by_key(&mut mute, |(time, _)| *time);
@@ -234,18 +251,21 @@ fn by_name(
         state.copy.index = rank;
         state
     };
-    // Without a change they outrank nothing, even if a wrong clock has dated another history.
+    // Without a change they outrank nothing, even if a wrong clock has dated another timeline.
     let older =
         older.into_iter().map(|file| Stored { position: Position::default(), ..place(file, None) });
     older.chain(mute.into_iter().map(|file| place(file, last))).collect()
 }
 
-/// The time in the name of a timestamped copy, and its number among those of that second.
+/// The time in the name of a timestamped backup, and its number among those of that second.
 fn time_of(name: &str, plain: &str) -> Option<(i64, u32)> {
     let prefix = name.strip_suffix(plain)?.strip_suffix('_')?;
     let (time, number) = prefix.split_once('_').unwrap_or((prefix, "1"));
-    let time = DateTime::strptime("%Y%m%d%H%M%S", time).ok().filter(|_| time.len() == TIME_DIGITS);
-    Some((TimeZone::UTC.to_timestamp(time?).ok()?.as_millisecond(), number.parse().ok()?))
+    if time.len() != TIME_DIGITS {
+        return None;
+    }
+    let time = DateTime::strptime("%Y%m%d%H%M%S", time).ok()?;
+    Some((TimeZone::UTC.to_timestamp(time).ok()?.as_millisecond(), number.parse().ok()?))
 }
 
 /// Puts the label into a gzip stream whose first header has no flags.
@@ -264,7 +284,7 @@ pub(crate) fn attach_label<R: Read>(mut packed: R, copy: &Entry) -> io::Result<i
     Ok(Cursor::new(head).chain(packed))
 }
 
-/// Reads the label at the start of a copy that is not encrypted.
+/// Reads the label at the start of a backup that is not encrypted.
 pub(crate) fn read_label(mut copy: impl Read) -> Option<Entry> {
     let mut head = [0; HEADER_BYTES + 6];
     copy.read_exact(&mut head).ok()?;
@@ -273,7 +293,7 @@ pub(crate) fn read_label(mut copy: impl Read) -> Option<Entry> {
     copy.read_exact(&mut field).ok()?;
     let (text, sum) = field.split_last_chunk()?;
     let is_sound = [first, second] == ID && *sum == crc32c::crc32c(text).to_le_bytes();
-    is_sound.then(|| serde_json::from_slice(text).ok())?
+    if is_sound { serde_json::from_slice(text).ok() } else { None }
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::stop::Stop;
 use crate::storage::Entry;
 use crate::streams;
 
-/// The file that lists the timelines. It is plain text, so that an operator can mend it.
+/// The file that lists the timelines. It is plain text, so that an operator can repair it.
 pub(crate) const TIMELINES: &str = "timelines";
 
 /// A run ends where this many files in a row are missing. So a lost file is not taken for the end.
@@ -80,7 +80,7 @@ pub(crate) struct Store {
     place: Arc<dyn Place>,
     pub(crate) keys: Keys,
     pub(crate) is_append_only: bool,
-    /// Otherwise a removal is only counted.
+    /// Whether files are really removed. Otherwise a removal is only counted.
     pub(crate) removes: bool,
     removals: Arc<AtomicUsize>,
 }
@@ -292,7 +292,7 @@ impl Store {
         self.upload(&self.path(name), &mut log_file::seal(name, content).as_slice())
     }
 
-    /// `has_new_copy` also renews the list of timelines at an append-only target, or a rule that
+    /// `has_new_backup` also renews the list of timelines at an append-only target, or a rule that
     /// removes old files would remove it.
     pub(crate) fn put_index(&self, index: &Index, has_new_copy: bool) -> Result<(), ArchiveError> {
         let text = index.to_json().to_string();
@@ -345,7 +345,8 @@ impl From<PlaceError> for ArchiveError {
 }
 
 impl Flaw {
-    /// Whether a proof has failed because this copy is damaged. An index stores only the sentence.
+    /// Whether a proof has failed because this backup is damaged. An index stores only the
+    /// sentence.
     pub(crate) fn is_blamed(index: &Index, copy: &str) -> bool {
         let start = Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string();
         let mut bases = index.bases.iter();
@@ -372,7 +373,8 @@ impl Listing {
     fn add(&mut self, name: &str) {
         if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
             self.timelines.insert(timeline.to_owned());
-        } else if let Some((run, number)) = name.rsplit_once('-').filter(|_| is_name(name))
+        } else if is_name(name)
+            && let Some((run, number)) = name.rsplit_once('-')
             && let Ok(number) = number.parse()
         {
             self.runs.entry(run.to_owned()).or_default().insert(number);
@@ -421,7 +423,10 @@ impl Listing {
         while group(index) < newest {
             index.merge_pieces();
         }
-        if let Some((run, piece)) = index.runs.last_mut().zip(piece).filter(|_| newest.is_some()) {
+        if newest.is_some()
+            && let Some(piece) = piece
+            && let Some(run) = index.runs.last_mut()
+        {
             run.files.end = run.files.end.max(piece.saturating_add(1));
         }
         if merged == group(index) {

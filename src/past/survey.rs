@@ -1,4 +1,4 @@
-//! Reads what the targets hold, for the plan, and words its question to the user.
+//! Reads what the targets hold, and words the error that lists diverged timelines.
 
 use std::fmt::Write as _;
 
@@ -12,14 +12,14 @@ use super::shelf::Shelf;
 use super::store::ArchiveError;
 use crate::stop::Stop;
 
-/// How the caller wants rival histories to be handled.
+/// How the caller wants diverged timelines to be handled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wish {
-    /// The history that the user has named.
+    /// The timeline that the user has named.
     pub(crate) timeline: Option<String>,
     /// The user's command, for the lines of a question.
     pub(crate) command: String,
-    /// Takes the rival that was stored last. For callers that restore nothing.
+    /// Of diverged timelines, takes the one that was stored last. For callers that restore nothing.
     pub(crate) takes_any: bool,
 }
 
@@ -29,12 +29,12 @@ pub(crate) struct Survey {
     pub(crate) states: Vec<Stored>,
     /// The timelines of each target.
     pub(super) archives: Vec<Vec<Archive>>,
-    /// The targets whose catalogue cannot be read. Their copies are left out.
+    /// The targets whose catalogue cannot be read. Their backups are left out.
     pub(super) failures: Vec<(usize, FetchError)>,
 }
 
 impl Survey {
-    /// `opened` has the timelines of each shelf, if the caller has opened them.
+    /// `opened` has the timelines of each target, if the caller has opened them.
     pub(super) fn read(shelves: &mut [Shelf], mut opened: Vec<Vec<Archive>>, stop: &Stop) -> Self {
         let (mut survey, has_others) = (Self::default(), shelves.len() > 1);
         opened.resize_with(shelves.len(), Vec::new);
@@ -75,23 +75,21 @@ impl Survey {
     /// Reads the targets with all their timelines.
     pub(super) fn with_logs(shelves: &mut [Shelf], stop: &Stop) -> Self {
         let open = |shelf: &Shelf| {
-            let all = (!shelf.location.lacks_log).then(|| timelines(&shelf.location, None, stop));
-            all.and_then(Result::ok).unwrap_or_default()
+            if shelf.location.lacks_log {
+                return Vec::new();
+            }
+            timelines(&shelf.location, None, stop).unwrap_or_default()
         };
         let opened = shelves.iter().map(open).collect();
         Self::read(shelves, opened, stop)
     }
 
-    /// The history that the user means; `None` if there is no state.
+    /// The timeline that the user means; `None` if there is no state.
     pub(super) fn choose(&self, wish: &Wish) -> Result<Option<History<'_>>, FetchError> {
         if let Some(name) = &wish.timeline {
             return Ok(History::named(name, &self.states));
         }
-        let best = plan::unbeaten(&self.states);
-        if best.len() > 1 && !wish.takes_any {
-            return Err(question(&best, wish));
-        }
-        Ok(best.into_iter().next())
+        plan::newest(&self.states, wish.takes_any).map_err(|diverged| question(&diverged, wish))
     }
 }
 
@@ -136,7 +134,7 @@ pub(super) fn question(rivals: &[History<'_>], wish: &Wish) -> FetchError {
     FetchError::Rivals(text)
 }
 
-/// What helps a user to know a history again.
+/// What helps a user to recognise a timeline.
 fn size_of(history: &History<'_>) -> String {
     let changed = history.head().position.changed;
     let rows = history.copies().next().and_then(|last| {

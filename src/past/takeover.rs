@@ -1,13 +1,10 @@
-//! Says which timeline counts before and after a takeover.
+//! Opens the timeline from before a takeover, for entries that the new timeline lacks.
 //!
 //! The two sides of a takeover overlap in time. The survivor may have lagged, and the other side
 //! may have gone on writing. They share the entries up to some point, and then use the same numbers
 //! for different entries.
 
-use std::collections::BTreeSet;
-
 use super::index::is_name;
-use super::moment::Moment;
 use super::reader::Archive;
 use super::store::ArchiveError;
 use crate::raft::EntryId;
@@ -20,69 +17,45 @@ pub(super) struct Heir {
     shared: u64,
 }
 
-/// The names of the timelines that have begun at `moment`, and are not replaced by then.
-pub(super) fn in_force(all: &[&Archive], moment: Moment) -> Result<BTreeSet<String>, ArchiveError> {
-    let mut begun = Vec::new();
-    for one in all {
-        match moment {
-            Moment::At(at) if !one.has_begun(at, all)? => {}
-            _ => begun.push(*one),
-        }
+/// The archive of a timeline from before a takeover.
+pub(super) struct ParentArchive {
+    pub(super) archive: Archive,
+    /// The archive that began with that takeover.
+    child: Archive,
+}
+
+impl ParentArchive {
+    /// The error for an entry that may differ between the two.
+    pub(super) fn not_shared(&self) -> ArchiveError {
+        ArchiveError::Usage(format!(
+            "that moment is before the first copy since a takeover. The timeline from before has \
+             that number, but this cluster may never have had its entry. To use it on purpose, add \
+             --timeline={}. The oldest state since the takeover is {}",
+            self.archive.timeline(),
+            self.child.way_to(self.child.first())
+        ))
     }
-    // An entry's number does not tell the side.
-    let counts = |one: &&&Archive| {
-        matches!(moment, Moment::Before(_)) || !begun.iter().any(|other| other.replaces(one))
-    };
-    Ok(begun.iter().filter(counts).map(|one| one.timeline().to_owned()).collect())
 }
 
 impl Archive {
-    fn replaces(&self, other: &Self) -> bool {
-        let mut replaced = self.index.takeover.iter().flat_map(|takeover| &takeover.replaces);
-        replaced.any(|cluster| other.cluster() == Some(cluster))
-    }
-
-    /// Whether it answers for the time `at`. Before its takeover, it does so only if its first copy
-    /// has all that the others have. That copy may hold writes that they never archived.
-    fn has_begun(&self, at: i64, all: &[&Self]) -> Result<bool, ArchiveError> {
-        if self.index.takeover.as_ref().is_none_or(|takeover| takeover.unix_ms <= at) {
-            return Ok(true);
-        }
-        let first = self.first().time;
-        for old in all.iter().filter(|old| self.replaces(old)) {
-            if at < first || old.last_time()? > first {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Turns to the timeline from before a takeover, if only that has the state after `entry`.
-    /// Fails if it is not known to be the same state on both sides.
-    pub(crate) fn or_ancestor(self, entry: u64) -> Result<Self, ArchiveError> {
+    /// Follows the takeovers back while `entry` is before the first backup, and returns the last
+    /// archive reached. It stops at one that is not known to share the entry.
+    pub(super) fn parent_with(&self, entry: u64) -> Result<Option<ParentArchive>, ArchiveError> {
         let takeovers = self.index.takeover.as_ref().map_or(0, |it| it.replaces.len());
-        let mut found = self.clone();
+        let mut found: Option<ParentArchive> = None;
         for _ in 0..takeovers {
-            if entry >= found.first().entry {
+            let child = found.as_ref().map_or(self, |parent| &parent.archive);
+            if entry >= child.first().entry || entry > child.last_shared() {
                 break;
             }
-            let Some((mut parent, last)) = found.parent()? else { break };
-            let end = parent.catch_up()?;
+            let Some((mut archive, last)) = child.parent()? else { break };
+            let end = archive.catch_up()?;
             if entry > end {
                 break;
             }
-            let shared = parent.shared_with(last, end)?.min(found.last_shared());
-            if entry > shared {
-                return Err(ArchiveError::Usage(format!(
-                    "that moment is before the first copy since a takeover. The timeline from \
-                     before has that number, but this cluster may never have had its entry. To use \
-                     it on purpose, add --timeline={}. The oldest state since the takeover is {}",
-                    parent.timeline(),
-                    found.way_to(found.first())
-                )));
-            }
-            let heir = Some(Heir { timeline: self.timeline().to_owned(), shared });
-            found = Self { heir, has_rivals: self.has_rivals, ..parent };
+            let shared = archive.shared_with(last, end)?.min(child.last_shared());
+            archive.heir = Some(Heir { timeline: self.timeline().to_owned(), shared });
+            found = Some(ParentArchive { archive, child: child.clone() });
         }
         Ok(found)
     }

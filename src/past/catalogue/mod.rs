@@ -1,28 +1,28 @@
-//! The catalogue: a JSON file that lists the copies (backups) at a target.
+//! The catalogue: a JSON file that lists the backups at a target.
 //!
-//! A copy is recorded as begun before its first byte is sent, so that leftovers of a crash can be
+//! A backup is recorded as begun before its first byte is sent, so that leftovers of a crash can be
 //! found. It is recorded as taken once it is stored. Sequence numbers only grow, so the order of
-//! copies never depends on a clock.
+//! backups never depends on a clock.
 //!
 //! Several clusters may share a target, after a restore into a new cluster or by mistake. Each
-//! counts and removes only its own copies, and preserves the entries of the others while their
-//! files exist. The copies from before a takeover are treated like those of another cluster. So
+//! counts and removes only its own backups, and preserves the records of the others while their
+//! files exist. The backups from before a takeover are treated like those of another cluster. So
 //! are those that a cluster has left behind when its data was set back.
 //!
-//! A takeover gives a cluster a new name. Its copies list the names that it has replaced, and
-//! outrank all copies with those names, even later ones.
+//! A takeover gives a cluster a new name. Its backups list the names that it has replaced, and
+//! outrank all backups with those names, even later ones.
 //!
-//! # States of a copy
+//! # States of a backup
 //!
 //! | from | to | when | changed by |
 //! |---|---|---|---|
 //! | | begun | the name is recorded, before the upload | the leader |
-//! | begun | taken | the file has its final name | the leader; after a crash the next leader, if the file matches no other entry |
+//! | begun | taken | the file has its final name | the leader; after a crash the next leader, if the file matches no other record |
 //! | begun | forgotten | the upload failed | the leader; after a crash the next leader |
-//! | taken | replaced | a newer copy of the same cluster took the name | the leader, confirmed by a majority |
+//! | taken | replaced | a newer backup of the same cluster took the name | the leader, confirmed by a majority |
 //! | taken | set aside | another cluster needs the name | that cluster's leader |
 //! | taken | removed | `keep` no longer retains it | the leader of its own cluster |
-//! | taken | lost | the file is missing or changed, so a new copy is taken | the leader that notices |
+//! | taken | lost | the file is missing or changed, so a new backup is taken | the leader that notices |
 //! | taken | forgotten | the file of another cluster is gone | the leader that notices |
 
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ struct Stored {
     place: Option<String>,
 }
 
-/// One copy. Only its name and number are needed, because a damaged catalogue loses all copies.
+/// One backup. Only its name and number are needed, because a damaged catalogue loses all backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Entry {
     pub(crate) name: String,
@@ -86,13 +86,13 @@ pub(crate) struct Entry {
     pub(crate) version: Option<String>,
     #[serde(rename = "verified", default, deserialize_with = "lenient")]
     pub(crate) is_verified: bool,
-    /// Row count of each table; empty if the copy is encrypted or was not verified.
+    /// Row count of each table; empty if the backup is encrypted or was not verified.
     #[serde(default, deserialize_with = "row_counts")]
     pub(crate) tables: BTreeMap<String, u64>,
     /// Name of the compression format.
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) packed: String,
-    /// The beginning of each recipient's key. Empty if the copy is not encrypted.
+    /// The beginning of each recipient's key. Empty if the backup is not encrypted.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
     pub(crate) encrypted_to: Vec<String>,
     #[serde(flatten)]
@@ -101,14 +101,15 @@ pub(crate) struct Entry {
     /// `keep`.
     #[serde(rename = "extra", default, deserialize_with = "lenient")]
     pub(crate) is_extra: bool,
-    /// When a scheduled backup found the data of this extra copy unchanged. It counts for that day.
+    /// When a scheduled backup found the data of this extra backup unchanged. It counts for that
+    /// day.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) scheduled_at: Option<i64>,
     /// When its cluster still ran although another had been restored from it, in milliseconds since
     /// 1970. It is higher than the value which that restore knew, whatever the clocks say.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) alive_at: Option<u64>,
-    /// The clusters that this copy's cluster has replaced by takeovers.
+    /// The clusters that this backup's cluster has replaced by takeovers.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaces: Vec<String>,
     /// A leader has found another file under its name.
@@ -123,7 +124,7 @@ pub(crate) struct Entry {
     pub(crate) is_left: bool,
 }
 
-/// Where the archive's log continues a copy.
+/// Where the archive's log continues a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Log {
     pub(crate) timeline: String,
@@ -138,7 +139,7 @@ impl Entry {
         Position::of(&self.tag, &self.lineage).unwrap_or_else(applied)
     }
 
-    /// Its timeline and its entry in the index of that, if an archive continues it.
+    /// Its timeline and its record in the index of that, if an archive continues it.
     pub(crate) fn base(&self) -> Option<(String, Base)> {
         let Log { timeline, start } = self.log.clone()?;
         let base = Base::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start);
@@ -151,24 +152,24 @@ impl Entry {
         (self.is_verified && self.encrypted_to.is_empty()).then_some(sum)
     }
 
-    /// The name of the copy's cluster, from the tag `CLUSTER-TERM-INDEX`.
+    /// The name of the backup's cluster, from the tag `CLUSTER-TERM-INDEX`.
     pub(crate) fn cluster(&self) -> &str {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
     }
 
-    /// Whether it belongs to one of the histories that takeovers have `replaced`.
+    /// Whether it belongs to one of the clusters that takeovers have `replaced`.
     pub(crate) fn is_before(&self, replaced: &[String]) -> bool {
         replaced.iter().any(|history| history == self.cluster())
     }
 }
 
-/// All copies at a target, the oldest first.
+/// All backups at a target, the oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Catalogue {
     /// The highest sequence number ever assigned.
     pub(crate) sequence: u64,
     pub(crate) entries: Vec<Entry>,
-    /// Entries of other histories, filled by `of_history`.
+    /// Records of other timelines, filled by `of_timeline`.
     pub(crate) others: Vec<Entry>,
     /// Identifies the target, if the catalogue is stored elsewhere.
     pub(crate) place: Option<String>,
@@ -208,13 +209,13 @@ impl Catalogue {
         Self { sequence: sequence.max(highest), entries, ..Self::default() }
     }
 
-    /// One entry for each file that may exist. Begun copies are included: a file gets its name
+    /// One record for each file that may exist. Begun backups are included: a file gets its name
     /// only when it is complete, and a crash may have prevented the catalogue update.
     pub(crate) fn files(&self) -> Vec<Entry> {
         let mut files = BTreeMap::<&str, Entry>::new();
         for entry in &self.entries {
             match files.get_mut(entry.name.as_str()) {
-                // The file may be the old copy or the new one. Only the old one is certain.
+                // The file may be the old backup or the new one. Only the old one is certain.
                 Some(old) if !entry.is_taken => old.stored_sha256 = None,
                 Some(_) | None => drop(files.insert(&entry.name, entry.clone())),
             }
@@ -222,7 +223,7 @@ impl Catalogue {
         files.into_values().collect()
     }
 
-    /// Moves to `others` the entries that the state `own` does not descend from.
+    /// Moves to `others` the records that the state `own` does not descend from.
     pub(crate) fn of_history(mut self, own: &Position) -> Self {
         for entry in self.entries.iter_mut().filter(|entry| entry.cluster() == own.cluster) {
             entry.is_left = !own.continues(&entry.position(), entry.is_left);
@@ -237,7 +238,7 @@ impl Catalogue {
         crate::sorting::by_key(&mut copies, |entry| entry.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(Stored { version: VERSION, sequence, copies, place });
-        // Without an archive, only an extra copy has this key.
+        // Without an archive, only an extra backup has this key.
         let copies = value["copies"].as_array_mut().into_iter().flatten();
         for copy in copies.filter_map(Value::as_object_mut) {
             if !copy.contains_key("timeline") && copy["extra"] == false {
@@ -251,12 +252,12 @@ impl Catalogue {
         format!("{:#}\n", self.to_json()).into_bytes()
     }
 
-    /// The copies whose upload has completed.
+    /// The backups whose upload has completed.
     pub(crate) fn taken(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.entries.iter().filter(|entry| entry.is_taken)
     }
 
-    /// The completed copies of other clusters, and those from before a takeover.
+    /// The completed backups of other clusters, and those from before a takeover.
     pub(crate) fn taken_by_others(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.others.iter().filter(|entry| entry.is_taken)
     }
@@ -269,13 +270,13 @@ impl Catalogue {
         self.taken().rev().find(|entry| entry.is_verified)
     }
 
-    /// A copy of a cluster that has replaced this one by a takeover.
+    /// A backup of a cluster that has replaced this one by a takeover.
     pub(crate) fn successor_of(&self, cluster: &str) -> Option<&Entry> {
         let mut all = self.entries.iter().chain(&self.others);
         all.rfind(|entry| entry.replaces.iter().any(|replaced| replaced == cluster))
     }
 
-    /// Whether a copy of any cluster has this name.
+    /// Whether a backup of any cluster has this name.
     pub(crate) fn is_known(&self, name: &str) -> bool {
         self.entries.iter().chain(&self.others).any(|entry| entry.name == name)
     }
@@ -286,7 +287,7 @@ impl Catalogue {
         self.entries.push(entry);
     }
 
-    /// Records a completed upload and drops all other entries of the same name.
+    /// Records a completed upload and drops all other records of the same name.
     pub(crate) fn finish(&mut self, mut entry: Entry) {
         // Another cluster may have advanced the sequence during the upload.
         if self.others.iter().any(|other| other.sequence >= entry.sequence) {
@@ -302,7 +303,7 @@ impl Catalogue {
         self.entries.iter_mut().rfind(|entry| entry.is_taken)
     }
 
-    /// Gives the newest copy a newer tag that stands for the same content.
+    /// Gives the newest backup a newer tag that stands for the same content.
     pub(crate) fn confirm(&mut self, tag: &str, lineage: &Lineage) {
         if let Some(newest) = self.newest_mut() {
             tag.clone_into(&mut newest.tag);
@@ -310,38 +311,38 @@ impl Catalogue {
         }
     }
 
-    /// Lets the newest copy take the place of the one that is scheduled `now`, if it is extra.
+    /// Lets the newest backup take the place of the one that is scheduled `now`, if it is extra.
     pub(crate) fn count_newest_as_scheduled(&mut self, now: i64) {
         if let Some(newest) = self.newest_mut().filter(|newest| newest.is_extra) {
             (newest.is_extra, newest.scheduled_at) = (false, Some(now));
         }
     }
 
-    /// Corrects the time of the newest copy.
+    /// Corrects the time of the newest backup.
     pub(crate) fn restamp(&mut self, taken_at: i64) {
         if let Some(newest) = self.newest_mut() {
             newest.taken_at = taken_at;
         }
     }
 
-    /// Records the new name of another cluster's copy.
+    /// Records the new name of another cluster's backup.
     pub(crate) fn rename_other(&mut self, name: &str, kept_as: &str) {
         for other in self.others.iter_mut().filter(|other| other.name == name) {
             kept_as.clone_into(&mut other.name);
         }
     }
 
-    /// Drops the entry of a failed upload.
+    /// Drops the record of a failed upload.
     pub(crate) fn forget_begun(&mut self, sequence: u64) {
         self.entries.retain(|entry| entry.is_taken || entry.sequence != sequence);
     }
 
-    /// Keeps only the newest `length` entries.
+    /// Keeps only the newest `length` records.
     pub(crate) fn shorten(&mut self, length: usize) {
         drop(self.entries.drain(..self.entries.len().saturating_sub(length)));
     }
 
-    /// Drops the entry of a removed copy.
+    /// Drops the record of a removed backup.
     pub(crate) fn forget(&mut self, name: &str) {
         self.entries.retain(|entry| entry.name != name);
     }

@@ -1,11 +1,12 @@
-//! Decides which stored state is the newest. It is pure.
+//! Groups stored states into timelines, and decides which is the newest. It does no I/O.
 //!
-//! There is one rule: a state outranks only the states that it descends from. A *history* is a
-//! series of states of one cluster, each of which descends from those before. Histories of which
-//! none descends from all others are *rivals*, and only the user can choose among them.
+//! A *state* is a backup or the end of an archive. A state outranks only the states that it
+//! descends from. A *timeline* is a series of states of one cluster, each of which descends from
+//! those before. It may have several archives, each with a name of its own. Timelines have
+//! *diverged* if none descends from all the others. Only the user can choose among them.
 //!
 //! A restored cluster descends only from the state that it has loaded. It does not outrank a
-//! cluster that was seen alive afterwards. `ranking` compares all histories with each other.
+//! cluster that was seen alive afterwards. `ranking` compares all timelines with each other.
 
 mod ranking;
 
@@ -15,7 +16,7 @@ use super::catalogue::Entry;
 use crate::db::lineage::{Forebear, Lineage, Stretch};
 use crate::raft::EntryId;
 
-pub(crate) use ranking::{idle_restores, unbeaten};
+pub(crate) use ranking::{idle_restores, newest, unbeaten};
 
 /// A takeover replaces a cluster however long that stays alive.
 const FOR_EVER: u64 = i64::MAX.unsigned_abs();
@@ -38,7 +39,7 @@ pub(crate) struct Stored {
     pub(crate) position: Position,
     /// Its `sequence` is 0 unless a catalogue lists it.
     pub(crate) copy: Entry,
-    /// It is the end of the timeline that `copy` names.
+    /// It is the end of the timeline that `backup` names.
     pub(crate) is_log: bool,
     /// A list names it, but the target does not show its file.
     pub(crate) is_missing: bool,
@@ -51,6 +52,16 @@ pub(crate) struct Stored {
 /// States of one cluster, the newest first.
 #[derive(Clone, Debug)]
 pub(crate) struct History<'s>(pub(crate) Vec<&'s Stored>);
+
+/// Orders the states of a timeline, the oldest first. The first field that differs decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct StateOrder {
+    last_change: EntryId,
+    last_entry: u64,
+    /// Of equal states, that at the first target is tried first.
+    target: Reverse<usize>,
+    sequence: u64,
+}
 
 impl Position {
     /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
@@ -65,7 +76,7 @@ impl Position {
         Self { cluster: cluster.to_owned(), changed, lineage: lineage.clone().up_to(changed) }
     }
 
-    /// The state of the same history after an entry, which need not have changed data.
+    /// The state of the same timeline after an entry, which need not have changed data.
     pub(crate) fn back_to(&self, entry: u64) -> Self {
         if entry >= self.changed.index {
             return self.clone();
@@ -80,13 +91,13 @@ impl Position {
         self.lineage.stretches.last().copied().unwrap_or(unnamed)
     }
 
-    /// Its own stretches, the newest first.
+    /// Its own term ranges, the newest first.
     fn stretches(&self) -> impl Iterator<Item = Stretch> {
         [self.stretch()].into_iter().chain(self.lineage.stretches.iter().rev().skip(1).copied())
     }
 
-    /// Whether `old` is an earlier state of the same history, or has the same data. If no ids tell,
-    /// the numbers of the entries do, unless something else speaks against them: `is_doubted`.
+    /// Whether `old` is an earlier state of the same timeline, or has the same data. Without ids,
+    /// the entry numbers decide. `is_doubted` says that other evidence speaks against them.
     pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
         self.cluster == old.cluster && self.includes(old.stretch(), is_doubted)
     }
@@ -96,13 +107,16 @@ impl Position {
     }
 }
 
-/// Whether a database with the `known` stretches has all changes of `own`.
+/// Whether a database with the `known` term ranges has all changes of `own`.
 fn is_within(own: Stretch, known: &[Stretch], is_doubted: bool) -> bool {
-    let is_sure = |it: &Stretch| it.id != 0 && own.id != 0 || it.last == own.last;
-    if known.iter().any(|it| it.term <= own.term) {
-        return known.iter().any(|it| it.has(&own) && (is_sure(it) || !is_doubted));
+    if known.iter().all(|range| range.term > own.term) {
+        // The lineage does not go back that far, so only the entry numbers tell.
+        return !is_doubted && known.iter().any(|range| own.last <= range.last);
     }
-    !is_doubted && known.iter().any(|it| own.last <= it.last)
+    known.iter().filter(|range| range.has(&own)).any(|range| {
+        let have_ids = range.id != 0 && own.id != 0;
+        have_ids || range.last == own.last || !is_doubted
+    })
 }
 
 impl Stored {
@@ -125,32 +139,61 @@ impl Stored {
         own.or(self.copy.log.as_ref().map(|log| &log.timeline)).map(String::as_str)
     }
 
-    /// What a database that is restored from it descends from. The last stretch comes first.
+    /// What a database that is restored from it descends from. The last term range comes first.
     pub(crate) fn bequest(&self) -> Vec<Forebear> {
         let Position { cluster, lineage, .. } = &self.position;
-        let stretches = self.position.stretches();
-        let own = stretches.map(|stretch| Forebear::Stretch(cluster.clone(), stretch));
+        let mut stretches = Vec::new();
+        if !cluster.is_empty() {
+            stretches.extend(self.position.stretches());
+        }
+        let mut own =
+            stretches.into_iter().map(|stretch| Forebear::Stretch(cluster.clone(), stretch));
         let replaced = self.copy.replaces.iter().map(|it| Forebear::File(it.clone(), i64::MAX));
-        // A lineage is cut at its end, and a takeover stands for more than an old stretch does.
-        let mut own = own.filter(|_| !cluster.is_empty());
+        // A lineage is cut at its end, and a takeover stands for more than an old term range does.
         let first = own.next().into_iter().chain(replaced);
         first.chain(own).chain(lineage.forebears.iter().cloned()).collect()
     }
 
+    fn order(&self) -> StateOrder {
+        StateOrder {
+            last_change: self.position.changed,
+            last_entry: self.copy.index,
+            target: Reverse(self.target),
+            sequence: self.copy.sequence,
+        }
+    }
+
+    /// A cluster that has never changed its data holds nothing.
+    fn has_data(&self) -> bool {
+        self.position.changed.index > 0
+    }
+
+    /// Compares by the clock, and within one millisecond by the catalogue.
+    fn is_taken_after(&self, other: &Self) -> bool {
+        if self.copy.taken_at == other.copy.taken_at {
+            return self.copy.sequence > other.copy.sequence;
+        }
+        self.copy.taken_at > other.copy.taken_at
+    }
+
+    /// The time of its last entry if that is known, or else when it was taken.
+    fn entry_time(&self) -> i64 {
+        match &self.copy.log {
+            Some(log) if log.start.standing.clock > 0 => log.start.standing.clock,
+            Some(_) | None => self.copy.taken_at,
+        }
+    }
+
     /// A catalogue knows the order without a clock.
     fn is_stored_after(&self, other: &Self) -> bool {
-        let numbers = [self.copy.sequence, other.copy.sequence];
-        if self.target == other.target && !numbers.contains(&0) {
-            return numbers[0] > numbers[1];
+        if self.target == other.target && self.copy.sequence > 0 && other.copy.sequence > 0 {
+            return self.copy.sequence > other.copy.sequence;
         }
-        // A log has the times of its entries, and a copy is taken some time after its last one.
-        let time = |it: &Self| {
-            let clock = it.copy.log.as_ref().map(|log| log.start.standing.clock);
-            clock
-                .filter(|clock| *clock > 0 && (self.is_log || other.is_log))
-                .unwrap_or(it.copy.taken_at)
-        };
-        time(self) > time(other)
+        // A log has the times of its entries, and a backup is taken some time after its last one.
+        if self.is_log || other.is_log {
+            return self.entry_time() > other.entry_time();
+        }
+        self.copy.taken_at > other.copy.taken_at
     }
 
     fn continues(&self, old: &Self) -> bool {
@@ -198,12 +241,10 @@ impl Stored {
 }
 
 impl<'s> History<'s> {
-    /// Groups states into histories.
+    /// Groups states into timelines.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s Stored>) -> Vec<Self> {
         let mut states: Vec<&Stored> = states.into_iter().collect();
-        crate::sorting::by_key(&mut states, |Stored { position, copy, target, .. }| {
-            Reverse((position.changed, copy.index, Reverse(*target), copy.sequence))
-        });
+        crate::sorting::by_key(&mut states, |state| Reverse(state.order()));
         let mut all: Vec<Self> = Vec::new();
         for state in states {
             match all.iter_mut().find(|history| history.leads_back_to(state)) {
@@ -229,7 +270,7 @@ impl<'s> History<'s> {
         self.0.iter().copied().filter(|state| !state.is_log)
     }
 
-    /// The ends of its timelines, the latest first.
+    /// The ends of its archives, the latest first.
     pub(crate) fn logs(&self) -> impl Iterator<Item = &'s Stored> {
         self.0.iter().copied().filter(|state| state.is_log)
     }
@@ -240,7 +281,8 @@ impl<'s> History<'s> {
         log.map_or_else(|| short_name(self.head()), str::to_owned)
     }
 
-    /// The states of the history with this name, among them those that it shares with its rivals.
+    /// The states of the timeline with this name, among them those that it shares with diverged
+    /// timelines.
     pub(crate) fn named(name: &str, states: &'s [Stored]) -> Option<Self> {
         let all = Self::all(states);
         let had_name = |it: &&Stored| it.timeline() == Some(name) || short_name(it) == name;
@@ -253,11 +295,12 @@ impl<'s> History<'s> {
     /// Whether all that `old` holds is part of it, or was given up for it.
     pub(crate) fn outranks(&self, old: &Self) -> bool {
         let (head, own) = (old.head(), self.head());
-        // A cluster that has never changed its data holds nothing.
-        let rank =
-            |it: &Stored| (it.position.changed.index > 0, it.copy.taken_at, it.copy.sequence);
-        if [head, own].iter().any(|it| it.position.cluster.is_empty() || !rank(it).0) {
-            return rank(own) > rank(head);
+        if own.has_data() != head.has_data() {
+            return own.has_data();
+        }
+        // Without data or without a cluster's name there is no descent to go by.
+        if !own.has_data() || own.position.cluster.is_empty() || head.position.cluster.is_empty() {
+            return own.is_taken_after(head);
         }
         match self.succeeds_as_of(old) {
             Some(time) => time >= old.alive_at(),
@@ -275,7 +318,7 @@ impl<'s> History<'s> {
         self.succeeds_as_of(old).is_some_and(|time| time < old.alive_at())
     }
 
-    /// The last sign of life of its cluster, or 0. One from before its newest copy's data is left
+    /// The last sign of life of its cluster, or 0. One from before its newest backup's data is left
     /// out, because whoever has that data came later.
     pub(crate) fn alive_at(&self) -> u64 {
         let newest = self.copies().next().map(|copy| copy.position.changed);
@@ -283,25 +326,30 @@ impl<'s> History<'s> {
         current.filter_map(|state| state.copy.alive_at).max().unwrap_or(0)
     }
 
-    /// Its copy whose SHA-256 begins like this.
+    /// Its backup whose SHA-256 begins like this.
     fn file(&self, sha256: &str) -> Option<&'s Stored> {
         self.copies().find(|state| state.copy.sha256.iter().any(|own| own.starts_with(sha256)))
     }
 
     /// Releases up to 0.3.0 did not record a restore. Their cluster counts as restored from an
-    /// earlier one, unless its oldest copy shows that it began without that data.
+    /// earlier one, unless its oldest backup shows that it began without that data.
     pub(crate) fn may_be_restored_from(&self, old: &Self) -> bool {
         let Some(first) = self.copies().next_back() else { return false };
-        let (bytes, clusters) =
-            (first.copy.bytes, [first, old.head()].map(|it| &it.position.cluster));
-        let before = old.copies().next().map_or(0, |last| last.copy.bytes);
-        self.0.iter().chain(&old.0).all(|state| !state.position.lineage.is_born)
-            && clusters[0] != clusters[1]
-            && !clusters[1].is_empty()
-            && !old.0.iter().any(|it| it.copy.replaces.contains(&first.position.cluster))
-            && first.is_stored_after(old.head())
-            && first.copy.rows() != Some(0)
-            && (bytes == 0 || bytes >= before / 2)
+        if self.0.iter().chain(&old.0).any(|state| state.position.lineage.is_born) {
+            // A later release has begun one of them.
+            return false;
+        }
+        let (cluster, old_cluster) = (&first.position.cluster, &old.head().position.cluster);
+        if cluster == old_cluster || old_cluster.is_empty() {
+            return false;
+        }
+        let is_replaced = old.0.iter().any(|state| state.copy.replaces.contains(cluster));
+        if is_replaced || !first.is_stored_after(old.head()) {
+            return false;
+        }
+        let old_bytes = old.copies().next().map_or(0, |last| last.copy.bytes);
+        let is_much_smaller = first.copy.bytes > 0 && first.copy.bytes < old_bytes / 2;
+        first.copy.rows() != Some(0) && !is_much_smaller
     }
 }
 
@@ -310,7 +358,7 @@ fn short_name(state: &Stored) -> String {
     format!("{}-{:06x}", state.position.cluster, if id == 0 { last } else { id.into() })
 }
 
-/// The sign of life that a running cluster must add to its newest copy, if a cluster that was
+/// The sign of life that a running cluster must add to its newest backup, if a cluster that was
 /// restored from it would outrank it otherwise.
 pub(crate) fn sign_of_life(newest: &Entry, others: &[Entry], now: u64) -> Option<u64> {
     let newest = Stored::of(0, newest.clone());
@@ -318,7 +366,10 @@ pub(crate) fn sign_of_life(newest: &Entry, others: &[Entry], now: u64) -> Option
     let foreign = others.iter().filter(|copy| copy.cluster() != newest.copy.cluster());
     let known =
         foreign.filter_map(|copy| Stored::of(0, copy.clone()).succeeds_as_of(&own)).max()?;
-    (own.alive_at()..FOR_EVER).contains(&known).then(|| now.max(known + 1))
+    if known < own.alive_at() || known >= FOR_EVER {
+        return None;
+    }
+    Some(now.max(known + 1))
 }
 
 #[cfg(test)]

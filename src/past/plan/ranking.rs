@@ -1,8 +1,8 @@
-//! Finds the newest of several histories, or the rivals among them.
+//! Finds the newest of several timelines, or those that have diverged.
 //!
 //! An *idle restore* is a cluster that has loaded a state and written nothing, as in a drill. The
-//! history that it has loaded from is its *source*. An idle restore holds nothing that its source
-//! lacks, so it is no rival of the source, nor of a history that outranks the source.
+//! timeline that it has loaded from is its *source*. An idle restore holds nothing that its source
+//! lacks, so it has not diverged from the source, nor from a timeline that outranks the source.
 
 use super::{History, Stored};
 use crate::db::lineage::Forebear;
@@ -10,7 +10,7 @@ use crate::db::lineage::Forebear;
 struct Ranking<'s> {
     /// The one that was stored last comes first.
     all: Vec<History<'s>>,
-    /// `beats[new][old]` says that the history `new` ranks above `old`.
+    /// `beats[new][old]` says that the timeline `new` ranks above `old`.
     beats: Vec<Vec<bool>>,
     /// The idle restores, each with its source.
     idle: Vec<(usize, usize)>,
@@ -33,7 +33,7 @@ impl<'s> Ranking<'s> {
         ranking
     }
 
-    /// Ranks idle restores below the histories that would be their rivals for no reason. Returns
+    /// Ranks idle restores below the timelines from which they only seem to have diverged. Returns
     /// whether anything has changed.
     fn lower_idle_restores(&mut self) -> bool {
         let mut has_changed = false;
@@ -57,7 +57,7 @@ impl<'s> Ranking<'s> {
         self.beats.iter().any(|new| new[old])
     }
 
-    /// The histories that none beats, and those that only beat each other in a circle.
+    /// The timelines that none beats, and those that only beat each other in a circle.
     fn best(&self) -> Vec<History<'s>> {
         let count = self.all.len();
         let mut is_below = vec![false; count];
@@ -95,18 +95,32 @@ fn is_idle_restore(new: &History<'_>, source: &History<'_>) -> bool {
     }
 }
 
-/// The histories that no other outranks, the one that was stored last first. Several are rivals.
+/// The timelines that no other outranks, the one that was stored last first. If there are several,
+/// they have diverged.
 pub(crate) fn unbeaten(states: &[Stored]) -> Vec<History<'_>> {
     let listed = Ranking::of(states).best();
     if listed.len() <= 1 {
         return listed;
     }
-    // Whoever removes the copies of a rival has chosen.
+    // Whoever removes the backups of a diverged timeline has chosen.
     let present = Ranking::of(states.iter().filter(|state| !state.is_missing)).best();
     if present.is_empty() { listed } else { present }
 }
 
-/// The idle restores that another history ranks above.
+/// The newest timeline, or `None` if there is no state. If timelines have diverged, they are the
+/// error, unless the caller `takes_any`.
+pub(crate) fn newest(
+    states: &[Stored],
+    takes_any: bool,
+) -> Result<Option<History<'_>>, Vec<History<'_>>> {
+    let best = unbeaten(states);
+    if best.len() > 1 && !takes_any {
+        return Err(best);
+    }
+    Ok(best.into_iter().next())
+}
+
+/// The idle restores that another timeline ranks above.
 pub(crate) fn idle_restores(states: &[Stored]) -> Vec<History<'_>> {
     let ranking = Ranking::of(states);
     let beaten = ranking.idle.iter().filter(|(idle, _)| ranking.is_beaten(*idle));

@@ -16,7 +16,7 @@ fn stored(copies: &[(&str, &str)]) -> Vec<Stored> {
     (1..).zip(copies).map(|it| Stored::of(0, copy(it))).collect()
 }
 
-/// The newest state of each history that no other outranks.
+/// The newest state of each timeline that no other outranks.
 fn heads(states: &[Stored]) -> String {
     unbeaten(states).iter().map(|history| history.head().copy.name.as_str()).collect()
 }
