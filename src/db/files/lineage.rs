@@ -2,17 +2,17 @@
 //!
 //! Terms and indexes repeat after a data directory is put back from an image. But that always
 //! begins a term, and the first change of a term has a random seed. The changes of one term are a
-//! *stretch*, and that seed is its id. A load adds the *forebears* that its file was made from.
+//! *term range*, and that seed is its id. A load adds the *ancestors* that its file was made from.
 //!
 //! The text of a lineage is a list of words with commas between them:
 //!
 //! | word | meaning |
 //! |---|---|
 //! | `born` | the lineage has been kept since the cluster's first change |
-//! | `TERM:ID:LAST` | a stretch of this cluster, with its last index |
-//! | `CLUSTER:TERM:ID:LAST` | a stretch that a load has brought in |
+//! | `TERM:ID:LAST` | a term range of this cluster, with its last index |
+//! | `CLUSTER:TERM:ID:LAST` | a term range that a load has brought in |
 //! | `alive-CLUSTER:0:0:TIME` | the last sign of life of that cluster which a restore knew |
-//! | `loaded-INDEX` | all changes were loads; the last was this entry, and loaded the first forebear |
+//! | `loaded-INDEX` | all changes were loads; the last, this entry, loaded the first ancestor |
 //! | `NAME:TIME` | a file was loaded then; NAME is its cluster, or the start of its SHA-256 |
 //!
 //! The text is a key in the JSON of [`Standing::membership`]. Every release stores that string and
@@ -26,14 +26,14 @@ use super::mark::Standing;
 use crate::command::Stamp;
 use crate::raft::EntryId;
 
-/// More than half a year of daily restarts. A stretch takes about 18 bytes in each mark, and in each
-/// copy's entry of a catalogue.
+/// More than half a year of daily restarts. A term range takes about 18 bytes in each mark, and in
+/// each backup's record in a catalogue.
 const STRETCHES_MAX: usize = 200;
 
 /// Their text fits the extended attribute of a file. Older ones are found through the newer ones.
 const FOREBEARS_MAX: usize = 80;
 
-/// The word has the form of a stretch, so that release 0.4.0 keeps it.
+/// The word has the form of a term range, so that release 0.4.0 keeps it.
 const ALIVE: &str = "alive-";
 
 const LOADED: &str = "loaded-";
@@ -42,7 +42,7 @@ const KEY: &str = "{\"lineage\":\"";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lineage {
-    /// Otherwise an older release has begun the cluster, and may have restored it from another.
+    /// False if an older release has begun the cluster, and may have restored it from another.
     pub(crate) is_born: bool,
     /// The oldest comes first. That of term 0 stands for the empty database.
     pub(crate) stretches: Vec<Stretch>,
@@ -62,7 +62,7 @@ pub(crate) struct Stretch {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Forebear {
-    /// A stretch of this cluster.
+    /// A term range of this cluster.
     Stretch(String, Stretch),
     /// A file with this name was loaded at this time, in milliseconds since 1970.
     File(String, i64),
@@ -118,7 +118,7 @@ impl Lineage {
         lineage
     }
 
-    /// The lineage as it was when `changed` was the last change. It has no stretches if an older
+    /// The lineage as it was when `changed` was the last change. It has no term ranges if an older
     /// release has applied that entry.
     pub(crate) fn up_to(mut self, changed: EntryId) -> Self {
         self.only_loaded.take_if(|load| *load != changed.index);
@@ -154,7 +154,7 @@ impl Lineage {
         self.stretches.drain(..self.stretches.len().saturating_sub(STRETCHES_MAX));
     }
 
-    /// Puts `forebears` before those that it has. Each stands once.
+    /// Puts `ancestors` before those that it has. Each stands once.
     pub(crate) fn adopt(&mut self, forebears: Vec<Forebear>) {
         let is_own = |it: &Stretch| self.stretches.iter().any(|own| own.has(it));
         let mut all: Vec<Forebear> = Vec::new();
