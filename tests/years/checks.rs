@@ -25,7 +25,7 @@ impl World {
         let is_own = |it: &&Record| {
             it.cluster == now.0 && family.descends(&now, &(it.cluster.clone(), it.version))
         };
-        // After the data was put back, a later copy may have taken the name of an ancestor.
+        // After the data was put back, a later backup may have taken the name of an ancestor.
         let last = target.records().iter().rfind(|it| it.cluster == now.0);
         let is_there = |it: &&Record| target.lists(it);
         last.filter(is_own).or_else(|| target.records().iter().filter(is_own).rfind(is_there))
@@ -90,7 +90,9 @@ impl World {
         for range in (0..count).map(|at| at..at + 1).chain((count > 1).then_some(0..count)) {
             let from = &self.targets[range];
             let mut events = vec![self.judge(from)];
-            events.extend((from.len() > 1).then_some("restores from both"));
+            if from.len() > 1 {
+                events.push("restores from both");
+            }
             if self.random.chance(200) {
                 events.push(from[0].with_stale_list(self.random.below(12), || self.judge(from)));
                 events.push("stale mirror");
@@ -100,8 +102,9 @@ impl World {
                 events.push("restores by name");
             }
             let recipient = from[0].sound().and_then(|it| it.recipient.as_ref());
-            if let Some(recipient) =
-                recipient.filter(|_| events[0] == "restores exact" && from.len() == 1)
+            if let Some(recipient) = recipient
+                && events[0] == "restores exact"
+                && from.len() == 1
                 && self.random.chance(200)
             {
                 let newest = self.version_of(from, &self.owner.all(), None);
@@ -132,7 +135,8 @@ impl World {
         let has_rivals = family.heads(&all).len() > 1 || family.heads(&sound).len() > 1;
         match found {
             Ok(version) => {
-                // A damaged heir has given up one of two rivals, and cannot tell which.
+                // A damaged successor has given up one of two diverged timelines, and cannot tell
+                // which.
                 let has_heir = |one: &Key, other: &Key| {
                     all.iter()
                         .any(|heir| family.descends(heir, one) && family.descends(heir, other))
@@ -157,13 +161,13 @@ impl World {
             Err(_) if has_rivals => "restores refused",
             Err(why) => {
                 assert!(!family.is_one_history(&all), "there is one history: {why}");
-                // A lineage has a limit, so a heap of rivals can push one out of it.
+                // A lineage has a limit, so many diverged timelines can push one out of it.
                 "restores refused for a rival that was given up"
             }
         }
     }
 
-    /// Follows each line of the question. Together they must give every sound rival.
+    /// Follows each line of the question. Together they must give every intact diverged timeline.
     fn judge_names(&self, from: &[Target]) {
         let keys = self.owner.all();
         let names = names_in(&self.version_of(from, &keys, None).expect_err("it has refused"));
@@ -178,14 +182,14 @@ impl World {
     }
 }
 
-/// The states of all copies, and of the sound ones.
+/// The states of all backups, and of the intact ones.
 fn states(from: &[Target]) -> (Vec<Key>, Vec<Key>) {
     let all: Vec<_> = from.iter().flat_map(Target::states).collect();
     let sound = all.iter().filter(|it| it.1).map(|it| it.0.clone()).collect();
     (all.into_iter().map(|it| it.0).collect(), sound)
 }
 
-/// The histories that a question offers.
+/// The timelines that a question offers.
 pub(super) fn names_in(question: &str) -> Vec<String> {
     let names = question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline="));
     names.map(str::to_owned).collect()

@@ -10,7 +10,7 @@ pub(super) type Key = (String, u64);
 pub(super) struct Family {
     /// Each state counts among its own ancestors.
     ancestors: BTreeMap<Key, BTreeSet<Key>>,
-    /// The same without the rivals that an owner has given up by naming a history.
+    /// The same without the diverged timelines that an owner has given up by naming a timeline.
     blood: BTreeMap<Key, BTreeSet<Key>>,
     /// The clusters that a takeover has given up, with all that they write later.
     replaced: BTreeMap<String, String>,
@@ -48,7 +48,7 @@ impl Family {
             || (!self.descends(old, new) && sources.any(|source| self.includes(new, source)))
     }
 
-    /// Whether these states have never had a rival among them.
+    /// Whether these states have never diverged.
     pub(super) fn is_one_history(&self, all: &[Key]) -> bool {
         let has = |new: &Key, old: &Key| {
             self.blood[new].contains(old) || self.has_replaced(&self.blood[new], old)

@@ -44,7 +44,7 @@ impl Owner {
         self.folder.join("all.key")
     }
 
-    /// A file with the identities that open only copies from before this recipient's period.
+    /// A file with the identities that open only backups from before this recipient's period.
     pub(super) fn before(&self, short_name: &str) -> PathBuf {
         let has_it = |keys: &Vec<Pair>| keys.iter().any(|it| it.public.starts_with(short_name));
         let period = self.periods.iter().position(has_it).expect("the owner has made the key");
@@ -53,7 +53,7 @@ impl Owner {
         path
     }
 
-    /// Returns the database in a stored copy, or `None` if the copy is damaged.
+    /// Returns the database in a stored backup, or `None` if the backup is damaged.
     pub(super) fn unpack(&self, stored: &[u8]) -> Option<Vec<u8>> {
         let (mut packed, mut database) = (Vec::new(), Vec::new());
         if encrypt::is_encrypted(stored) {

@@ -10,10 +10,10 @@
 //! * a target without a fault is never late, even while the other one is gone for a week,
 //! * a backup goes only when `keep` of its descendants are there,
 //! * an empty machine restores the state that descends from all others at a target, and at two,
-//! * it refuses only if there is none, and each name in its question then gives that history,
+//! * it refuses only if there is none, and each name in its question then gives that timeline,
 //! * with encryption, nothing new is stored in clear, and a wrong key gives no older backup,
 //! * a node that starts without `encrypt` stores nothing,
-//! * the node changes and removes no file of an append-only target, and forgets removed copies.
+//! * the node changes and removes no file of an append-only target, and forgets removed backups.
 //!
 //! The seed decides on encryption, a second target, and who removes old files. `SIMULATE_TELL=1`
 //! prints each event. `archive` plays years with a log, and knows what `keep` has promised.

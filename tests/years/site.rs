@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use super::family::{Family, Key};
 use crate::archive::NotLeading;
 use crate::backup::error::BackupError;
-use crate::backup::stage::Origin;
+use crate::backup::host::Origin;
 use crate::chance::Random;
 use crate::command::Stamp;
 use crate::db::lineage::Lineage;
@@ -44,7 +44,7 @@ pub(super) struct Saved {
 }
 
 impl Site {
-    /// Creates a cluster. It has one empty table, or is restored from a file with that origin.
+    /// Creates a cluster. It has one empty table, or is restored from a file with that ancestry.
     pub(super) fn found(
         (cluster, path, seed): (String, PathBuf, u64),
         family: Arc<Mutex<Family>>,

@@ -65,7 +65,7 @@ pub(super) struct Target {
     records: Vec<Vec<Record>>,
     /// All files, each with the time of its arrival.
     files: BTreeMap<PathBuf, (Stamp, u64)>,
-    /// The state in each file that is a copy, and whether the test has left it sound.
+    /// The state in each file that is a backup, and whether the test has left it intact.
     states: BTreeMap<Stamp, (Key, bool)>,
     /// Earlier catalogues of each disk.
     old_lists: Vec<Vec<Vec<u8>>>,
@@ -76,7 +76,10 @@ pub(super) struct Target {
 impl Drop for Target {
     /// Shows the catalogue and the files that a failed check has seen.
     fn drop(&mut self) {
-        let Some(disk) = self.disk().filter(|_| std::thread::panicking()) else { return };
+        if !std::thread::panicking() {
+            return;
+        }
+        let Some(disk) = self.disk() else { return };
         let folder = self.disks.folder(disk);
         println!("{}, {} copies: {:?}", self.plan, self.states().len(), self.states());
         for copy in self.entries(disk) {
@@ -123,7 +126,7 @@ impl Target {
 
     /// The mounted disk, unless the target is gone.
     pub(super) fn disk(&self) -> Option<usize> {
-        self.disks.mounted.filter(|_| self.gone == 0)
+        if self.gone == 0 { self.disks.mounted } else { None }
     }
 
     /// The backups that were taken to the mounted disk.
@@ -230,12 +233,12 @@ impl Target {
         own.filter_map(|(_, (stamp, _))| self.states.get(stamp).cloned()).collect()
     }
 
-    /// The states of the copies that a restore can see, and whether each is sound.
+    /// The states of the backups that a restore can see, and whether each is intact.
     pub(super) fn states(&self) -> Vec<(Key, bool)> {
         self.disk().map(|disk| self.states_on(disk)).unwrap_or_default()
     }
 
-    /// Asserts that a sound copy has gone only for enough of its descendants.
+    /// Asserts that an intact backup has gone only for enough of its descendants.
     fn check_kept(&self, disk: usize, before: &[(Key, bool)], family: &Family) {
         let (now, needed) =
             (self.states_on(disk), if self.plan["keep"].is_null() { 1 } else { KEEP });
@@ -302,7 +305,7 @@ impl Target {
         }
     }
 
-    /// Asserts that the cluster has forgotten its copies that were removed before `time`. Returns
+    /// Asserts that the cluster has forgotten its backups that were removed before `time`. Returns
     /// the number of entries of all clusters.
     pub(super) fn check_catalogue(&self, cluster: &str, time: u64) -> usize {
         let disk = self.disk().expect("all is well");
@@ -366,7 +369,7 @@ impl Target {
             }
             for (cluster, count) in left {
                 let own = before.iter().map(|it| it.0.clone()).filter(|key| key.0 == cluster);
-                // An image that was put back and not changed yet is a history too.
+                // An image that was put back and not changed yet is a timeline too.
                 let is_left = |copy: &Value| cluster_of(copy) == cluster && copy["left"] == true;
                 let histories = family.heads(&own.collect::<Vec<_>>()).len()
                     + usize::from(self.listed(disk).iter().any(is_left));
@@ -384,7 +387,7 @@ impl Target {
             fs::remove_file(path).expect("it is there");
             self.forget(path.clone(), now);
         }
-        // Nobody renews the copies of a lost cluster.
+        // Nobody renews the backups of a lost cluster.
         let mut records = std::mem::take(&mut self.records[0]);
         records
             .retain(|it| it.cluster == cluster || it.is_spoiled || self.file_of(0, it).is_some());
@@ -418,7 +421,7 @@ fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, Stamp>) {
     }
 }
 
-/// Asserts that a file is encrypted, or is a list that names no table of an encrypted copy.
+/// Asserts that a file is encrypted, or is a list that names no table of an encrypted backup.
 fn check_secret(path: &Path) {
     let bytes = fs::read(path).expect("it is there");
     if is_encrypted(&bytes) {

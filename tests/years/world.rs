@@ -31,7 +31,7 @@ type Threads = Vec<(Timed, TargetBoard)>;
 /// 2026-12-01, when the first year begins.
 pub(super) const BEGIN: u64 = 1_796_083_200_000;
 
-/// The time without writes under a lifecycle rule. It outlasts every earlier copy.
+/// The time without writes under a lifecycle rule. It outlasts every earlier backup.
 const IDLE: std::ops::Range<u64> = BEGIN + 30 * DAY..BEGIN + 35 * DAY + LIFETIME;
 
 pub(super) struct World {
@@ -43,7 +43,7 @@ pub(super) struct World {
     encrypts: bool,
     /// Whether today's configuration lacks `encrypt` by mistake.
     is_careless: bool,
-    /// Whether today began with an unfinished upload. Even a careless node settles that.
+    /// Whether today began with an unfinished upload. Even a node without `encrypt` settles that.
     has_leftovers: bool,
     /// The true time in milliseconds since 1970.
     pub(super) now: u64,
@@ -123,7 +123,9 @@ impl World {
     /// Creates the initial state of this node's backup threads.
     fn start(&self, node: usize, site: &Arc<Mutex<Site>>) -> Threads {
         let mut plans: Vec<Value> = self.targets.iter().map(|it| it.plan.clone()).collect();
-        if let Some(field) = self.owner.field().filter(|_| !self.is_careless) {
+        if !self.is_careless
+            && let Some(field) = self.owner.field()
+        {
             for plan in &mut plans {
                 plan["encrypt"] = field.clone();
             }
@@ -238,7 +240,7 @@ impl World {
             self.count(if is_idle { "files expired while idle" } else { "files expired" });
         } else if target.remover == Remover::Prune && self.random.chance(200) {
             let steps = usize::try_from(self.random.below(20)).ok();
-            let steps = steps.filter(|_| self.random.chance(400));
+            let steps = if self.random.chance(400) { steps } else { None };
             let family = Arc::clone(&os::lock(&self.site).family);
             if target.prune(steps, self.now, &os::lock(&family)) {
                 self.count(if steps.is_some() { "prune interrupted" } else { "pruned" });
@@ -277,7 +279,7 @@ impl World {
             self.count(if self.owner.field().is_some() { "keys changed" } else { "encryption on" });
             self.owner.change(1 + self.random.below(2));
         }
-        // Only an encrypted copy can tell a node that its configuration is wrong.
+        // Only an encrypted backup can tell a node that its configuration is wrong.
         let tells = |it: &Target| it.records().last().is_some_and(|it| it.recipient.is_some());
         self.is_careless = self.targets.iter().all(tells) && self.random.chance(80);
         if self.is_careless {
@@ -343,7 +345,7 @@ impl World {
     }
 
     /// Loses the data directory. The next cluster starts from a backup or with an empty table. If
-    /// the restore asks, the owner names any history.
+    /// the restore asks, the owner names any timeline.
     fn lose_data(&mut self) {
         let (keys, choice) = (self.owner.all(), self.random.next());
         let restored = self.random.chance(700).then(|| {
@@ -366,7 +368,7 @@ impl World {
         self.note_break();
     }
 
-    /// Makes the node go on alone. The other side still writes, and stores a copy.
+    /// Makes the node go on alone. The other side still writes, and stores a backup.
     fn take_over(&mut self) {
         let name = format!("takeover-{}", self.now);
         let path = self.data().join("old side");
@@ -374,7 +376,7 @@ impl World {
         self.disturb("takeover");
         self.versions += 1;
         os::lock(&old).write(self.versions, 100);
-        // Its clock is ahead, so that a backup is due and its copy seems to be the newest.
+        // Its clock is ahead, so that a backup is due and seems to be the newest.
         self.offset = i64::try_from(2 * DAY).expect("it is small");
         self.is_careless = false;
         self.tell_time();

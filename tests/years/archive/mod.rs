@@ -1,5 +1,5 @@
 //! Plays years of ordinary actions on real nodes: `backups now`, drills, the loss of all disks, and
-//! restores of a copy without its log. The target has no faults here. After each day:
+//! restores of a backup without its log. The target has no faults here. After each day:
 //!
 //! * the oldest moment that `keep` has promised can be restored, and so can a random one,
 //! * each backup that `keep` has promised exists, and the number of backups is bounded,
@@ -31,7 +31,7 @@ use crate::fields::Fields;
 use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Wish};
 use crate::stop::Stop;
 
-/// More than any `keep` here retains, with the extra copies and those that wait for `prune`.
+/// More than any `keep` here retains, with the extra backups and those that wait for `prune`.
 const COPIES_MAX: usize = 60;
 
 pub(super) struct Year {
@@ -141,7 +141,8 @@ impl Year {
         self.production.write(self.version);
     }
 
-    /// Starts a cluster from the end of the log or from the newest copy. Also returns its version.
+    /// Starts a cluster from the end of the log or from the newest backup. Also returns its
+    /// version.
     fn start_restored(&mut self, is_copy_alone: bool) -> (Cluster, u64) {
         let (file, origin) = if is_copy_alone {
             self.count("restores of a copy alone");
