@@ -55,6 +55,7 @@
 //! | `encrypt` | encrypts backups in the age format |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
+//! | `error_code` | the codes of errors on which a caller chooses a status or a retry |
 //! | `flaw` | bugs that tests plant, to see that the simulation finds them |
 //! | `memory` | the memory budget, and who waits for it |
 //! | [`auth`] | users, passwords and permissions |
@@ -101,6 +102,7 @@ pub mod db;
 mod discovery;
 pub mod duration;
 mod encrypt;
+mod error_code;
 mod extensions;
 mod fields;
 mod flaw;

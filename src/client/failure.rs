@@ -7,6 +7,8 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::error_code::ErrorCode;
+
 /// The exit status of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -103,6 +105,11 @@ impl Failure {
     /// A local I/O error. `what` names the file and the operation.
     pub(super) fn local(what: impl fmt::Display, error: &io::Error) -> Failure {
         Failure::new(Status::LocalFile, format!("{what}: {error}"))
+    }
+
+    /// The code that the server has `sent` with this failure, or else that of an older one's text.
+    pub(super) fn code(&self, sent: Option<ErrorCode>) -> Option<ErrorCode> {
+        sent.or_else(|| ErrorCode::of_message(&self.text))
     }
 
     /// Whether another attempt may succeed, on this node or on another.

@@ -13,12 +13,7 @@ use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::db::state_machine::StateMachine;
-
-const NO_KEYS: &str = "nothing was written: a write cannot have a key until all nodes of the \
-                       cluster are upgraded from release 0.1.0";
-
-const NO_SESSIONS: &str = "a session cannot write until all nodes of the cluster are upgraded from \
-                           release 0.1.0; /db/execute works meanwhile";
+use crate::error_code::NOT_UPGRADED;
 
 /// What the leader's writer does with the queued requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,13 +64,21 @@ pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
     board.remove_in_flight(bytes);
     let (work, staged) = match job {
         Job::Batch(_) if terms.key.is_some() => {
-            drop(reply.send(Err(ProposeError::Refused(NO_KEYS.to_owned()))));
+            let why = format!(
+                "nothing was written: a write cannot have a key until all nodes of the cluster are \
+                 {NOT_UPGRADED}"
+            );
+            drop(reply.send(Err(ProposeError::Refused(why))));
             return None;
         }
         Job::Batch(batch) => (Work::Batch(batch), None),
         Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
         Job::Call(_) => {
-            drop(reply.send(Err(ProposeError::Refused(NO_SESSIONS.to_owned()))));
+            let why = format!(
+                "a session cannot write until all nodes of the cluster are {NOT_UPGRADED}; \
+                 /db/execute works meanwhile"
+            );
+            drop(reply.send(Err(ProposeError::Refused(why))));
             return None;
         }
     };

@@ -9,6 +9,7 @@ use crate::command::Statement;
 use crate::db::outcome::Outcome;
 use crate::db::readers;
 use crate::db::snapshot::Snapshot;
+use crate::error_code::ErrorCode;
 use crate::raft::{EntryId, Index};
 
 /// The consistency level of a read.
@@ -94,6 +95,13 @@ pub enum ProposeError {
     Stopped,
 }
 
+impl ProposeError {
+    /// The cause of a refusal, if it has a code.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Self::Refused(why) = self { ErrorCode::of_message(why) } else { None }
+    }
+}
+
 /// Why a read failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReadError {
@@ -111,6 +119,13 @@ pub enum ReadError {
     Unavailable(String),
     /// The node is stopping.
     Stopped,
+}
+
+impl ReadError {
+    /// Why the database cannot be read, if that has a code.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Self::Unavailable(why) = self { ErrorCode::of_message(why) } else { None }
+    }
 }
 
 impl From<readers::ReadError> for ReadError {
@@ -186,6 +201,13 @@ pub enum BackupError {
     /// Any other failure.
     #[error("{0}")]
     Failed(String),
+}
+
+impl BackupError {
+    /// The cause of a failure, if it has a code.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Self::Failed(why) = self { ErrorCode::of_message(why) } else { None }
+    }
 }
 
 /// Why a load failed. The old database is unchanged unless the error says otherwise.

@@ -120,6 +120,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("stats", &[]),
     ("text", &[]),
     ("tls", &[]),
+    ("error_code", &[]),
     ("hex", &[]),
     ("flaw", &[]),
     ("separated", &[]),
@@ -129,7 +130,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Modules of pure functions that every layer may use.
-pub(super) const HELPERS: &[&str] = &["flaw", "hex", "separated", "sorting", "streams", "utc"];
+pub(super) const HELPERS: &[&str] =
+    &["error_code", "flaw", "hex", "separated", "sorting", "streams", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [
@@ -189,7 +191,9 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/run/series.rs",
     "db/copies/snapshot.rs",
     "os/family.rs",
-    "os/mod.rs",
+    "os/files.rs",
+    "os/memory.rs",
+    "os/process.rs",
 ];
 
 /// The allowed dependencies. Listing them here makes each addition a deliberate decision.

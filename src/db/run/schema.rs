@@ -1,4 +1,4 @@
-//! What the guard must know of the schema, and its size. Every read holds all of it in memory.
+//! Summarises the schema for the authorizer, and limits its size, because every read loads it.
 //!
 //! Virtual tables keep their data in shadow tables, and a write to one corrupts them. SQLite's
 //! defensive mode would prevent that, but it goes by name alone. It also locks `docs_content`
@@ -12,7 +12,8 @@ use super::raw;
 use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
-use crate::memory::{self, NEVER_FITS};
+use crate::error_code::MEMORY_LIMIT;
+use crate::memory;
 
 const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
                             WHERE type='table' AND instr(upper(sql), 'DEFERRED'))";
@@ -101,7 +102,7 @@ fn is_named_as_shadow(connection: &Connection, table: &str) -> Result<bool> {
 /// A schema that reads could not hold.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{NEVER_FITS}: every read holds the schema, which would take {bytes} bytes, and {bytes_max} \
+    "{MEMORY_LIMIT}: every read holds the schema, which would take {bytes} bytes, and {bytes_max} \
      are allowed; have fewer tables, indexes, views and triggers, or raise -memory-max"
 )]
 pub(crate) struct LargeSchema {

@@ -1,4 +1,4 @@
-//! What a statement's caller learns when the memory budget or another limit ends it.
+//! Builds the error of a statement that the memory budget or another limit has ended.
 
 use rusqlite::{Error, ffi};
 
@@ -6,6 +6,7 @@ use super::authorizer::Access;
 use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
 use super::execute::{Run, Stop};
 use super::fault::{self, Fault};
+use crate::error_code::ErrorCode;
 use crate::memory::{self, Short};
 
 impl Run<'_> {
@@ -25,8 +26,11 @@ impl Run<'_> {
         }
         match &result {
             Err(Stop::Failed(why)) if is_lost && self.access == Access::Write => {
-                Short::named_in(why)
-                    .map_or(result, |short| Err(Stop::Fault(Fault::short_of(short))))
+                match ErrorCode::of_message(why) {
+                    Some(ErrorCode::MemoryLimit) => Err(Stop::Fault(Fault::short_of(Short::Never))),
+                    Some(ErrorCode::MemoryBusy) => Err(Stop::Fault(Fault::short_of(Short::Now))),
+                    _ => result,
+                }
             }
             _ => result,
         }

@@ -1,0 +1,91 @@
+//! Codes for the errors on which a caller chooses a status or a retry.
+//!
+//! A server sends the code in the header [`HEADER`]. Older programs ignore it.
+//!
+//! Some errors have only a message: those of an older server, those of one statement in a response,
+//! and the released Rust types such as `Fault` and `ProposeError`, which can gain no field.
+//! [`ErrorCode::of_message`] finds their codes by the phrases below. Each such message is built
+//! from its phrase. A phrase must never change, because released programs send it and look for it.
+
+/// The response header that holds the code of an error.
+pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
+
+pub(crate) const MEMORY_LIMIT: &str = "this needs more memory than the node has for one request";
+pub(crate) const MEMORY_BUSY: &str =
+    "other requests kept the node's memory for too long: try again, or raise -memory-max";
+pub(crate) const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
+pub(crate) const NOT_PERMITTED: &str = "needs the permission";
+
+/// Each code, its value in [`HEADER`], and its phrases. The first match counts. Servers now send
+/// the header with a lost session, so those phrases are only for older ones.
+const CODES: [(ErrorCode, &str, &[&str]); 6] = [
+    (ErrorCode::MemoryLimit, "memory-limit", &[MEMORY_LIMIT]),
+    (ErrorCode::MemoryBusy, "memory-busy", &[MEMORY_BUSY]),
+    (ErrorCode::NotUpgraded, "not-upgraded", &[NOT_UPGRADED]),
+    (ErrorCode::NotPermitted, "not-permitted", &[NOT_PERMITTED]),
+    (ErrorCode::TemporaryTablesLost, "temporary-tables-lost", &["temporary tables are lost"]),
+    (ErrorCode::SessionLost, "session-lost", &["does not have the session", "this baton"]),
+];
+
+/// The cause of an error, where its type or its HTTP status says too little.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorCode {
+    /// The work can never fit into the memory budget, so a retry is useless.
+    MemoryLimit,
+    /// Other requests hold the memory, so a retry may succeed.
+    MemoryBusy,
+    /// The request cannot run while a member has release 0.1.0.
+    NotUpgraded,
+    /// The user lacks the permission for one statement.
+    NotPermitted,
+    /// Like `SessionLost`, for a session that had temporary tables.
+    TemporaryTablesLost,
+    /// The server does not accept the baton, so the client must begin a new session.
+    SessionLost,
+}
+
+impl ErrorCode {
+    /// The value for [`HEADER`].
+    pub(crate) fn name(self) -> &'static str {
+        CODES[self as usize].1
+    }
+
+    /// Parses a value of [`HEADER`].
+    pub(crate) fn parse(value: &str) -> Option<Self> {
+        CODES.iter().find(|(_, name, _)| *name == value).map(|(code, ..)| *code)
+    }
+
+    /// Finds the code of an error that has only a message.
+    pub(crate) fn of_message(message: &str) -> Option<Self> {
+        for (code, _, phrases) in CODES {
+            if phrases.iter().any(|phrase| message.contains(phrase)) {
+                return Some(code);
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_code_is_found_by_its_name_and_by_its_phrases() {
+        for (code, name, phrases) in CODES {
+            assert_eq!(code.name(), name);
+            assert_eq!(ErrorCode::parse(name), Some(code));
+            for phrase in phrases {
+                assert_eq!(ErrorCode::of_message(&format!("error: {phrase}.")), Some(code));
+            }
+        }
+        assert_eq!(ErrorCode::parse("of-a-later-release"), None);
+        assert_eq!(ErrorCode::of_message("no such table: t"), None);
+    }
+
+    #[test]
+    fn lost_temporary_tables_are_told_from_a_lost_session() {
+        let old = "the temporary tables are lost, because this leader does not have the session";
+        assert_eq!(ErrorCode::of_message(old), Some(ErrorCode::TemporaryTablesLost));
+    }
+}
