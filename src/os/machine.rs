@@ -91,8 +91,11 @@ fn file_bytes(line: &str) -> Option<u64> {
     let mut fields = line.split_whitespace();
     let (start, end) = fields.next()?.split_once('-')?;
     let is_read = fields.next()?.starts_with('r') && fields.nth(3)?.starts_with('/');
+    if !is_read {
+        return None;
+    }
     let number = |text| u64::from_str_radix(text, 16).ok();
-    number(end)?.checked_sub(number(start)?).filter(|_| is_read)
+    number(end)?.checked_sub(number(start)?)
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl<T> Worker<T> {
     pub(crate) fn stop(&mut self) -> Option<thread::Result<T>> {
         self.begin_stop();
         let has_ended = self.ended.recv_timeout(self.wait_max) != Err(RecvTimeoutError::Timeout);
-        self.thread.take_if(|_| has_ended).map(JoinHandle::join)
+        if has_ended { self.thread.take().map(JoinHandle::join) } else { None }
     }
 }
 

@@ -1,0 +1,62 @@
+//! Clocks and pauses. A simulation replaces the clocks with its own.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
+
+#[cfg(test)]
+use super::simulated;
+
+/// The processor time that this thread has used.
+pub(crate) fn thread_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+/// The wall clock: time since 1970. It may go back; only stamps and reports may use it.
+pub fn wall_clock() -> Duration {
+    #[cfg(test)]
+    if let Some(time) = simulated::get(|machine| machine.wall_clock) {
+        return time;
+    }
+    #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
+    let now = SystemTime::now();
+    now.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The wall clock in milliseconds.
+pub(crate) fn unix_milliseconds() -> i64 {
+    milliseconds(wall_clock())
+}
+
+/// A length of time in the unit of [`unix_milliseconds`].
+pub(crate) fn milliseconds(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// The monotonic clock.
+pub fn now() -> Instant {
+    #[cfg(test)]
+    if let Some(now) = simulated::get(|machine| machine.now) {
+        return now;
+    }
+    Instant::now()
+}
+
+/// Time elapsed since `then` on the monotonic clock.
+pub fn since(then: Instant) -> Duration {
+    now().saturating_duration_since(then)
+}
+
+/// How long to wait for another thread: `usual`, or zero in a single-threaded simulation.
+pub fn patience(usual: Duration) -> Duration {
+    #[cfg(test)]
+    if simulated::is_set() {
+        return Duration::ZERO;
+    }
+    usual
+}
+
+/// The pause that follows `earlier` pauses. It doubles from `first` up to `most`.
+pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
+}

@@ -1,0 +1,118 @@
+//! File locks, disk space, and the limits on files.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+#[cfg(test)]
+use super::simulated;
+
+/// Takes a shared POSIX lock on one byte, without waiting. It bars only other processes.
+pub(crate) fn lock_shared(file: &File, byte: u8) -> io::Result<()> {
+    lock_part(file, libc::F_RDLCK, byte, 1)
+}
+
+/// Like `lock_shared`, but the lock is exclusive and on the first bytes.
+pub(crate) fn lock_first(file: &File, bytes: u64) -> io::Result<()> {
+    lock_part(file, libc::F_WRLCK, 0, bytes.try_into().unwrap_or(i32::MAX))
+}
+
+#[expect(unsafe_code, reason = "rustix locks only whole files")]
+fn lock_part(file: &File, kind: i32, start: u8, bytes: i32) -> io::Result<()> {
+    // SAFETY: the structure is plain numbers, and the call only reads it.
+    let code = unsafe {
+        let mut lock: libc::flock = std::mem::zeroed();
+        lock.l_type = kind.try_into().expect("it is small");
+        (lock.l_start, lock.l_len) = (start.into(), bytes.into());
+        libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), libc::F_SETLK, &raw const lock)
+    };
+    if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Gives a part of a file its disk space, if the file system can do that.
+pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<()> {
+    let flags = rustix::fs::FallocateFlags::empty();
+    match rustix::fs::fallocate(file, flags, part.start, part.end - part.start) {
+        Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Sends a part of a file to the device and waits for that, if the system can. It is no sync. After
+/// an error the kernel may have dropped the pages, and a later sync does not say so again.
+pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        let (start, length) = (part.start.cast_signed(), (part.end - part.start).cast_signed());
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
+        #[expect(unsafe_code, reason = "rustix has no wrapper (sync_file_range(2))")]
+        // SAFETY: the call takes only numbers, and the file is open.
+        if unsafe { libc::sync_file_range(descriptor, start, length, flags) } != 0 {
+            let error = io::Error::last_os_error();
+            let is_unknown = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
+            return if is_unknown { Ok(()) } else { Err(error) };
+        }
+    }
+    Ok(())
+}
+
+/// Bytes available to unprivileged users on the file system that holds `path`.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    #[cfg(test)]
+    if let Some(bytes) = simulated::get(|machine| machine.free_bytes) {
+        return Ok(bytes);
+    }
+    let status = rustix::fs::statvfs(path)?;
+    Ok(status.f_bavail.saturating_mul(status.f_frsize))
+}
+
+/// The size of the file system that holds `path`, or would hold it. Unlimited if it is unknown.
+pub(crate) fn disk_bytes(path: &Path) -> u64 {
+    let mut folders = path.ancestors().chain([Path::new(".")]);
+    let status = folders.find_map(|folder| rustix::fs::statvfs(folder).ok());
+    let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));
+    bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+}
+
+/// The bytes that a job leaves free on the disk of `path`: the `usual` ones, or fewer on a small
+/// disk.
+pub(crate) fn margin(path: &Path, usual: u64) -> u64 {
+    /// A job may need several margins at once, and must still fit beside the node's own.
+    const SHARE_OF_DISK: u64 = 16;
+    usual.min(disk_bytes(path) / SHARE_OF_DISK)
+}
+
+/// Whether a write failed because of a full disk, a quota or the file size limit (`ulimit -f`).
+pub fn is_no_room(error: &io::Error) -> bool {
+    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
+
+/// Catches SIGXFSZ, so that a write past the file size limit fails instead of killing the process.
+pub fn outlive_file_limits() -> io::Result<()> {
+    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default()).map(drop)
+}
+
+/// Raises the open-file limit to the hard limit, since most shells and service managers set it
+/// lower. Returns the limit in effect.
+pub fn raise_files_max() -> usize {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: maximum, maximum };
+    let files_max = if setrlimit(Resource::Nofile, raised).is_ok() { maximum } else { current };
+    files_max.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX))
+}
+
+/// Total size of the files in a folder, recursively. Unreadable entries count as 0.
+pub fn folder_bytes(path: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(path) else { return 0 };
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
+        found => found.map_or(0, |metadata| metadata.len()),
+    };
+    entries.flatten().map(bytes).sum()
+}

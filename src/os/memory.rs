@@ -1,0 +1,84 @@
+//! Tunes malloc, and gives unused memory back to the system.
+
+use std::mem::MaybeUninit;
+use std::ptr;
+
+use super::machine::Machine;
+
+/// With less memory than this, all threads share one malloc arena.
+const MEMORY_FOR_POOLS: u64 = 2 << 30;
+
+/// The stack below the caller's frame that [`shed_stack`] leaves for the calls that it makes.
+const STACK_BYTES_KEPT: usize = 8 << 10;
+
+/// The process's memory limit: the least of physical memory, cgroups(7) limits, `ulimit` and the
+/// address space.
+pub fn memory_bytes() -> u64 {
+    Machine::read().bytes
+}
+
+/// Limits malloc to one arena if memory is scarce or the address space is limited. Otherwise each
+/// thread's arena reserves 64 MiB of address space and retains freed memory. Call this before
+/// spawning threads.
+pub fn share_memory_if_little() {
+    let machine = Machine::read();
+    share_memory_of(machine.bytes, &machine);
+}
+
+/// Like [`share_memory_if_little`], for a process that may use `bytes`.
+pub(crate) fn share_memory_of(bytes: u64, machine: &Machine) {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if bytes < MEMORY_FOR_POOLS || machine.address_bytes.is_some() {
+        #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
+        // SAFETY: takes two numbers; no other thread allocates yet.
+        unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, 1);
+        }
+    }
+}
+
+/// Limits the free memory that malloc keeps at the end of each arena, where [`return_memory`] does
+/// not reach it. By default the limit grows with the largest block ever freed, up to 64 MiB.
+pub fn keep_little_free_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for option in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+        /// Larger than the buffers of backups and ordinary requests, so those are reused.
+        const BYTES: i32 = 1 << 20;
+        #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
+        // SAFETY: takes two numbers; no other thread allocates yet.
+        unsafe {
+            libc::mallopt(option, BYTES);
+        }
+    }
+}
+
+/// Gives back the part of this thread's stack that only deeper calls have used. Threads of
+/// connections live long, and one deeply nested statement would stay resident in each.
+pub(crate) fn shed_stack() {
+    let (mut attributes, mut bottom, mut bytes) = (MaybeUninit::uninit(), ptr::null_mut(), 0);
+    let page = rustix::param::page_size();
+    let in_use = (&raw const page).addr().saturating_sub(STACK_BYTES_KEPT) / page * page;
+    #[expect(unsafe_code, reason = "the only way to find and to empty a stack (madvise(2))")]
+    // SAFETY: the attributes are read only if they were filled. The range is this thread's stack
+    // below all live frames. It stays mapped, and reads as zeros afterwards.
+    unsafe {
+        if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
+            return;
+        }
+        libc::pthread_attr_getstack(attributes.as_ptr(), &raw mut bottom, &raw mut bytes);
+        libc::pthread_attr_destroy(attributes.as_mut_ptr());
+        if (bottom.addr()..bottom.addr() + bytes).contains(&in_use) {
+            libc::madvise(bottom, in_use - bottom.addr(), libc::MADV_DONTNEED);
+        }
+    }
+}
+
+/// Makes the allocator return freed memory to the system.
+pub fn return_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[expect(unsafe_code, reason = "glibc's only way; it takes its own locks (malloc_trim(3))")]
+    // SAFETY: takes no pointer and may be called at any time from any thread.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

@@ -1,0 +1,84 @@
+//! Ends or replaces this process, and handles its user and its signals.
+
+use std::ffi::{CString, OsString};
+use std::io;
+use std::mem::MaybeUninit;
+use std::path::Path;
+use std::ptr;
+
+#[cfg(test)]
+use super::simulated;
+
+/// Exit code after a fatal internal error.
+const DIED: i32 = 70;
+
+/// Exit code of a process whose disk failed.
+const DIED_OF_DISK: i32 = 74;
+
+/// Logs the reason and exits immediately, like a crash. The next start recovers.
+pub fn die(why: &str) -> ! {
+    log::error!("{why}");
+    #[cfg(test)]
+    assert!(!simulated::is_set(), "{why}");
+    #[expect(clippy::exit, reason = "the one place that ends the process without unwinding")]
+    std::process::exit(DIED)
+}
+
+/// Like `die`, for a disk failure. Adds advice for the operator.
+pub fn die_of_disk(why: &str) -> ! {
+    #[cfg(test)]
+    assert!(!simulated::is_set(), "{why}");
+    log::error!(
+        "{why}: stopping because the disk can no longer be relied on (is it failing, or mounted \
+         read-only?); check the system log, then start this node again: it \
+         resumes from the data that was synced"
+    );
+    #[expect(clippy::exit, reason = "as above, with a code of its own")]
+    std::process::exit(DIED_OF_DISK)
+}
+
+/// Starts a graceful shutdown by raising SIGTERM.
+pub fn ask_to_stop() {
+    if let Err(error) = signal_hook::low_level::raise(signal_hook::consts::SIGTERM) {
+        die(&format!("the process cannot signal itself: {error}"));
+    }
+}
+
+/// Replaces this process by `program`, and returns only if that fails. `Command::exec` would first
+/// make SIGPIPE fatal again, while other threads may still write to closed TLS connections.
+pub(crate) fn exec(program: &Path, arguments: impl Iterator<Item = OsString>) -> io::Error {
+    let words = [program.into()].into_iter().chain(arguments);
+    let words = words.map(|word| CString::new(word.into_encoded_bytes()));
+    let words = match words.collect::<Result<Vec<_>, _>>() {
+        Ok(words) => words,
+        Err(error) => return error.into(),
+    };
+    let list: Vec<_> = words.iter().map(|word| word.as_ptr()).chain([ptr::null()]).collect();
+    #[expect(unsafe_code, reason = "the only way that leaves the signals alone (execv(3))")]
+    // SAFETY: `words` outlives the call, and `list` ends with a null pointer after the program.
+    unsafe {
+        libc::execv(list[0], list[1..].as_ptr())
+    };
+    io::Error::last_os_error()
+}
+
+/// Gives up the rights of root for good, and goes on as this user and group.
+pub(crate) fn become_user(user: u32, group: u32) -> io::Result<()> {
+    #[expect(unsafe_code, reason = "only libc changes the user of all threads (setuid(2))")]
+    // SAFETY: the list of groups is empty, so its pointer is not read.
+    let has_failed = unsafe {
+        libc::setgroups(0, ptr::null()) != 0 || libc::setgid(group) != 0 || libc::setuid(user) != 0
+    };
+    if has_failed { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Whether this process ignores a signal, as it may under `nohup` or as a background job.
+pub fn is_ignored(signal: i32) -> bool {
+    let mut action = MaybeUninit::<libc::sigaction>::uninit();
+    #[expect(unsafe_code, reason = "the only way to ask without changing it (sigaction(2))")]
+    // SAFETY: no new action is given, and the old one is written whole where 0 is returned.
+    unsafe {
+        libc::sigaction(signal, ptr::null(), action.as_mut_ptr()) == 0
+            && action.assume_init().sa_sigaction == libc::SIG_IGN
+    }
+}

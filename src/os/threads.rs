@@ -1,0 +1,132 @@
+//! Named threads, their priorities and their scheduling state, and mutexes.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{Builder, JoinHandle};
+
+use super::process::die;
+
+/// The highest nice value.
+const LOWEST_PRIORITY: i32 = 19;
+
+/// With this nice increment, a thread gets a third of the time of one that competes with it.
+const YIELDING: i32 = 5;
+
+/// Spawns a thread with a name, which debuggers and `top -H` show.
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    spawn_boxed(Builder::new(), name, Box::new(work))
+}
+
+/// Spawns a named thread with the given stack size, for threads that exist in large numbers.
+pub fn spawn_with_stack<T: Send + 'static>(
+    name: &str,
+    stack_bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    spawn_boxed(Builder::new().stack_size(stack_bytes), name, Box::new(work))
+}
+
+/// With the box, the code that starts a thread is compiled once per result and not per closure.
+fn spawn_boxed<T: Send + 'static>(
+    builder: Builder,
+    name: &str,
+    work: Box<dyn FnOnce() -> T + Send>,
+) -> io::Result<JoinHandle<T>> {
+    builder.name(name.to_owned()).spawn(work)
+}
+
+/// Spawns a thread that owns state which other threads rely on. A panic in it ends the process,
+/// because that state can no longer be trusted.
+pub fn spawn_owner(
+    name: &'static str,
+    stack_bytes: usize,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    spawn_with_stack(name, stack_bytes, move || {
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            die(&format!("thread {name} panicked"));
+        }
+    })
+}
+
+/// Locks a mutex, ignoring poisoning. No code panics with a locked value half updated, and a panic
+/// in a thread that owns state ends the process (see [`spawn_owner`]).
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Gives the calling thread the lowest CPU priority. Its I/O priority follows (ioprio_set(2)).
+pub fn lower_priority() {
+    if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
+        log::warn!("cannot lower the priority of a background thread: {error}");
+    }
+}
+
+/// Lets other threads go first, but never starves the calling one. For work that holds a snapshot.
+pub fn yield_priority() {
+    // The work is correct at any priority.
+    rustix::process::nice(YIELDING).ok();
+}
+
+/// The kernel's ID of the calling thread; 0 if unavailable.
+pub fn thread_id() -> u64 {
+    let link = std::fs::read_link("/proc/thread-self").ok();
+    let name = link.as_ref().and_then(|path| path.file_name()?.to_str());
+    name.and_then(|name| name.parse().ok()).unwrap_or(0)
+}
+
+/// A sample of a thread's scheduling state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Activity {
+    /// Total CPU time in nanoseconds.
+    pub ran: u64,
+    /// Whether it is blocked on a lock, channel or join. Disk I/O and sleeping do not count.
+    pub waits_for_thread: bool,
+}
+
+impl Activity {
+    /// Samples the thread with this ID; `None` if `/proc` does not provide the data.
+    pub fn of(thread: u64) -> Option<Self> {
+        let read =
+            |what: &str| std::fs::read_to_string(format!("/proc/self/task/{thread}/{what}")).ok();
+        let ran = read("schedstat")?.split_whitespace().next()?.parse().ok()?;
+        // The number of the system call it is in, or "running".
+        let call = read("syscall")?;
+        let number = call.split_whitespace().next()?.parse::<libc::c_long>();
+        Some(Self { ran, waits_for_thread: number == Ok(libc::SYS_futex) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn what_a_thread_waits_for() {
+        let (tell, told) = mpsc::channel();
+        let (go_on, wait) = mpsc::channel::<()>();
+        let thread = spawn("waiting", move || {
+            tell.send(thread_id()).unwrap();
+            wait.recv().ok();
+        });
+        let id = told.recv().unwrap();
+        assert!(id > 0 && id != thread_id());
+        while !Activity::of(id).unwrap().waits_for_thread {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert_eq!(Activity::of(id), Activity::of(id), "it does not run");
+        // The current thread is running.
+        let before = Activity::of(thread_id()).unwrap();
+        assert!(!before.waits_for_thread);
+        while Activity::of(thread_id()).unwrap().ran == before.ran {}
+        drop(go_on);
+        thread.unwrap().join().unwrap();
+    }
+}
