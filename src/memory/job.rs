@@ -3,9 +3,9 @@
 //! SQLite's allocator calls [`charge`] and [`refund`], and so does our code for buffers that grow
 //! with a request. A thread without a job is never refused: its work is bounded in other ways.
 //!
-//! A client's job waits in the allocator until the pool has room. The writer thread must not wait,
-//! so its job fails instead. The caller then waits for the memory, lends it, and sends the write
-//! again.
+//! A client's job waits in the allocator until the pool has enough. The writer thread must not
+//! wait, so its job fails instead. The caller then waits for the memory, lends it, and sends the
+//! write again.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -127,20 +127,22 @@ impl Account {
 
     fn charge(&mut self, bytes: u64) -> Result<(), Short> {
         let needs = self.needs(bytes);
-        if needs > self.held.bytes() {
-            let short = self.cover(needs, bytes).err();
+        if needs > self.held.bytes()
+            && let Err(short) = self.cover(needs, bytes)
+        {
             // `Short::Now` fails the whole request, so a later refusal must not replace it.
-            self.shortage =
-                self.shortage.filter(|first| *first == Short::Now).or(short).or(self.shortage);
-            self.is_refused |= short.is_some();
-            short.map_or(Ok(()), Err)?;
+            if self.shortage != Some(Short::Now) {
+                self.shortage = Some(short);
+            }
+            self.is_refused = true;
+            return Err(short);
         }
         self.used += bytes;
         Ok(())
     }
 
     fn cover(&mut self, needs: u64, bytes: u64) -> Result<(), Short> {
-        let lent = self.writer.map_or(0, |_| LENT.load(Ordering::Relaxed));
+        let lent = if self.writer.is_some() { LENT.load(Ordering::Relaxed) } else { 0 };
         let debt_max = match self.shortage {
             Some(_) => ROLLBACK_BYTES,
             None if bytes < TINY_BYTES => TINY_DEBT_BYTES,

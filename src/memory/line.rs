@@ -2,7 +2,7 @@
 //!
 //! Nobody knows in advance how much a statement needs, so holders ask for more while they hold
 //! some. They cannot wait for each other forever: all but the largest share the common part, and
-//! the largest has a part of its own. So the largest can always grow, finish and make room.
+//! the largest has a part of its own. So the largest can always grow, finish and free memory.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ impl Size {
     }
 }
 
-/// A holder's place in the line. Lower numbers are served first.
+/// A holder's position in the queue. Lower numbers are served first.
 pub(super) type Ticket = u64;
 
 /// A holder's request to grow.
@@ -35,7 +35,7 @@ pub(super) struct Wish {
     pub(super) to: u64,
 }
 
-/// The kinds of wishes that wait in front of one.
+/// The kinds of requests that wait in front of one.
 #[derive(Clone, Copy, Default)]
 struct Ahead {
     small: bool,
@@ -69,7 +69,7 @@ impl<W> Line<W> {
         self.waiting.len()
     }
 
-    /// Grants a wish if it is its turn and it fits.
+    /// Grants a request if it is its turn and it fits.
     pub(super) fn grant(&mut self, wish: Wish) -> bool {
         let earlier = self.waiting.range(..wish.ticket).map(|(_, (wish, _))| *wish);
         let may = self.may(wish, earlier.fold(Ahead::default(), |ahead, it| self.with(ahead, it)));
@@ -83,17 +83,17 @@ impl<W> Line<W> {
         self.waiting.insert(wish.ticket, (wish, waker));
     }
 
-    /// Whether a wish is still not granted.
+    /// Whether a request is still not granted.
     pub(super) fn is_waiting(&self, ticket: Ticket) -> bool {
         self.waiting.contains_key(&ticket)
     }
 
-    /// Withdraws a wish. Returns false if it was granted meanwhile.
+    /// Withdraws a request. Returns false if it was granted meanwhile.
     pub(super) fn leave(&mut self, ticket: Ticket) -> bool {
         self.waiting.remove(&ticket).is_some()
     }
 
-    /// Adds a holder that will not grow, whether or not it fits. The largest keeps its place, or
+    /// Adds a holder that will not grow, whether or not it fits. The largest keeps its part, or
     /// it might wait for those that wait for it.
     pub(super) fn add(&mut self, ticket: Ticket, bytes: u64) {
         self.held += bytes;
@@ -104,11 +104,11 @@ impl<W> Line<W> {
     pub(super) fn set(&mut self, Wish { ticket, from, to }: Wish) {
         self.held = self.held - from + to;
         if self.largest.is_none_or(|(largest, bytes)| largest == ticket || to > bytes) {
-            self.largest = Some((ticket, to)).filter(|_| to > 0);
+            self.largest = if to > 0 { Some((ticket, to)) } else { None };
         }
     }
 
-    /// Grants the waiting wishes whose turn has come, and returns their wakers.
+    /// Grants the waiting requests whose turn has come, and returns their wakers.
     pub(super) fn serve(&mut self) -> Vec<W> {
         let (mut ahead, mut served) = (Ahead::default(), Vec::new());
         for wish in self.waiting.values().map(|(wish, _)| *wish).collect::<Vec<_>>() {
@@ -141,11 +141,12 @@ impl<W> Line<W> {
         }
     }
 
-    /// A small wish may pass a large one, but only into the common part, so it does not delay it.
+    /// A small request may pass a large one, but only into the common part, so it does not delay
+    /// it.
     fn may(&self, wish: Wish, ahead: Ahead) -> bool {
         let (largest, largest_bytes) = self.largest.unzip();
         let (sum, largest_bytes) = (self.held - wish.from + wish.to, largest_bytes.unwrap_or(0));
-        // A small holder has no claim to the place that a large wish waits for.
+        // A small holder has no claim to the part that a large request waits for.
         let is_placed = self.is_large(largest_bytes) || self.held > self.size.common;
         if largest == Some(wish.ticket) && (is_placed || !ahead.large) {
             return true;
@@ -156,10 +157,13 @@ impl<W> Line<W> {
         if self.is_unadmitted(wish, ahead) {
             return false;
         }
-        let apart = match (ahead.large, is_placed) {
-            (false, _) => largest_bytes.max(wish.to),
-            (true, true) => largest_bytes,
-            (true, false) => 0,
+        // The bytes in the largest holder's part do not count for the common part.
+        let apart = if !ahead.large {
+            largest_bytes.max(wish.to)
+        } else if is_placed {
+            largest_bytes
+        } else {
+            0
         };
         sum - apart <= self.size.common
     }

@@ -3,7 +3,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `shares` | how the budget is divided |
-//! | `line` | who gets memory next; pure |
+//! | `queue` | who gets memory next; pure |
 //! | `pool` | a share that threads wait for |
 //! | `job` | the account of one thread's work, which SQLite's allocator charges |
 //!
@@ -23,7 +23,7 @@ pub(crate) use job::{
     Job, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage,
     uncharged, used,
 };
-pub(crate) use pool::{Held, NEVER_FITS, Patience, Pool, Short};
+pub(crate) use pool::{Held, Patience, Pool, Short};
 pub(crate) use shares::{Needs, Shares};
 
 static SHARES: OnceLock<Shares> = OnceLock::new();

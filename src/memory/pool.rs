@@ -1,11 +1,12 @@
 //! A share of the budget that threads draw from, and wait for in order.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use super::line::{Line, Size, Ticket, Wish};
+use crate::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 use crate::os::lock;
 
 /// How often a waiter looks whether it is still wanted.
@@ -14,16 +15,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The time limit of work that has none of its own. A request's default is the same.
 const WAIT_USUAL: Duration = Duration::from_secs(30);
 
-/// The writer thread's place in the line. All clients wait for it.
+/// The writer thread's ticket. All clients wait for it.
 const FIRST: Ticket = 0;
-
-/// The start of every message about work that can never fit. The way out may differ.
-pub(crate) const NEVER_FITS: &str = "this needs more memory than the node has for one request";
-
-const NEVER: &str = "this needs more memory than the node has for one request: do less at a time, \
-                     or raise -memory-max";
-const NOW: &str = "other requests kept the node's memory for too long: try again, or raise \
-                   -memory-max";
 
 /// Why there is no memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,16 +29,19 @@ pub(crate) enum Short {
 }
 
 impl Short {
-    /// Finds a shortage in a message. The released error types have no variant for it.
-    pub(crate) fn named_in(message: &str) -> Option<Self> {
-        let named = [(NEVER_FITS, Self::Never), (NOW, Self::Now)];
-        named.into_iter().find_map(|(words, short)| message.contains(words).then_some(short))
+    pub(crate) const fn code(self) -> ErrorCode {
+        match self {
+            Self::Never => ErrorCode::MemoryLimit,
+            Self::Now => ErrorCode::MemoryBusy,
+        }
     }
 
-    pub(crate) const fn sentence(self) -> &'static str {
+    pub(crate) fn sentence(self) -> &'static str {
+        static NEVER: LazyLock<String> =
+            LazyLock::new(|| format!("{MEMORY_LIMIT}: do less at a time, or raise -memory-max"));
         match self {
-            Self::Never => NEVER,
-            Self::Now => NOW,
+            Self::Never => &NEVER,
+            Self::Now => MEMORY_BUSY,
         }
     }
 }
@@ -99,7 +95,7 @@ impl Pool {
         Arc::new(Self { size, line, tickets, waits, timeouts, refusals })
     }
 
-    /// Takes a place in the line, with no memory yet.
+    /// Takes a ticket for the queue, with no memory yet.
     pub(crate) fn hold(self: &Arc<Self>) -> Held {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         Held { pool: Arc::clone(self), ticket, bytes: 0 }
