@@ -195,11 +195,14 @@ impl Special {
     }
 
     fn framing(&self, is_http_1_0: bool) -> Result<Framing, Refusal> {
-        match (self.is_chunked, self.length) {
-            (true, Some(_)) => Err(bad("there are both Content-Length and Transfer-Encoding")),
-            (true, None) if is_http_1_0 => Err(bad("HTTP/1.0 has no Transfer-Encoding")),
-            (true, None) => Ok(Framing::ChunkSize),
-            (false, length) => Ok(Framing::Sized { left: length.unwrap_or(0) }),
+        if !self.is_chunked {
+            Ok(Framing::Sized { left: self.length.unwrap_or(0) })
+        } else if self.length.is_some() {
+            Err(bad("there are both Content-Length and Transfer-Encoding"))
+        } else if is_http_1_0 {
+            Err(bad("HTTP/1.0 has no Transfer-Encoding"))
+        } else {
+            Ok(Framing::ChunkSize)
         }
     }
 }

@@ -41,7 +41,7 @@ impl Input {
         &mut self.bytes[self.end..]
     }
 
-    /// Records that `count` bytes were read into `room()`.
+    /// Records that `count` bytes were read into `spare()`.
     pub(super) fn filled(&mut self, count: usize) {
         self.end += count;
         assert!(self.end <= self.bytes.len(), "a read gave more bytes than there was room");

@@ -1,8 +1,8 @@
 //! The sockets of open connections, tracked for admission, eviction and shutdown.
 //!
-//! A connection is idle (*at rest*) until a whole head arrives, and busy (*at work*) until its
-//! response is sent. Other threads close only idle connections, until a shutdown's grace period
-//! ends. One atomic state word settles the race between closing and starting a request.
+//! A connection is idle until a whole head arrives, and busy until its response is sent.
+//! Other threads close only idle connections, until a shutdown's grace period ends.
+//! One atomic state word settles the race between closing and starting a request.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use super::counters::{Count, Tally};
 use super::limits::Limits;
 use crate::os;
 
-/// `Link::state` is `AT_WORK`, `CLOSED`, or the millisecond at which the link became idle.
+/// The state of a socket is `BUSY`, `CLOSED`, or the millisecond at which it became idle.
 const AT_WORK: u64 = u64::MAX;
 const CLOSED: u64 = u64::MAX - 1;
 
@@ -85,7 +85,10 @@ impl Link {
     fn cut_at_rest(&self, since: u64) -> bool {
         let state = &self.state;
         let free = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
-        free.inspect(|_| self.cut()).is_ok()
+        if free.is_ok() {
+            self.cut();
+        }
+        free.is_ok()
     }
 }
 

@@ -197,7 +197,7 @@ fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
     let is_sound = !name.is_empty()
         && all(name, |byte| byte.is_ascii_graphic() & (byte != b':'))
         && all(value, |byte| (byte == b'\t') | (b' '..=b'~').contains(&byte));
-    is_sound.then(|| tiny_http::Header::from_bytes(name, value).ok())?
+    if is_sound { tiny_http::Header::from_bytes(name, value).ok() } else { None }
 }
 
 /// Copies a body from its source to the client. The head is sent with the first bytes.

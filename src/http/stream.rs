@@ -23,7 +23,7 @@ const PARTS_MAX: usize = 4;
 pub(super) struct Stream {
     pub(super) link: Arc<Link>,
     pace: Pace,
-    /// How long `read_at_rest` waits.
+    /// How long `read_idle` waits.
     rest: Duration,
     eager: Eager,
     session: Option<Box<Session>>,
@@ -70,7 +70,7 @@ impl Stream {
         false
     }
 
-    /// Sets the timeout of `read_at_rest`.
+    /// Sets the timeout of `read_idle`.
     pub(super) fn set_rest(&mut self, rest: Duration) -> io::Result<()> {
         self.rest = rest;
         self.link.socket.set_read_timeout(Some(rest))
