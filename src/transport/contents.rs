@@ -173,7 +173,10 @@ impl Contents<'_> {
             BODY_PIECE..=LARGE_APPEND | HAVE..=REMOVED => read_other(kind, &mut fields),
             _ => return Err(BadFrame::Kind(kind)),
         };
-        contents.filter(|_| fields.is_empty()).ok_or(BadFrame::Content(kind))
+        match contents {
+            Some(contents) if fields.is_empty() => Ok(contents),
+            _ => Err(BadFrame::Content(kind)),
+        }
     }
 }
 

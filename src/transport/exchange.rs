@@ -122,9 +122,10 @@ impl Connection {
         let reply = match answer.status {
             204 => {
                 self.succeeded();
-                Ok(unchanged
-                    .filter(|_| answer.agrees_to_rest)
-                    .map_or(Reply::Nothing, Reply::Message))
+                match unchanged {
+                    Some(message) if answer.agrees_to_rest => Ok(Reply::Message(message)),
+                    _ => Ok(Reply::Nothing),
+                }
             }
             200 => self.read(&answer.body),
             status if answer.is_marked => {

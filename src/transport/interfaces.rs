@@ -157,7 +157,7 @@ pub trait Inbox: Send + Sync {
         let _ = (from, received, bytes);
     }
 
-    /// Reports that a body or a snapshot was refused because the disk has no room for it.
+    /// Reports that a body or a snapshot was refused because the disk has no space for it.
     fn transfer_refused(&self, why: &str) {
         let _ = why;
     }

@@ -66,7 +66,7 @@ pub(super) const BODIES_WAITING_MAX: usize = 16;
 /// The maximum number of concurrent incoming bodies. Each needs an open file.
 pub(super) const BODIES_INCOMING_MAX: usize = 4;
 
-/// Idle time after which a partial body or snapshot is deleted. It exceeds `SNAPSHOT_PATIENCE`, so
+/// Idle time after which a partial body or snapshot is deleted. It exceeds `SNAPSHOT_TIMEOUT`, so
 /// that the sender can resume.
 pub(super) const INCOMING_IDLE_MAX: Duration = Duration::from_mins(10);
 

@@ -23,7 +23,7 @@
 //! | `frame`, `contents` | the wire format: envelope, kinds, primitive fields |
 //! | `links`, `peer` | the outbound side: all peers; one peer's queues and status; the thread of the urgent connection |
 //! | `bulk`, `sending` | the thread of the bulk connection: appends; bodies; snapshots; adaptive request sizes |
-//! | `rest` | the agreement on fewer heartbeats in an idle cluster |
+//! | `quiescence` | the agreement on fewer heartbeats in an idle cluster |
 //! | `exchange`, `client` | one request; the HTTP client; its socket |
 //! | `inbound`, `receiving` | the inbound side: validation; partial files |
 //! | `call` | small JSON calls |
@@ -31,10 +31,10 @@
 //!
 //! # Two connections
 //!
-//! Each peer has an urgent connection for urgent messages (heartbeats, votes, read rounds) and a bulk
-//! connection for large ones. Each has its own thread and sends one request at a time. So a slow
-//! peer or a long transfer delays neither other peers nor heartbeats. The HTTP client never retries
-//! a request or reuses a failed connection.
+//! Each peer has an urgent connection for urgent messages (heartbeats, votes, read rounds) and a
+//! bulk connection for large ones. Each has its own thread and sends one request at a time. So a
+//! slow peer or a long transfer delays neither other peers nor heartbeats. The HTTP client never
+//! retries a request or reuses a failed connection.
 //!
 //! On the bulk connection, appends have priority over pieces of bodies and snapshots. A node
 //! refuses an append that refers to a detached body that it lacks. The sender then transfers the

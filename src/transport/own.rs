@@ -24,7 +24,8 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// The refusal of a message from another cluster. A sender of release 0.3.0 recognises it by these words.
+/// The refusal of a message from another cluster. A sender of release 0.3.0 recognises it by these
+/// words.
 pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";
 
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.

@@ -179,10 +179,12 @@ impl Peer {
         // Abort a long request: an obsolete large entry could occupy a slow link for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
-        let cutter = state.cutters[Lane::Bulk as usize].take_if(|_| is_long);
+        let cutter = if is_long { state.cutters[Lane::Bulk as usize].take() } else { None };
         drop(state);
         self.bulk_work.notify_one();
-        cutter.into_iter().for_each(Agent::shutdown);
+        if let Some(cutter) = cutter {
+            cutter.shutdown();
+        }
     }
 
     /// Signals the peer's threads to stop and aborts their requests.

@@ -1,4 +1,4 @@
-//! What the transport and the node tell each other, so that an idle cluster can rest.
+//! Quiescence: the nodes of an idle cluster agree on fewer heartbeats. They are then said to rest.
 //!
 //! A leader sends [`REST_HEADER`] with each heartbeat. A follower that holds the whole log and can
 //! do with fewer heartbeats responds with status 204 and the same header. That stands for the reply
@@ -6,7 +6,7 @@
 //! heartbeat.
 //!
 //! A resting follower cannot tell from a short silence that its leader has died. It watches the
-//! *line* instead: the connection that brings the heartbeats closes with the leader's process.
+//! connection that brings the heartbeats instead, which closes with the leader's process.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ pub(crate) struct Rest {
     alarm: (Sender<()>, Receiver<()>),
 }
 
-/// Lives as long as a connection, and then sounds the alarm.
+/// Lives as long as a connection, and then wakes the consensus thread.
 struct Line(Sender<()>);
 
 impl Drop for Line {
@@ -87,7 +87,7 @@ impl Rest {
     }
 
     pub(crate) fn sound_alarm(&self) {
-        // A full channel has the alarm already.
+        // A full channel has a wake-up already.
         self.alarm.0.try_send(()).ok();
     }
 }

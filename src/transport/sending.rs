@@ -172,7 +172,7 @@ impl Sending {
         if offset == self.stream.bytes { Stage::Ending } else { Stage::Pieces }
     }
 
-    /// Retries until `SNAPSHOT_PATIENCE` runs out, because an open snapshot blocks checkpoints.
+    /// Retries until `SNAPSHOT_TIMEOUT` runs out, because an open snapshot blocks checkpoints.
     fn wait(&self) -> Progress {
         if self.moved.elapsed() < SNAPSHOT_PATIENCE { Progress::Stuck } else { Progress::Failed }
     }
