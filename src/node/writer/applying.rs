@@ -2,22 +2,18 @@
 //!
 //! An entry that fails for a local reason, such as a full disk, is neither answered nor skipped.
 //! The writer reports the fault and retries.
-//!
-//! The change events of an entry go to the outbox first, because an applied entry cannot be
-//! retried. The outbox ignores repeats.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Cursor, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, Cursor, Seek};
 use std::time::Duration;
 
 use super::Writer;
-use crate::command::{Changes, Command, Pages, Stamp, Work, events};
+use crate::command::{Changes, Command, Pages, Stamp, Work};
 use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
-use crate::db::meanwhile;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::flaw::{Flaw, planted};
 use crate::node::directory::skipped;
@@ -28,7 +24,6 @@ use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
-use crate::storage::outbox::Position;
 
 /// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;
@@ -50,13 +45,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 const NOT_EMPTY: &str = "the database is not empty";
 
-const NOT_CAPTURED: &str = "changes from this entry on have no events, until the next event: every \
-                            voting node needs this version and -cdc-config";
-
-const LOADED: &str = "the database was restored from a file: read the tables again";
-
 /// The changes of an entry, in memory or in its detached body.
-trait Source: BufRead + Seek {}
+pub(super) trait Source: BufRead + Seek {}
 
 impl<T: BufRead + Seek> Source for T {}
 
@@ -229,7 +219,7 @@ impl Writer {
         Ok(Done { outcomes, stamp, void })
     }
 
-    fn changes_of<'e>(
+    pub(super) fn changes_of<'e>(
         &self,
         entry: &'e Entry,
         pages: &Pages,
@@ -408,65 +398,6 @@ impl Writer {
             log::info!("applying resumes at entry {}", self.machine.applied().index);
             self.board.writer.fault.set(None);
         }
-    }
-
-    /// Publishes the events of the entries that are applied next.
-    fn publish<'e>(
-        &mut self,
-        entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
-    ) -> Result<(), Fault> {
-        let Some(outbox) = self.outbox.clone() else { return Ok(()) };
-        let mut chain = self.machine.standing().chain;
-        for (entry, command) in entries {
-            let index = entry.id.index;
-            let moment = (index, command.stamp.unix_milliseconds);
-            let push = |part, group| {
-                meanwhile::run();
-                outbox.push(Position { index, part }, group)
-            };
-            if let Work::Pages(pages) = &command.work {
-                if chain != Some(pages.from) {
-                    // Every node skips this entry.
-                    continue;
-                }
-                chain = Some(pages.to);
-            }
-            match &command.work {
-                Work::Pages(pages @ Pages { event_bytes: Some(bytes), .. }) => {
-                    // The events are the end of the changes.
-                    let mut lines = self.changes_of(entry, pages)?;
-                    let start = SeekFrom::End(bytes.cast_signed().saturating_neg());
-                    lines.seek(start).map_err(|error| Fault::unreadable(&error))?;
-                    events::split(moment, &mut lines, push)
-                        .map_err(|error| Fault::unwritable(&error))?;
-                    self.lacks_events = false;
-                }
-                Work::Pages(Pages { has_changes: true, .. })
-                | Work::Batch(_)
-                | Work::Script { .. }
-                    if !self.lacks_events =>
-                {
-                    log::warn!("entry {index}: {NOT_CAPTURED}");
-                    let notice = events::notice(moment, NOT_CAPTURED);
-                    push(0, notice).map_err(|error| Fault::unwritable(&error))?;
-                    self.lacks_events = true;
-                }
-                Work::Load { .. } if self.announces_loads => {
-                    push(0, events::notice(moment, LOADED))
-                        .map_err(|error| Fault::unwritable(&error))?;
-                }
-                _ => {}
-            }
-            outbox.pass(index);
-        }
-        Ok(())
-    }
-
-    /// Makes the outbox durable. Call it before the mark advances, because a restart applies only
-    /// the entries after the mark.
-    pub(super) fn save_outbox(&self) -> Result<(), Fault> {
-        let saved = self.outbox.as_ref().map_or(Ok(()), |outbox| outbox.save());
-        saved.map_err(|error| Fault::unwritable(&error))
     }
 }
 

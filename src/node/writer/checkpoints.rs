@@ -1,6 +1,6 @@
 //! Decides when the cache is flushed and when a checkpoint is made, and compacts the log after one.
 //!
-//! Both usually run in slices between the writer's turns. On a disk with little room the cache is
+//! Both usually run in slices between the writer's turns. On a disk with little space the cache is
 //! off, and a checkpoint runs at once to its end.
 
 use std::time::{Duration, Instant};
@@ -17,7 +17,8 @@ use crate::raft::EntryId;
 use crate::stats::{self, Stat};
 use crate::{memory, os};
 
-/// The least WAL size that triggers an immediate checkpoint. Less makes them too frequent under load.
+/// The least WAL size that triggers an immediate checkpoint. Less makes them too frequent under
+/// load.
 const WAL_BYTES_DUE_MIN: u64 = 64 << 20;
 
 /// The most. A change of the schema waits until this much is flushed.
@@ -43,8 +44,8 @@ const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_DUE_MIN;
 /// How long a checkpoint waits for readers. Writes are blocked meanwhile.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// The cache may hold twice its size, and a page takes room in its file, the WAL and the main file.
-/// So its size is at most this part of the free space.
+/// The cache may hold twice its size, and a page takes space in its file, the WAL and the main
+/// file. So its size is at most this part of the free space.
 const FREE_PER_CACHED: u64 = 16;
 
 /// The cache is off unless the disk has this many times `-disk-free-min` free.
@@ -141,8 +142,8 @@ fn is_recent(tried_at: Option<Instant>) -> bool {
 }
 
 impl Writer {
-    /// The WAL size that triggers a checkpoint. Random writes to a large database meet the same page
-    /// again only in a large cache, so it grows with the database as far as memory allows.
+    /// The WAL size that triggers a checkpoint. Random writes to a large database meet the same
+    /// page again only in a large cache, so it grows with the database as far as memory allows.
     pub(super) fn wal_bytes_due(&self) -> u64 {
         let in_memory = memory::shares().cache_bytes() as u64 / 2;
         self.machine.database_bytes().min(in_memory).clamp(WAL_BYTES_DUE_MIN, WAL_BYTES_DUE_MAX)
@@ -180,7 +181,11 @@ impl Writer {
                 let ended = self.note_checkpoint(ended, begun.at, trailing);
                 self.end_checkpoint(begun, ended);
             }
-            None => ended.err().into_iter().for_each(|fault| self.note_failed_flush(&fault)),
+            None => {
+                if let Err(fault) = ended {
+                    self.note_failed_flush(&fault);
+                }
+            }
         }
     }
 
@@ -223,7 +228,7 @@ impl Writer {
     }
 
     /// Compacts the log past entries that cannot be read. A member that needs them then gets the
-    /// database, and the archive begins with a new copy.
+    /// database, and the archive begins with a new backup.
     fn drop_unreadable(&mut self) {
         let Some(entries) = self.saver().log.reader().unreadable() else { return };
         let (first, covered) = (*entries.start(), self.checkpoints.last.index);
@@ -320,7 +325,7 @@ impl Writer {
             return to_copy > due && !is_blocked;
         }
         let log_bytes = log_bytes.saturating_sub(state.log_bytes);
-        // On a small disk, the WAL and the log would otherwise take the room for new writes.
+        // On a small disk, the WAL and the log would otherwise take the space for new writes.
         let share = (self.board.writer.room().free_bytes / 4).max(SMALL_BYTES);
         let is_large = to_copy > due.min(share) || self.machine.is_cache_full();
         if (is_large && !is_blocked)

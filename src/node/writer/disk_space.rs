@@ -2,7 +2,7 @@
 //!
 //! A change takes space three times: in the log, in the WAL, and in the main file at the next
 //! checkpoint. Only that checkpoint frees the first two, so a leader admits a change only if all of
-//! it fits, and no node commits a transaction that leaves no room for the checkpoint.
+//! it fits, and no node commits a transaction that leaves no space for the checkpoint.
 //!
 //! Beyond that, there are three lines of defence:
 //!
@@ -14,9 +14,6 @@
 //!
 //! Writes resume automatically when there is space. Free pages in the database count as space, up
 //! to half of the limit, because new data reuses them and only the log and the WAL grow.
-//!
-//! The *tail* is the checkpointed entries that stay in the log, for other members and for the
-//! archive. Its sizes count an entry together with its detached body. An idle node shrinks it.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -28,7 +25,6 @@ use crate::db::fault::{Fault, FaultKind};
 use crate::node::requests::Allowance;
 use crate::node::settings::DiskLimits;
 use crate::node::status::{BYTES_EACH, DiskStatus};
-use crate::node::unarchived;
 use crate::os;
 use crate::raft::Index;
 use crate::storage::LogError;
@@ -52,20 +48,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The size that the WAL and the log may each keep, to spare flash memory. It is the default of
 /// `-raft-snap-wal-size`.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
-
-/// Entries kept before a checkpoint in a cluster, so that a briefly absent member or a new leader's
-/// followers do not need the whole database.
-const TAIL_ENTRIES: u64 = 10_000;
-
-/// Size up to which entries are kept for unresponsive members. Beyond it they need a copy.
-const TAIL_BYTES: u64 = 64 << 20;
-
-/// Size up to which entries are kept for responsive members that lag, unless a copy is larger.
-const TAIL_BYTES_FOR_LIVE: u64 = 512 << 20;
-
-/// Size of the entries that an idle node keeps although no member is known to lack them. It holds
-/// `TAIL_ENTRIES` small writes.
-const TAIL_BYTES_IDLE: u64 = 4 << 20;
 
 /// The writer's view of the disk.
 pub(super) struct DiskSpace {
@@ -112,7 +94,7 @@ impl DiskSpace {
     }
 
     /// Whether the disk is full or nearly so.
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.status.free_bytes < self.status.free_bytes_min / 4 || self.has_said
     }
 
@@ -358,98 +340,6 @@ impl Writer {
         self.board.writer.set_room(self.room.status);
         self.machine.allow_cache(self.cache_bytes_max());
         self.publish_database_bytes_max();
-    }
-
-    /// Returns how many checkpointed entries to keep, so that peers do not need a database copy.
-    pub(super) fn tail(&mut self) -> u64 {
-        // A small disk needs its space for the writes.
-        let recent = TAIL_BYTES.min(self.board.writer.room().free_bytes / 4);
-        let live = TAIL_BYTES_FOR_LIVE.max(self.bytes_worth_sending());
-        self.tail_within(recent, TAIL_BYTES, live)
-    }
-
-    /// Like `tail` on an idle node. A member that has no room for an entry thus gets a copy once
-    /// the database is small.
-    fn tail_when_idle(&mut self) -> u64 {
-        let worth = self.bytes_worth_sending();
-        self.tail_within(TAIL_BYTES_IDLE, TAIL_BYTES.min(worth), worth)
-    }
-
-    /// Entries beyond this size cost clearly more than a copy of the database.
-    fn bytes_worth_sending(&mut self) -> u64 {
-        (2 * self.machine.database_bytes()).max(TAIL_BYTES_IDLE)
-    }
-
-    /// Takes size limits for recent entries, for what any member lacks, and for what a responsive
-    /// member lacks.
-    fn tail_within(&self, recent: u64, for_all: u64, for_live: u64) -> u64 {
-        let needs = self.board.consensus.needs.get();
-        if !needs.has_others {
-            return self.tail_for_archive();
-        }
-        let lacked =
-            self.lacked(needs.held_by_all, for_all).max(self.lacked(needs.held_by_live, for_live));
-        let others = self.tail_for_copies().max(self.tail_for_archive());
-        self.entries_within(recent).max(lacked).max(others)
-    }
-
-    /// How many applied entries come after `held`, or 0 if they exceed `bytes_max`.
-    fn lacked(&self, held: Option<Index>, bytes_max: u64) -> u64 {
-        let held = held.filter(|held| self.bytes_after(*held) <= bytes_max);
-        held.map_or(0, |held| self.machine.applied().index.saturating_sub(held))
-    }
-
-    /// How many of the last `TAIL_ENTRIES` applied entries fit into `bytes_max`.
-    fn entries_within(&self, bytes_max: u64) -> u64 {
-        let applied = self.machine.applied().index;
-        let (mut fit, mut too_many) = (0, TAIL_ENTRIES.min(applied) + 1);
-        while too_many - fit > 1 {
-            let middle = fit.midpoint(too_many);
-            if self.bytes_after(applied - middle) <= bytes_max {
-                fit = middle;
-            } else {
-                too_many = middle;
-            }
-        }
-        fit
-    }
-
-    fn bytes_after(&self, index: Index) -> u64 {
-        let saver = self.saver();
-        saver.log.bytes_after(index) + saver.bodies.bytes_in(index + 1..)
-    }
-
-    /// Returns how many entries to keep for members that are receiving a copy. Returns 0 if the
-    /// disk is nearly full, because their copies are then cancelled.
-    pub(super) fn tail_for_copies(&self) -> u64 {
-        let has_room = self.board.writer.room().free_bytes >= self.machine.pins().free_bytes_min();
-        let from = self.board.copying.kept_from().filter(|_| has_room);
-        from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
-    }
-
-    /// Returns how many entries to keep for the archive, and for the history of recent writes.
-    pub(super) fn tail_for_archive(&self) -> u64 {
-        let Some(archived) = self.board.unarchived.archived() else { return 0 };
-        let bodies = os::folder_bytes(self.saver().bodies.claims.bodies.folder());
-        let (log, room) = (self.saver().log.bytes_on_disk(), self.board.writer.room().free_bytes);
-        // The last archived entry shows the next leader that its log continues the archive.
-        let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
-        match log + bodies {
-            ..TAIL_BYTES => unarchived.max(TAIL_ENTRIES),
-            bytes if log < unarchived::BYTES_MAX && bytes < room => unarchived,
-            _ => 0,
-        }
-    }
-
-    /// Like `tail` when space is low. The last entries stay, because a member that misses them has
-    /// no room for a copy either. Nothing is kept if the disk is full.
-    fn tail_when_short(&self) -> u64 {
-        let needs = self.board.consensus.needs.get();
-        if !needs.has_others || self.room.is_full() {
-            return 0;
-        }
-        let recent = TAIL_BYTES_IDLE.min(self.board.writer.room().free_bytes / 4);
-        self.entries_within(recent).max(self.lacked(needs.held_by_live, u64::MAX))
     }
 }
 

@@ -11,18 +11,22 @@
 //! 3. apply: write committed entries to the database and respond to callers (`applying`);
 //! 4. run: on a leader, run client requests and propose their changes (`running`,
 //!    `transactions`);
-//! 5. attend: carry out other orders (`upkeep`), and do a slice of a checkpoint (`checkpoints`).
+//! 5. maintain: carry out other orders (`upkeep`), and do a slice of a checkpoint (`checkpoints`).
 
 mod applying;
+mod change_events;
 mod checkpoints;
+mod compaction;
 mod detaching;
 mod disk_space;
+mod entry;
 mod named_bodies;
 mod overdue;
 mod pace;
 mod pending;
 mod pinning;
 mod replacing;
+mod retention;
 mod running;
 mod saving;
 mod transactions;
@@ -98,7 +102,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Takes over the log and the database. The caller must keep the lock until the node has stopped.
+    /// Takes over the log and the database. The caller must keep the lock until the node has
+    /// stopped.
     pub(super) fn new(
         directory: Directory,
         settings: &Settings,

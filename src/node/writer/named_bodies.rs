@@ -126,7 +126,7 @@ impl NamedBodies {
         Ok(UsedUp::Copy(copy))
     }
 
-    /// Cleans up after `use_up`. `has_become` says whether the file is now the database.
+    /// Cleans up after `consume`. `has_become` says whether the file is now the database.
     pub(super) fn end_use(&mut self, sha256: &str, used: &UsedUp, has_become: bool) {
         self.consumed = None;
         let removed = match used {

@@ -19,7 +19,8 @@ const FLUSHED_AT_ONCE_BYTES: u64 = 1 << 20;
 /// After this long a pin goes ahead of the writes. Its caller waits for much longer.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How often a running statement looks for pins. Ordinary writes end sooner, so no flush delays them.
+/// How often a running statement looks for pins. Ordinary writes end sooner, so no flush delays
+/// them.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {

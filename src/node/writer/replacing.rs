@@ -1,10 +1,10 @@
-//! Replaces the whole database: by the leader's copy, or by a load that a stuck node jumps to.
+//! Replaces the whole database: by the leader's snapshot, or by a load that a stuck node jumps to.
 //!
-//! A repair applies nothing until the leader's copy arrives, so the copy never moves the database
-//! backwards. The log and the vote are kept, and entries after the copy are applied from the log.
-//! The log must hold the copy's last entry, and that entry must be committed.
+//! A repair applies nothing until the snapshot arrives, so the database never moves backwards. The
+//! log and the vote are kept, and entries after the snapshot are applied from the log. The log must
+//! hold the snapshot's last entry, and that entry must be committed.
 //!
-//! A restore rescues a node that cannot take the next entry, for damage or for lack of space. A
+//! A restore rescues a node that cannot take the next entry, for corruption or for lack of space. A
 //! load replaces all data, so the entries before it need not be applied. They are passed in the
 //! same step that installs the file. If that fails, the node stays where it was.
 
@@ -43,7 +43,8 @@ impl Writer {
         self.after_copy(last, Self::note_log_size);
     }
 
-    /// Installs the copy if its entry is committed, and returns whether applying is still paused.
+    /// Installs the snapshot if its entry is committed, and returns whether applying is still
+    /// paused.
     pub(super) fn is_held(&mut self) -> bool {
         let commit = self.saver().commit;
         let is_committed = |copy: &mut Copy| copy.standing.applied.index <= commit;
@@ -53,7 +54,7 @@ impl Writer {
         self.hold.is_some()
     }
 
-    /// Keeps a received copy if a repair is waiting for one, and otherwise deletes it.
+    /// Keeps a received snapshot if a repair is waiting for one, and otherwise deletes it.
     pub(super) fn take_copy(&mut self, copy: Copy) {
         match &mut self.hold {
             Some(hold) if hold.copy.is_none() => hold.copy = Some(copy),
@@ -61,14 +62,14 @@ impl Writer {
         }
     }
 
-    /// Cancels the hold and deletes any unused copy.
+    /// Resumes applying and deletes any unused snapshot.
     pub(super) fn go_on(&mut self) {
         if let Some(copy) = self.hold.take().and_then(|hold| hold.copy) {
             discard(&copy.file);
         }
     }
 
-    /// Ends the hold, if any, and reports the result.
+    /// Ends the pause, if any, and reports the result.
     fn end_hold(&mut self, result: Result<EntryId, RepairError>) {
         if let Some(hold) = self.hold.take() {
             // The caller may have stopped waiting.
@@ -154,7 +155,7 @@ impl Writer {
         or_die(self.saver().log.read(index))
     }
 
-    /// Goes on from the leader's database as of `last`. `publish` shows the new state on the board.
+    /// Goes on from the leader's database as of `last`. `publish` shows the new state.
     fn after_copy(&mut self, last: EntryId, publish: fn(&mut Self)) {
         stats::add(Stat::NumRestores, 1);
         self.note_skipped_events();
@@ -166,7 +167,7 @@ impl Writer {
         self.end_hold(Ok(last));
     }
 
-    /// Records the entries that a copy from the leader has skipped.
+    /// Records the entries that a snapshot from the leader has skipped.
     fn note_skipped_events(&self) {
         if let Some(outbox) = &self.outbox {
             outbox.jump_to(self.machine.applied().index);

@@ -7,22 +7,16 @@
 //! A draft becomes outdated if another node leads or a database is loaded meanwhile. Its entry then
 //! changes nothing, and the requests run again.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::sync::Arc;
 
-use serde_json::json;
-
 use super::detaching::Detaching;
+use super::entry::{Kept, build_entry};
 use super::{Writer, pinning};
-use crate::command::history::CUT;
-use crate::command::{Asked, Command, PagesEntry};
-use crate::db::apply::{self, Applied, Task};
+use crate::command::Asked;
+use crate::db::apply::{self, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
-use crate::db::outcome::{Outcome, StatementResult};
-use crate::db::redact;
-use crate::db::trail::Trail;
 use crate::flaw::{Flaw, planted};
 use crate::node::legacy::{self, Route};
 use crate::node::loads::Staged;
@@ -59,15 +53,6 @@ const ENTRIES_AHEAD_MIN: usize = 2;
 /// A larger draft gives its disk space to the WAL, and the next requests wait until it is applied.
 /// Entries of ordinary size stay below this even if the most are in flight.
 const DRAFT_BYTES_KEPT_MAX: u64 = 32 << 20;
-
-/// Bytes of a script that its log entry keeps for inspection.
-const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
-
-/// Where an entry's changes are stored.
-enum Kept {
-    Here(Vec<u8>),
-    InBody(Staged),
-}
 
 impl Writer {
     /// Runs queued requests, up to the limit on entries in flight.
@@ -113,7 +98,7 @@ impl Writer {
     }
 
     fn run_queued(&mut self) {
-        // Requests that an entry had no place for need not wait for it, so they share its sync.
+        // Requests that did not fit into an entry need not wait for it, so they share its sync.
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
             let mut requests = self.next_requests();
@@ -143,8 +128,8 @@ impl Writer {
             self.drop_draft_if_orphaned();
             return self.is_idle() && self.is_free();
         }
-        waiting >= if self.is_idle() || is_urgent { 1 } else { REQUESTS_AHEAD_MIN }
-            && self.is_free()
+        let waiting_min = if self.is_idle() || is_urgent { 1 } else { REQUESTS_AHEAD_MIN };
+        waiting >= waiting_min && self.is_free()
     }
 
     /// Whether no entry made here is in flight.
@@ -191,7 +176,7 @@ impl Writer {
         }
     }
 
-    /// Runs requests and proposes their entry. Returns whether it had no place for some of them.
+    /// Runs requests and proposes their entry. Returns whether some did not fit into it.
     pub(super) fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
         for request in &mut requests {
             request.stamp = self.board.next_stamp(&mut self.seed);
@@ -219,7 +204,9 @@ impl Writer {
         let is_cut_short = count < requests.len();
         self.put_back(requests.split_off(count));
         let logged: usize = parts.iter().map(|part| part.applied.len()).sum();
-        if let Some(unlogged) = requests.pop_if(|_| logged < count) {
+        if logged < count
+            && let Some(unlogged) = requests.pop()
+        {
             self.note_unlogged(unlogged);
         }
         self.propose_parts(requests, parts);
@@ -257,7 +244,7 @@ impl Writer {
         }
     }
 
-    /// Checks that the disk has room for the entries of a draft.
+    /// Checks that the disk has space for the entries of a draft.
     fn admit(&mut self, parts: &[Drafted]) -> Result<(), Fault> {
         let [before @ .., drafted] = parts else { return Ok(()) };
         let bytes_of = |part: &Drafted| part.bytes().map_err(|error| Fault::unreadable(&error));
@@ -379,74 +366,4 @@ impl Writer {
 
 fn changes_in_entry_max() -> u64 {
     memory::scaled(CHANGES_IN_ENTRY_MAX).max(CHANGES_IN_ENTRY_MIN) as u64
-}
-
-/// Builds the entry for a batch.
-fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
-    let Drafted { applied, trails, checksums, has_changes, event_bytes, .. } = drafted;
-    let returns_rows = |request: &Request| match &request.job {
-        Job::Batch(batch) => batch.returns_rows,
-        Job::Script(_) | Job::Call(_) => false,
-    };
-    let all = requests.iter().zip(&applied).zip(trails);
-    let asked: Vec<Asked> =
-        all.map(|((request, applied), trail)| asked(request, applied, trail.as_deref())).collect();
-    let entry = PagesEntry {
-        stamp: requests.last().map(|request| request.stamp).unwrap_or_default(),
-        checksums,
-        foreign_keys: applied.last().is_some_and(|last| last.foreign_keys),
-        returns_rows: requests.iter().any(returns_rows),
-        has_changes,
-        event_bytes,
-        changes: match kept {
-            Kept::Here(changes) => Ok(changes),
-            Kept::InBody(staged) => Err(staged.sha256()),
-        },
-        requests: &asked,
-    };
-    let body = entry.encode();
-    let command = Command::decode(&body).expect("it was just encoded");
-    let ran = requests.into_iter().zip(applied);
-    let ran = ran.map(|(request, applied)| Ran { request, outcomes: applied.outcomes }).collect();
-    Made { command, body, ran }
-}
-
-/// Summarizes a request and its row counts for people who inspect the log.
-fn asked(request: &Request, applied: &Applied, trail: Option<&Trail>) -> Asked {
-    let rows = |outcome: &Outcome| match &outcome.result {
-        StatementResult::Failed(_) => None,
-        StatementResult::Written { rows_affected, .. } => Some(*rows_affected),
-        StatementResult::Rows(rows) => {
-            rows.values.len().checked_div(rows.columns.len()).map(|rows| rows as u64)
-        }
-    };
-    let outcomes: Vec<_> = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
-    let Asked { payload, outcomes } = match &request.job {
-        // A repeat has not run, so the history must not list it.
-        Job::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
-        Job::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
-        Job::Script(staged) => {
-            let redact = if outcomes.contains(&None) { redact::idle_sql } else { redact::script };
-            Asked { payload: beginning_of(staged, redact), outcomes }
-        }
-        Job::Call(errand) => errand.take_asked(),
-    };
-    Asked { payload: redact::request(payload, trail), outcomes }
-}
-
-/// Returns the start of a script as a JSON array, for the log entry.
-fn beginning_of(staged: &Staged, redact: fn(&str) -> String) -> Vec<u8> {
-    let mut beginning = Vec::new();
-    let read = File::open(staged.path())
-        .and_then(|file| file.take(SCRIPT_BYTES_SHOWN).read_to_end(&mut beginning));
-    if let Err(error) = read {
-        log::warn!("cannot read the script to quote it in its log entry: {error}");
-    }
-    let sql = String::from_utf8_lossy(&beginning);
-    let mut shown = redact(&sql);
-    // Otherwise the length shows the cut.
-    if shown.len() != sql.len() && beginning.len() as u64 == SCRIPT_BYTES_SHOWN {
-        shown.push_str(CUT);
-    }
-    json!([shown]).to_string().into_bytes()
 }

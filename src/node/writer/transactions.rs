@@ -37,7 +37,7 @@ pub(super) struct OpenTransaction {
     tenure: Tenure,
     /// Its first call. That has read entries in flight, so its answer waits until they are applied.
     unanswered: Option<Request>,
-    /// The number of waiting writes on the board.
+    /// The number of waiting writes in the shared state.
     shown: usize,
 }
 
@@ -55,7 +55,9 @@ impl Writer {
             let next = self.saver().continuing.pop_front();
             let Some(request) = next else {
                 // No write has begun behind an open transaction, so a read need not wait for it.
-                self.transaction.as_ref().inspect(|_| self.saver().drop_old_looks());
+                if self.transaction.is_some() {
+                    self.saver().drop_old_looks();
+                }
                 break;
             };
             let ticket = &request.errand().expect("only sessions continue").ticket;
@@ -79,7 +81,9 @@ impl Writer {
     pub(super) fn note_unlogged(&mut self, request: Request) {
         let errand = request.errand().expect("only a session's call stays out of the entry");
         let now = os::now();
-        if let Some(open) = self.transaction.as_mut().filter(|_| errand.call.continues) {
+        if errand.call.continues
+            && let Some(open) = &mut self.transaction
+        {
             open.tenure.note_answer(now);
             return request.answer_without_entry();
         }
@@ -91,7 +95,7 @@ impl Writer {
         let (term, tenure) = (self.board.consensus.with_raft(|view| view.term), Tenure::new(now));
         let mut open =
             OpenTransaction { ticket, term, tenure, unanswered: Some(request), shown: 0 };
-        if let Some(request) = open.unanswered.take_if(|_| shows_nothing) {
+        if shows_nothing && let Some(request) = open.unanswered.take() {
             request.answer_without_entry();
         }
         self.transaction = Some(open);
@@ -119,7 +123,9 @@ impl Writer {
         if let Some(request) = open.unanswered {
             // Its client has seen nothing, so it can simply run again.
             self.put_back(vec![request]);
-        } else if let Some(ticket) = ticket.filter(|_| loss.code != LOST) {
+        } else if let Some(ticket) = ticket
+            && loss.code != LOST
+        {
             log::warn!("a client at {}: {}", ticket.sender.address, loss.message);
             ticket.loss.get_or_init(|| loss);
         }
@@ -128,7 +134,10 @@ impl Writer {
     /// Returns the loss of a transaction that has exceeded a limit.
     fn time(&self, open: &mut OpenTransaction) -> Option<Failure> {
         let now = os::now();
-        if let Some(request) = open.unanswered.take_if(|_| self.shows_only_committed()) {
+        if open.unanswered.is_some()
+            && self.shows_only_committed()
+            && let Some(request) = open.unanswered.take()
+        {
             open.tenure.note_answer(now);
             request.answer_without_entry();
         }
@@ -170,8 +179,11 @@ impl Writer {
     pub(super) fn refuse_if_stale(&self, request: Request) -> Option<Request> {
         let changed = self.machine.standing().changed;
         let is_stale = |it: &&Errand| it.read_at.is_some_and(|read_at| read_at != changed);
-        let stale = request.errand().filter(is_stale).filter(|_| !planted(Flaw::WritesOnStaleRead));
+        let stale = request.errand().filter(is_stale);
         let Some(Errand { call, called, .. }) = stale else { return Some(request) };
+        if planted(Flaw::WritesOnStaleRead) {
+            return Some(request);
+        }
         *os::lock(called) = Some(Called {
             done: vec![Done::Failed(Failure::new("SQLITE_BUSY", STALE))],
             context: call.context.after_failure(&call.rest()[0].statement.sql),

@@ -174,7 +174,7 @@ impl Writer {
         let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
         self.machine.end_costly_backups(bytes);
         let bytes = bytes + self.machine.spilled_bytes();
-        // Cancelling reads is pointless while a copy for a member also pins the WAL.
+        // Cancelling reads is pointless while a snapshot for a member also pins the WAL.
         if bytes > DUES_BEFORE_READS_END * self.wal_bytes_due()
             && !self.machine.pins().has_member_copy()
         {
@@ -204,7 +204,7 @@ impl Writer {
     /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
     pub(super) fn after_load(&mut self, id: EntryId) {
         let (unarchived, log) = (&self.board.unarchived, self.saver().log.reader());
-        // Half of the room stays for the writes that follow.
+        // Half of the free space stays for the writes that follow.
         let room =
             self.board.writer.room().free_bytes.saturating_sub(self.room.free_bytes_min()) / 2;
         unarchived.save(&log, id.index, &self.saver().bodies.claims.bodies, room);
@@ -223,7 +223,7 @@ impl Writer {
         self.saver().finish_removing();
     }
 
-    /// Publishes the state of the database and the log on the board.
+    /// Publishes the state of the database and the log for other threads.
     pub(super) fn publish_state(&self) {
         let applied = self.machine.applied();
         let standing = self.machine.standing().clone();

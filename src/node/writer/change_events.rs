@@ -1,0 +1,79 @@
+//! Puts the change events of committed entries into the outbox, for change data capture.
+//!
+//! The events go there before their entry is applied, because an applied entry cannot be retried.
+//! The outbox ignores repeats.
+
+use std::io::{Seek as _, SeekFrom};
+
+use super::Writer;
+use crate::command::{Command, Pages, Work, events};
+use crate::db::fault::Fault;
+use crate::db::meanwhile;
+use crate::storage::Entry;
+use crate::storage::outbox::Position;
+
+const NOT_CAPTURED: &str = "changes from this entry on have no events, until the next event: every \
+                            voting node needs this version and -cdc-config";
+
+const LOADED: &str = "the database was restored from a file: read the tables again";
+
+impl Writer {
+    /// Publishes the events of the entries that are applied next.
+    pub(super) fn publish<'e>(
+        &mut self,
+        entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
+    ) -> Result<(), Fault> {
+        let Some(outbox) = self.outbox.clone() else { return Ok(()) };
+        let mut chain = self.machine.standing().chain;
+        for (entry, command) in entries {
+            let index = entry.id.index;
+            let moment = (index, command.stamp.unix_milliseconds);
+            let push = |part, group| {
+                meanwhile::run();
+                outbox.push(Position { index, part }, group)
+            };
+            if let Work::Pages(pages) = &command.work {
+                if chain != Some(pages.from) {
+                    // Every node skips this entry.
+                    continue;
+                }
+                chain = Some(pages.to);
+            }
+            match &command.work {
+                Work::Pages(pages @ Pages { event_bytes: Some(bytes), .. }) => {
+                    // The events are the end of the changes.
+                    let mut lines = self.changes_of(entry, pages)?;
+                    let start = SeekFrom::End(bytes.cast_signed().saturating_neg());
+                    lines.seek(start).map_err(|error| Fault::unreadable(&error))?;
+                    events::split(moment, &mut lines, push)
+                        .map_err(|error| Fault::unwritable(&error))?;
+                    self.lacks_events = false;
+                }
+                Work::Pages(Pages { has_changes: true, .. })
+                | Work::Batch(_)
+                | Work::Script { .. }
+                    if !self.lacks_events =>
+                {
+                    log::warn!("entry {index}: {NOT_CAPTURED}");
+                    let notice = events::notice(moment, NOT_CAPTURED);
+                    push(0, notice).map_err(|error| Fault::unwritable(&error))?;
+                    self.lacks_events = true;
+                }
+                Work::Load { .. } if self.announces_loads => {
+                    push(0, events::notice(moment, LOADED))
+                        .map_err(|error| Fault::unwritable(&error))?;
+                }
+                _ => {}
+            }
+            outbox.pass(index);
+        }
+        Ok(())
+    }
+
+    /// Makes the outbox durable. Call it before the mark advances, because a restart applies only
+    /// the entries after the mark.
+    pub(super) fn save_outbox(&self) -> Result<(), Fault> {
+        let saved = self.outbox.as_ref().map_or(Ok(()), |outbox| outbox.save());
+        saved.map_err(|error| Fault::unwritable(&error))
+    }
+}

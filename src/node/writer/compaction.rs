@@ -1,0 +1,44 @@
+//! Drops old entries from the log, together with their detached bodies.
+
+use super::saving::{Saver, or_die};
+use crate::node::messages::Event;
+use crate::raft::{EntryId, Index};
+
+impl Saver {
+    /// Restarts the log after `last`, once the leader's database is installed.
+    pub(super) fn begin_behind(&mut self, last: EntryId) {
+        or_die(self.log.reset(last));
+        while let Some(new) = self.pending.pop_up_to(Index::MAX) {
+            let why = "this node fell too far behind the leader to see what became of it";
+            new.give_up(&self.board, why);
+        }
+        self.commit = last.index;
+        self.bodies.forget_from(0);
+    }
+
+    /// Drops the entries up to `last` and their bodies. The database files must hold them.
+    pub(super) fn compact(&mut self, last: Index) {
+        self.compact_aside(last);
+        self.finish_removing();
+    }
+
+    pub(super) fn finish_removing(&mut self) {
+        or_die(self.log.finish_removing());
+    }
+
+    /// Like `compact`, but does not wait until the segments are removed.
+    pub(super) fn compact_aside(&mut self, last: Index) {
+        let start = self.log.start();
+        let index = last.max(start.index);
+        let term = self.log.term_at(index).unwrap_or(start.term);
+        or_die(self.log.compact_aside(EntryId { term, index }));
+        let start = self.log.start();
+        self.tell(Event::Compacted { start });
+        self.bodies.forget_up_to(start.index);
+    }
+
+    /// Bytes that the log takes on the disk, with its bodies.
+    pub(super) fn bytes(&self) -> u64 {
+        self.log.bytes_on_disk() + self.bodies.bytes_in(..)
+    }
+}

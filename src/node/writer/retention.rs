@@ -1,0 +1,120 @@
+//! Decides how many applied entries stay in the log after a checkpoint.
+//!
+//! These entries are the *tail*. Other members and the archive may still need them. Sizes count an
+//! entry together with its detached body. An idle node keeps a shorter tail.
+
+use super::Writer;
+use crate::node::unarchived;
+use crate::os;
+use crate::raft::Index;
+
+/// Entries kept before a checkpoint in a cluster, so that a briefly absent member or a new leader's
+/// followers do not need the whole database.
+const TAIL_ENTRIES: u64 = 10_000;
+
+/// Size up to which entries are kept for unresponsive members. Beyond it they need a snapshot.
+const TAIL_BYTES: u64 = 64 << 20;
+
+/// Size up to which entries are kept for responsive members that lag, unless a snapshot is larger.
+const TAIL_BYTES_FOR_LIVE: u64 = 512 << 20;
+
+/// Size of the entries that an idle node keeps although no member is known to lack them. It holds
+/// `TAIL_ENTRIES` small writes.
+const TAIL_BYTES_IDLE: u64 = 4 << 20;
+
+impl Writer {
+    /// Returns how many checkpointed entries to keep, so that peers do not need a snapshot.
+    pub(super) fn tail(&mut self) -> u64 {
+        // A small disk needs its space for the writes.
+        let recent = TAIL_BYTES.min(self.board.writer.room().free_bytes / 4);
+        let live = TAIL_BYTES_FOR_LIVE.max(self.bytes_worth_sending());
+        self.tail_within(recent, TAIL_BYTES, live)
+    }
+
+    /// Like `tail` on an idle node. A member that has no space for an entry thus gets a snapshot
+    /// once the database is small.
+    pub(super) fn tail_when_idle(&mut self) -> u64 {
+        let worth = self.bytes_worth_sending();
+        self.tail_within(TAIL_BYTES_IDLE, TAIL_BYTES.min(worth), worth)
+    }
+
+    /// Entries beyond this size cost clearly more than a snapshot of the database.
+    fn bytes_worth_sending(&mut self) -> u64 {
+        (2 * self.machine.database_bytes()).max(TAIL_BYTES_IDLE)
+    }
+
+    /// Takes size limits for recent entries, for what any member lacks, and for what a responsive
+    /// member lacks.
+    fn tail_within(&self, recent: u64, for_all: u64, for_live: u64) -> u64 {
+        let needs = self.board.consensus.needs.get();
+        if !needs.has_others {
+            return self.tail_for_archive();
+        }
+        let lacked =
+            self.lacked(needs.held_by_all, for_all).max(self.lacked(needs.held_by_live, for_live));
+        let others = self.tail_for_copies().max(self.tail_for_archive());
+        self.entries_within(recent).max(lacked).max(others)
+    }
+
+    /// How many applied entries come after `held`, or 0 if they exceed `bytes_max`.
+    fn lacked(&self, held: Option<Index>, bytes_max: u64) -> u64 {
+        let held = held.filter(|held| self.bytes_after(*held) <= bytes_max);
+        held.map_or(0, |held| self.machine.applied().index.saturating_sub(held))
+    }
+
+    /// How many of the last `TAIL_ENTRIES` applied entries fit into `bytes_max`.
+    fn entries_within(&self, bytes_max: u64) -> u64 {
+        let applied = self.machine.applied().index;
+        let (mut fit, mut too_many) = (0, TAIL_ENTRIES.min(applied) + 1);
+        while too_many - fit > 1 {
+            let middle = fit.midpoint(too_many);
+            if self.bytes_after(applied - middle) <= bytes_max {
+                fit = middle;
+            } else {
+                too_many = middle;
+            }
+        }
+        fit
+    }
+
+    fn bytes_after(&self, index: Index) -> u64 {
+        let saver = self.saver();
+        saver.log.bytes_after(index) + saver.bodies.bytes_in(index + 1..)
+    }
+
+    /// Returns how many entries to keep for members that are receiving a snapshot. Returns 0 if the
+    /// disk is nearly full, because their snapshots are then cancelled.
+    pub(super) fn tail_for_copies(&self) -> u64 {
+        let has_room = self.board.writer.room().free_bytes >= self.machine.pins().free_bytes_min();
+        if !has_room {
+            return 0;
+        }
+        let from = self.board.copying.kept_from();
+        from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
+    }
+
+    /// Returns how many entries to keep for the archive, and for the history of recent writes.
+    pub(super) fn tail_for_archive(&self) -> u64 {
+        let Some(archived) = self.board.unarchived.archived() else { return 0 };
+        let bodies = os::folder_bytes(self.saver().bodies.claims.bodies.folder());
+        let (log, room) = (self.saver().log.bytes_on_disk(), self.board.writer.room().free_bytes);
+        // The last archived entry shows the next leader that its log continues the archive.
+        let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
+        match log + bodies {
+            ..TAIL_BYTES => unarchived.max(TAIL_ENTRIES),
+            bytes if log < unarchived::BYTES_MAX && bytes < room => unarchived,
+            _ => 0,
+        }
+    }
+
+    /// Like `tail` when space is low. The last entries stay, because a member that misses them has
+    /// no space for a snapshot either. Nothing is kept if the disk is full.
+    pub(super) fn tail_when_short(&self) -> u64 {
+        let needs = self.board.consensus.needs.get();
+        if !needs.has_others || self.room.is_full() {
+            return 0;
+        }
+        let recent = TAIL_BYTES_IDLE.min(self.board.writer.room().free_bytes / 4);
+        self.entries_within(recent).max(self.lacked(needs.held_by_live, u64::MAX))
+    }
+}
