@@ -20,6 +20,7 @@ use super::params::{Flag, Params};
 use crate::command::Statement;
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
+use crate::error_code::ErrorCode;
 use crate::http::{Client, Reply, Request};
 use crate::memory::{Job, Patience};
 use crate::node::Handle;
@@ -151,6 +152,8 @@ impl Call<'_, '_> {
             Failure::InResults(error) => reply::text(500, &error),
             Failure::Unknown(error) => reply::text(500, &error).of_unknown_outcome(),
             Failure::NotDone(why) => reply::text(NOT_DONE, &why),
+            Failure::NotDoneBecause(code, why) => reply::text(NOT_DONE, &why).with_code(code),
+            Failure::MemoryLimit(why) => reply::text(413, &why).with_code(ErrorCode::MemoryLimit),
             Failure::NoRoom(why) => reply::text(NO_ROOM, &why),
             Failure::Text(status, sentence) => reply::text(status, &sentence),
             Failure::Busy(sentence) => reply::busy(&sentence),
@@ -168,8 +171,12 @@ impl Call<'_, '_> {
                 form.failed(with_error(200, &error).of_unknown_outcome())
             }
             Failure::NotDone(why) => with_error(NOT_DONE, &why),
+            Failure::NotDoneBecause(code, why) => with_error(NOT_DONE, &why).with_code(code),
             Failure::NoRoom(why) => with_error(NO_ROOM, &why),
-            Failure::NotLeader | Failure::Text(..) | Failure::Busy(..) => self.fail(failure),
+            Failure::NotLeader
+            | Failure::MemoryLimit(_)
+            | Failure::Text(..)
+            | Failure::Busy(..) => self.fail(failure),
         }
     }
 

@@ -16,7 +16,8 @@ use crate::stats::{self, Stat};
 /// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 
-/// Marks the refusals of a node that has to rejoin. It has done nothing, so a client may try another.
+/// Marks the refusals of a node that has to rejoin. It has done nothing, so a client may try
+/// another.
 const OUT: &str = "X-QUORLITE-OUT";
 
 const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
@@ -122,8 +123,10 @@ impl Api {
 
     /// Fails unless the request's user has the permissions.
     pub(super) fn authorize(&self, request: &Request<'_>, needed: Needed<'_>) -> Result<(), Reply> {
-        let users = self.settings.users.as_ref().filter(|_| needed != Needed::All(&[]));
-        let Some(users) = users else { return Ok(()) };
+        if needed == Needed::All(&[]) {
+            return Ok(());
+        }
+        let Some(users) = &self.settings.users else { return Ok(()) };
         let caller = Credentials::read(request.headers_named("Authorization"));
         obey(&users.check(&caller, request.peer.ip(), needed)).map_err(|refusal| {
             // For an empty response, a browser shows an error page that explains nothing.
@@ -158,8 +161,11 @@ impl Api {
 fn within_budget(call: &mut Call<'_, '_>, route: &Route) -> Answered {
     // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
     let is_counted = call.params.origin == Origin::Client || memory::shares().is_small();
-    let enter = || call.api.at_work.enter().ok_or_else(|| reply::busy(TOO_MANY));
-    let place = is_counted.then(enter).transpose()?;
+    let place = if is_counted {
+        Some(call.api.at_work.enter().ok_or_else(|| reply::busy(TOO_MANY))?)
+    } else {
+        None
+    };
     let reply =
         if route.works_on_files() { on_files(call, route)? } else { call.run(route.answer) };
     Ok(reply::holding(reply, place))
@@ -174,7 +180,10 @@ fn on_files(call: &mut Call<'_, '_>, route: &Route) -> Answered {
     job.borrow(borrowed);
     let reply = job.run(|| call.run(route.answer));
     let has_failed = reply.status >= 400 && !reply.is_of_unknown_outcome();
-    Ok(job.shortage().filter(|_| has_failed).map_or_else(|| reply::holding(reply, job), refusal))
+    if has_failed && let Some(short) = job.shortage() {
+        return Ok(refusal(short));
+    }
+    Ok(reply::holding(reply, job))
 }
 
 /// Counts a verdict, and fails unless it allows the request.

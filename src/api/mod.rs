@@ -11,16 +11,16 @@
 //! | `call` | what a route is given: its memory, its body, its errors |
 //! | `params`, `body` | request parsing |
 //! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
-//! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql`, `/db/history` |
+//! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql` |
 //! | `hrana/` | libSQL's protocol, with sessions: `/v2/pipeline` and the routes beside it |
-//! | `copies/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo` |
-//! | `archive/` | `/db/archive` and the routes below it |
+//! | `backups/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo`, `/backups` |
+//! | `archive/` | `/db/history`, `/db/archive` and the routes below it |
 //! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
 //! | `monitoring/` | `/readyz`, `/status`, `/overview`, `/debug/vars`, `/metrics`, `/licenses` |
 //! | `console/` | `/console/` |
 //! | `encode/` | results and errors as responses |
 //! | `remote`, `forward/` | forwarding to the leader |
-//! | `scratch` | the temporary database for `/db/inspect` and for a past state |
+//! | `scratch` | the temporary database for `/db/inspect` and for an earlier state |
 //! | `offline` | `/db/query` on a file, for the client |
 //!
 //! The thread `queue` owns the batch of queued writes. The thread `activity` samples the last hour.

@@ -21,7 +21,7 @@ use crate::stats::{self, Stat};
 /// when the client goes or the leader changes.
 const SESSION_WAIT_MAX: Duration = Duration::from_hours(1);
 
-/// Names the history of the node that forwards. Another cluster may run at its leader's address.
+/// Names the cluster of the node that forwards. Another cluster may run at its leader's address.
 pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
 
 /// The kind of request being forwarded.

@@ -5,11 +5,11 @@
 use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
-use super::archive::{past, revert};
+use super::archive::{history, past, revert};
 use super::call::{Call, Routed};
 use super::cluster::{members, scrub};
 use super::console;
-use super::copies::{backup, delta, inspect, load};
+use super::copies::{backup, delta, inspect, load, scheduled};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::parse::Endpoint;
 use super::hrana::routes as hrana;
@@ -134,10 +134,10 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/scrub"), All(&[Snapshot]), scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), All(&[Snapshot]), scrub::repair, None, Some(JSON)),
     route(Post, Exact("/repair/page"), All(&[Snapshot]), scrub::offer_page, None, Some(JSON)),
-    route(Get, Exact("/backups"), All(&[Backup]), past::backups, None, Some(JSON)),
-    route(Post, Exact("/backups"), All(&[Backup]), past::backups, None, Some(JSON)),
-    route(Get, Exact("/db/history"), All(&[Backup]), past::history, None, Some(JSON)),
-    route(Get, Exact("/db/archive"), All(&[Backup]), past::changes, None, Some(JSON)),
+    route(Get, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
+    route(Post, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
+    route(Get, Exact("/db/history"), All(&[Backup]), history::history, None, Some(JSON)),
+    route(Get, Exact("/db/archive"), All(&[Backup]), history::changes, None, Some(JSON)),
     route(Post, Exact("/db/archive/state"), All(&[Backup]), past::state, None, Some(JSON)),
     route(Post, Exact("/db/archive/query"), All(&[Backup, Query]), past::query, None, Some(JSON)),
     route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), past::restore, Some(Stat::Loads), Some(JSON)),

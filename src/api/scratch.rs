@@ -1,7 +1,7 @@
-//! The one temporary database of a node: a past state, or an upload that is only checked.
+//! The one temporary database of a node: an earlier state, or an upload that is only checked.
 //!
 //! Requests take turns, so the disk never holds two. A state stays for the next request. While it
-//! does, the thread `scratch` removes it as soon as it is idle or the node needs the room.
+//! does, the thread `scratch` removes it as soon as it is idle or the node needs the space.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -25,7 +25,7 @@ const MARGIN_BYTES: u64 = 64 << 20;
 /// How often the disk and the client are checked during work.
 const WATCH_EVERY: Duration = Duration::from_millis(20);
 
-/// How often a kept state is checked.
+/// How often a cached state is checked.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// A person has this long to write the next query.
@@ -107,7 +107,7 @@ impl Drop for Scratch {
 }
 
 impl Turn {
-    /// Returns the kept state if it is the one after this entry.
+    /// Returns the cached state if it is the one after this entry.
     pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<Rebuilt> {
         let Kept { state, used, .. } = self.kept.as_mut()?;
         *used = os::now();

@@ -1,4 +1,5 @@
-//! The routes below `/db/archive`.
+//! The routes for the history of writes, and for point-in-time recovery from the archive.
 
+pub(super) mod history;
 pub(super) mod past;
 pub(super) mod revert;

@@ -1,22 +1,12 @@
-//! The routes that list, query or load the past of the database.
-//!
-//! `/db/archive/state`, `/query` and `/restore`: describe, query or load a past state.
+//! `/db/archive/state`, `/query` and `/restore`: describe, query or load an earlier state.
 //!
 //! The leader answers, because it knows which timeline is the cluster's. All three are POST, so
 //! that a page of another site cannot make a node rebuild a database.
-//!
-//! `/db/archive`: the statements that changed the database, newest first.
-//!
-//! The newest ones come from the leader's log, because the archive may not have them yet.
-//!
-//! `/db/history`: the statements in this node's log, newest first. It is never forwarded.
-//!
-//! `/backups`: lists the scheduled backups at their targets, or takes them at once.
 
 use std::fs::File;
 use std::time::Instant;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::call::{Call, Routed};
 use crate::api::copies::{conditions, inspect, load};
@@ -31,10 +21,9 @@ use crate::api::remote::{Carried, Task};
 use crate::api::scratch::{self, Rebuilt, Turn};
 use crate::api::{Api, body};
 use crate::backup::Board;
-use crate::command::history::{self, is_partial};
+use crate::command::history;
 use crate::db::readers::{QueryOptions, Readers};
 use crate::db::upload::Room;
-use crate::http::Method;
 use crate::memory::Job;
 use crate::node::{Accept, Reading};
 use crate::past::{ArchiveError, Moment, Step};
@@ -43,7 +32,7 @@ use crate::stop::Stop;
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
     -auto-backup on every node";
 
-const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
+pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
     client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
 
 const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
@@ -55,12 +44,6 @@ const REPLACED: &str = "the live database is not the one that was shown, because
     restore or a new leader; nothing was done, so look at this state again";
 
 const ABANDONED: &str = "the client hung up before the restore began; nothing was done";
-
-/// A page ends with the entry that gives it this many statements.
-const LISTED_MAX: usize = 100;
-
-/// A search also ends its page after this many statements, so that each request is short.
-const SEARCHED_MAX: usize = 20_000;
 
 /// Describes the state.
 pub(in crate::api) fn state(call: &mut Call<'_, '_>) -> Routed {
@@ -215,114 +198,4 @@ impl From<ArchiveError> for Failure {
             ArchiveError::Local(_) => Self::NoRoom(format!("cannot rebuild that state: {text}")),
         }
     }
-}
-
-/// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn changes(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(&[]), Task::Backup)?;
-    let board = board(call.api)?;
-    let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
-    let mut page = Page { wanted: call.params.grep.to_lowercase(), ..Page::default() };
-    let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
-    let (mut is_in_log, mut gaps) = (true, Vec::new());
-    while is_in_log && last > 0 && page.next.is_none() {
-        let changes;
-        (changes, last, is_in_log) = call.node.history(last).map_err(Failure::InResults)?;
-        is_in_log &= changes.into_iter().all(|change| page.take(change));
-    }
-    let mut locked = None;
-    if last > 0 && page.next.is_none() {
-        let read = archive.statements_from(Some(last), &mut |change| match change {
-            Ok(change) => page.take(change),
-            Err(why) => {
-                gaps.push(why);
-                true
-            }
-        });
-        match read {
-            // A client that has the key still learns whose timeline this is.
-            Err(ArchiveError::Locked(_)) => locked = Some(json!({ "entry": last, "why": LOCKED })),
-            read => read?,
-        }
-    }
-    let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
-    let listed = json!({
-        "changes": page.changes,
-        "next": page.next,
-        "gaps": gaps,
-        "oldest": oldest,
-        "timeline": archive.timeline(),
-        "timelines": board.timelines(),
-        "locked": locked,
-    });
-    Ok(call.served(call.json(&listed)))
-}
-
-#[derive(Default)]
-struct Page {
-    /// Words in lower case. A statement must hold each of them.
-    wanted: String,
-    changes: Vec<Value>,
-    searched: usize,
-    repeats: history::Repeats,
-    /// The entry of the last statement.
-    entry: Option<u64>,
-    /// The entry at which the next page begins, once this one is full.
-    next: Option<u64>,
-}
-
-impl Page {
-    /// Lists a statement if it is wanted. Returns false if it belongs to the next page.
-    fn take(&mut self, mut change: Value) -> bool {
-        let entry = change["entry"].as_u64();
-        let is_full = self.changes.len() >= LISTED_MAX || self.searched >= SEARCHED_MAX;
-        if is_full && entry != self.entry {
-            self.next = entry;
-            return false;
-        }
-        (self.entry, self.searched) = (entry, self.searched + 1);
-        if self.repeats.has_seen(&change) {
-            return true;
-        }
-        // As text, a 64-bit integer survives the JSON parser of a browser.
-        change["parameters"] = json!(change["parameters"].to_string());
-        let texts = ["sql", "parameters", "user"].map(|key| change[key].as_str().unwrap_or(""));
-        let text = texts.join(" ").to_lowercase();
-        if self.wanted.split_whitespace().all(|word| text.contains(word)) || is_partial(texts[0]) {
-            self.changes.push(change);
-        }
-        true
-    }
-}
-
-/// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn history(call: &mut Call<'_, '_>) -> Routed {
-    // A follower's log may lack the newest entries.
-    if call.has(Flag::Leader) {
-        call.lead(Carried::AsSent(&[]), Task::Small)?;
-    }
-    let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
-    let (changes, next, has_more) = call.node.history(last).map_err(Failure::InResults)?;
-    let more = has_more && next > 0;
-    let page = json!({ "changes": changes, "next": next, "more": more, "lists_unchanged": true });
-    Ok(call.served(call.json(&page)))
-}
-
-pub(in crate::api) fn backups(call: &mut Call<'_, '_>) -> Routed {
-    if let Some(board) = &call.api.settings.backups
-        && call.request.method == Method::Post
-    {
-        let refusal = |why| Failure::Text(409, format!("no backup was taken: {why}"));
-        board.prepare_order().map_err(refusal)?;
-    }
-    call.lead(Carried::AsSent(&[]), Task::Backup)?;
-    let text = "the leader takes no scheduled backups: start it with -auto-backup";
-    let board = call.api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;
-    let waits = || call.node.is_leader() && !call.request.client.is_gone();
-    let found = if call.request.method == Method::Post {
-        board.take_now(&waits)
-    } else {
-        board.inventory()
-    };
-    Ok(call.served(call.json(&found)))
 }

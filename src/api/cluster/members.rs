@@ -45,7 +45,9 @@ pub(in crate::api) fn nodes(call: &mut Call<'_, '_>) -> Routed {
         let mut node = describe(call.api, member, &cluster, health.get(member.id.as_str()));
         let release = health.get(member.id.as_str()).and_then(|it| it.release.as_ref());
         node["behind"] = json!(behind.get(&member.id));
-        node["quorlite_version"] = json!(release.filter(|_| call.params.wants_node_list));
+        if call.params.wants_node_list {
+            node["quorlite_version"] = json!(release);
+        }
         (member.id.clone(), without_nulls(node))
     });
     let answer = if call.params.wants_node_list {
@@ -77,8 +79,10 @@ fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
 pub(in crate::api) fn leader(call: &mut Call<'_, '_>) -> Routed {
     let cluster = call.node.cluster();
     let is_elsewhere = cluster.leader.as_ref() != Some(&cluster.id);
-    let redirects = is_elsewhere && call.has(Flag::Redirect);
-    let leader = cluster.leader().filter(|_| !redirects).ok_or_else(|| call.not_leader())?;
+    if is_elsewhere && call.has(Flag::Redirect) {
+        return Err(call.not_leader().into());
+    }
+    let leader = cluster.leader().ok_or_else(|| call.not_leader())?;
     let health = call.api.ask_members(&[leader], &cluster, call.params.timeout());
     Ok(call.json(&describe(call.api, leader, &cluster, health.get(leader.id.as_str()))))
 }
@@ -242,7 +246,10 @@ fn not_json(body: &[u8]) -> Option<char> {
 /// Returns the body's `id` if it is the only field.
 pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
     let fields: Map<String, Value> = serde_json::from_slice(body).ok()?;
-    let id = fields.get("id").filter(|_| fields.len() == 1)?;
+    if fields.len() != 1 {
+        return None;
+    }
+    let id = fields.get("id")?;
     id.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 

@@ -167,8 +167,11 @@ impl Api {
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.
     pub(in crate::api) fn scheme_of(&self, member: &Member, cluster: &Cluster) -> &'static str {
+        if member.id == cluster.id {
+            return self.scheme();
+        }
         let known = os::lock(&self.schemes).get(&member.raft_address).copied();
-        known.filter(|_| member.id != cluster.id).map_or(self.scheme(), |(scheme, _)| scheme)
+        known.map_or(self.scheme(), |(scheme, _)| scheme)
     }
 
     /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.

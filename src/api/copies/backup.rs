@@ -61,7 +61,7 @@ pub(in crate::api) fn backup(call: &mut Call<'_, '_>) -> Routed {
     serve(call, Carried::AsSent(&[]), &|call| copy(call, &format))
 }
 
-/// Runs `here` if this node may make the copy. Otherwise forwards or refuses the request.
+/// Runs `here` if this node may make the backup. Otherwise forwards or refuses the request.
 pub(in crate::api) fn serve(
     call: &mut Call<'_, '_>,
     body: Carried<'_>,
@@ -92,7 +92,9 @@ fn copy(call: &Call<'_, '_>, format: &Format) -> Routed {
     } else if let Some(answer) = part_of(call, format) {
         return Ok(answer);
     } else {
-        call.node.backup(format, compress).inspect(|_| count(call.api))?
+        let backup = call.node.backup(format, compress)?;
+        count(call.api);
+        backup
     };
     Ok(sent(call, backup, format))
 }
@@ -167,12 +169,12 @@ fn refusal(count: u64, has_leader: bool) -> String {
 
 /// Returns the requested format, or `None` if `vacuum` is combined with a non-binary one.
 pub(in crate::api) fn format(params: &Params) -> Option<Format> {
-    match (params.format, params.has(Flag::Vacuum)) {
-        (params::Format::Binary, false) => Some(Format::Binary),
-        (params::Format::Binary, true) => Some(Format::Vacuum),
-        (params::Format::Delete, false) => Some(Format::Delete),
-        (params::Format::Sql, false) => Some(Format::Sql { tables: params.tables.clone() }),
-        (params::Format::Delete | params::Format::Sql, true) => None,
+    match params.format {
+        params::Format::Binary if params.has(Flag::Vacuum) => Some(Format::Vacuum),
+        _ if params.has(Flag::Vacuum) => None,
+        params::Format::Binary => Some(Format::Binary),
+        params::Format::Delete => Some(Format::Delete),
+        params::Format::Sql => Some(Format::Sql { tables: params.tables.clone() }),
     }
 }
 
@@ -199,8 +201,9 @@ fn part_of(call: &Call<'_, '_>, format: &Format) -> Option<Reply> {
     let range = parse(call.request.header("Range")?)?;
     // A client that asks from the first byte on has nothing to mix.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
-    let Some(journal) = journal(format).filter(|_| !call.has(Flag::Compress)) else {
-        return refuse(400, NO_PAGES);
+    let journal = match journal(format) {
+        Some(journal) if !call.has(Flag::Compress) => journal,
+        _ => return refuse(400, NO_PAGES),
     };
     if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
         return refuse(428, UNNAMED);
@@ -241,7 +244,7 @@ fn cut(call: &Call<'_, '_>, rest: Backup, range: Range, format: &Format) -> Repl
 
 /// Parses `bytes=FIRST-` and `bytes=FIRST-LAST`. A server may ignore others (RFC 9110, 14.2).
 fn parse(header: &str) -> Option<Range> {
-    let number = |text: &str| text.parse::<u64>().ok().filter(|_| !text.starts_with('+'));
+    let number = |text: &str| if text.starts_with('+') { None } else { text.parse::<u64>().ok() };
     let (unit, range) = header.split_once('=')?;
     let (first, last) = range.trim().split_once('-')?;
     let (first, last) = (number(first)?, if last.is_empty() { u64::MAX } else { number(last)? });

@@ -31,7 +31,7 @@ const NO_POSITION: &str = "this route is for \"quorlite mirror\"";
 const TOO_MANY: &str =
     "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
 
-/// Answers the checksums of an old copy with the delta to the current database.
+/// Answers the checksums of an old backup with the delta to the current database.
 pub(in crate::api) fn delta(call: &mut Call<'_, '_>) -> Routed {
     let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
     backup::serve(call, Carried::Unread, &|call| {
@@ -98,8 +98,10 @@ pub(in crate::api) fn patch(call: &mut Call<'_, '_>) -> Routed {
 
 /// Returns the requested format if it consists of the database's own pages.
 fn format(params: &Params) -> Option<Format> {
-    let is_plain = !params.has(Flag::Compress);
-    backup::format(params).filter(|format| is_plain && backup::journal(format).is_some())
+    if params.has(Flag::Compress) {
+        return None;
+    }
+    backup::format(params).filter(|format| backup::journal(format).is_some())
 }
 
 /// Answers the checksums of a file with a position, and the delta that leads to it.
@@ -148,7 +150,7 @@ pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
     })
 }
 
-/// The stretches must be read after the content, so that they cover all of it.
+/// The term ranges must be read after the content, so that they cover all of it.
 fn with_stretches(reply: Reply, stretches: Vec<Stretch>) -> Reply {
     let lineage = Lineage { stretches, ..Lineage::default() };
     reply.with("ETag", format!("{}\"{lineage}\"", conditions::WEAK))

@@ -88,7 +88,7 @@ fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, Fa
 
 fn describe_upload(path: &Path) -> Result<Value, Failure> {
     match load::large_schema(path)? {
-        Some(large) => Err(Failure::Text(413, large.to_string())),
+        Some(large) => Err(Failure::MemoryLimit(large.to_string())),
         None => describe(path),
     }
 }

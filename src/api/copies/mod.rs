@@ -5,3 +5,4 @@ pub(super) mod conditions;
 pub(super) mod delta;
 pub(super) mod inspect;
 pub(super) mod load;
+pub(super) mod scheduled;

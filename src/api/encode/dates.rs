@@ -74,7 +74,7 @@ fn is_offset(text: &str) -> bool {
 
 /// Parses a number that has only digits, with no sign.
 fn number(text: &str) -> Option<u32> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
 pub(in crate::api) fn moment(since_1970: Duration) -> String {

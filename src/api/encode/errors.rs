@@ -4,6 +4,7 @@
 //! never produces the last kind, because an SQL error is an ordinary outcome.
 
 use super::reply::NOT_DONE;
+use crate::error_code::ErrorCode;
 use crate::memory::Short;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
 
@@ -19,6 +20,10 @@ pub(in crate::api) enum Failure {
     /// Nothing was done. The status is 503, because some clients check only the status. Endpoints
     /// with results put the message in the top-level `error`.
     NotDone(String),
+    /// Like `NotDone`, plus a header with the code.
+    NotDoneBecause(ErrorCode, String),
+    /// The work can never fit into memory. The status is 413, so that nobody tries again.
+    MemoryLimit(String),
     /// Like `NotDone`, but with status 507 for lack of disk space.
     NoRoom(String),
     /// A status with a plain-text message.
@@ -36,7 +41,8 @@ impl Failure {
             Self::InResults(error) | Self::Unknown(error) => {
                 (if fails { NOT_DONE } else { 200 }, error)
             }
-            Self::NotDone(error) => (NOT_DONE, error),
+            Self::NotDone(error) | Self::NotDoneBecause(_, error) => (NOT_DONE, error),
+            Self::MemoryLimit(error) => (413, error),
             Self::Text(status, error) => (status, error),
             Self::NotLeader | Self::Busy(_) | Self::NoRoom(_) => {
                 unreachable!("it was asked before, and reading needs no room")
@@ -44,22 +50,25 @@ impl Failure {
         }
     }
 
-    /// What can never fit into memory must not be tried again.
-    fn not_done(why: String) -> Self {
-        let is_final = Short::named_in(&why) == Some(Short::Never);
-        if is_final { Self::Text(413, why) } else { Self::NotDone(why) }
+    /// A request that has done nothing, with the code of its error if it has one.
+    fn not_done(code: Option<ErrorCode>, why: String) -> Self {
+        match code {
+            Some(ErrorCode::MemoryLimit) => Self::MemoryLimit(why),
+            Some(code) => Self::NotDoneBecause(code, why),
+            None => Self::NotDone(why),
+        }
     }
 }
 
 impl From<Short> for Failure {
     fn from(short: Short) -> Self {
-        let why = short.to_string();
-        if short == Short::Never { Self::Text(413, why) } else { Self::NotDone(why) }
+        Self::not_done(Some(short.code()), short.to_string())
     }
 }
 
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
+        let code = error.code();
         match error {
             ReadError::NotLeader => Self::NotLeader,
             ReadError::Stale => Self::InResults("stale read".to_owned()),
@@ -69,7 +78,7 @@ impl From<ReadError> for Failure {
             ),
             ReadError::ClientGone => Self::InResults("client has gone".to_owned()),
             ReadError::Busy(why) => Self::Busy(why),
-            ReadError::Unavailable(why) => Self::not_done(why),
+            ReadError::Unavailable(why) => Self::not_done(code, why),
             ReadError::Stopped => Self::Text(503, STOPPING.to_owned()),
         }
     }
@@ -77,10 +86,11 @@ impl From<ReadError> for Failure {
 
 impl From<ProposeError> for Failure {
     fn from(error: ProposeError) -> Self {
+        let code = error.code();
         match error {
             ProposeError::NotLeader => Self::NotLeader,
             ProposeError::OutcomeUnknown(why) => Self::Unknown(why),
-            ProposeError::Refused(why) => Self::not_done(why),
+            ProposeError::Refused(why) => Self::not_done(code, why),
             ProposeError::NoRoom(why) => Self::NoRoom(why),
             ProposeError::NotReady(why) => Self::Text(503, why),
             ProposeError::Stopped => Self::Text(503, STOPPING.to_owned()),
@@ -90,10 +100,15 @@ impl From<ProposeError> for Failure {
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
+        let code = error.code();
         match error {
             BackupError::Busy(why) => Self::Busy(why),
             BackupError::NoSpace(why) => Self::Text(507, why),
-            BackupError::Failed(why) if Short::named_in(&why).is_some() => Self::not_done(why),
+            BackupError::Failed(why)
+                if matches!(code, Some(ErrorCode::MemoryLimit | ErrorCode::MemoryBusy)) =>
+            {
+                Self::not_done(code, why)
+            }
             BackupError::Damaged(why) | BackupError::Failed(why) => Self::Text(500, why),
         }
     }
@@ -133,6 +148,18 @@ mod tests {
         let elsewhere = Failure::from(LoadError::Propose(ProposeError::NotLeader));
         assert_eq!(elsewhere, Failure::NotLeader);
         assert_eq!(Failure::from(ReadError::Stale), Failure::InResults("stale read".to_owned()));
+    }
+
+    #[test]
+    fn a_shortage_of_memory_keeps_its_code_in_the_released_errors() {
+        for short in [Short::Never, Short::Now] {
+            let expected = Failure::from(short);
+            assert_eq!(Failure::from(ProposeError::Refused(short.to_string())), expected);
+            assert_eq!(Failure::from(ReadError::Unavailable(short.to_string())), expected);
+            assert_eq!(Failure::from(BackupError::Failed(short.to_string())), expected);
+        }
+        assert_eq!(Failure::from(Short::Never).of_running_read(false).0, 413);
+        assert_eq!(Failure::from(Short::Now).of_running_read(false).0, NOT_DONE);
     }
 
     #[test]

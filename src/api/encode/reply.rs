@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::io::Read;
 use std::time::Duration;
 
+use crate::error_code::{self, ErrorCode};
 use crate::http::{Content, Push, Reply};
 use crate::streams::Holding;
 
@@ -35,6 +36,11 @@ impl Reply {
     pub(in crate::api) fn with(mut self, header: &'static str, value: impl Into<Text>) -> Self {
         self.headers.push((header, value.into()));
         self
+    }
+
+    /// Adds the code of the error that this response reports.
+    pub(in crate::api) fn with_code(self, code: ErrorCode) -> Self {
+        self.with(error_code::HEADER, code.name())
     }
 }
 

@@ -167,7 +167,9 @@ pub(in crate::api) fn push_outcome<R>(
             out.push(b',');
         }
     }
-    if let Some(seconds) = seconds.filter(|_| form.timings) {
+    if form.timings
+        && let Some(seconds) = *seconds
+    {
         out.extend(b"\"time\":");
         push_double(out, seconds);
         out.push(b',');

@@ -199,10 +199,10 @@ fn push_large(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &Column, spil
         Cell::Text(text) if is_large(&text.as_bytes()) => {
             pieces::push_text(out, text.as_bytes(), spill);
         }
-        Cell::Blob(bytes) if is_large(bytes) => match (column.rendering, column.blob_array) {
-            (Rendering::Text, _) => pieces::push_text(out, bytes, spill),
-            (_, true) => pieces::push_byte_array(out, bytes, spill),
-            (_, false) => pieces::push_base64(out, bytes, spill),
+        Cell::Blob(bytes) if is_large(bytes) => match column.rendering {
+            Rendering::Text => pieces::push_text(out, bytes, spill),
+            _ if column.blob_array => pieces::push_byte_array(out, bytes, spill),
+            _ => pieces::push_base64(out, bytes, spill),
         },
         _ => push_cell(out, row, at, column),
     }

@@ -146,7 +146,9 @@ impl<'s> Written<'s> {
 
     fn push_piece(&mut self, piece: &str, spills: Spills<'_>) {
         self.kept.extend(piece.as_bytes());
-        if let Some(is_wanted) = spills.filter(|_| self.kept.len() >= KEPT_BYTES_MAX) {
+        if let Some(is_wanted) = spills
+            && self.kept.len() >= KEPT_BYTES_MAX
+        {
             self.send(is_wanted);
         }
     }

@@ -49,7 +49,9 @@ pub(super) fn broken(error: &ureq::Error) {
 fn count(method: &Method, path: &str, choose: impl FnOnce(&Kind) -> Option<Stat>) {
     let kind = KINDS.iter().find(|(start, ..)| path.starts_with(start));
     // HEAD takes no backup.
-    if let Some(stat) = kind.filter(|_| *method != Method::Head).and_then(choose) {
+    if *method != Method::Head
+        && let Some(stat) = kind.and_then(choose)
+    {
         stats::add(stat, 1);
     }
 }

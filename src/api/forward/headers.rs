@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ureq::http::HeaderMap;
 
+use crate::error_code;
 use crate::http::Header;
 
 /// Header set by a node that gets a forwarded request but is not the leader.
@@ -35,7 +36,7 @@ const STAYS: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RETURNS: [&str; 20] = [
+const RETURNS: [&str; 21] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -50,6 +51,7 @@ const RETURNS: [&str; 20] = [
     "Retry-After",
     "WWW-Authenticate",
     "X-Content-Type-Options",
+    error_code::HEADER,
     "X-QUORLITE-OUTCOME",
     "X-QUORLITE-RAFT-INDEX",
     "X-QUORLITE-RAFT-TERM",

@@ -11,8 +11,8 @@
 //! | file | purpose |
 //! |---|---|
 //! | `attempt` | a single attempt |
-//! | `verdict` | classifies failures and decides on retries |
-//! | `wire`, `pool` | socket I/O, TLS, idle connections |
+//! | `retry` | classifies failures and decides on retries |
+//! | `connection`, `pool` | socket I/O, TLS, idle connections |
 //! | `headers` | relayed headers and the target URI |
 //! | `counts` | the maps `cluster` and `proxy` of `/debug/vars` |
 //! | `gate` | the receiving side, on the Raft listener |

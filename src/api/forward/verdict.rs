@@ -35,11 +35,14 @@ impl Evidence {
     pub(super) fn fate(self) -> Fate {
         // A partly sent request is never executed.
         let is_undone = self.is_refused || !self.has_all_left;
-        match (self.has_client_failed, is_undone, self.is_body_whole) {
-            (true, _, _) => Fate::CutByClient,
-            (false, true, true) => Fate::Unsent,
-            (false, true, false) => Fate::Undone,
-            (false, false, _) => Fate::Unknown,
+        if self.has_client_failed {
+            Fate::CutByClient
+        } else if !is_undone {
+            Fate::Unknown
+        } else if self.is_body_whole {
+            Fate::Unsent
+        } else {
+            Fate::Undone
         }
     }
 }

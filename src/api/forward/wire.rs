@@ -5,8 +5,7 @@
 //! only when connecting, uses no proxy and never retries. It speaks TLS too.
 //!
 //! The leader may respond before it has read a whole upload (invalid file, disk full). The
-//! connection then becomes *deaf*: it stops relaying the upload, still reads the response, and is
-//! not reused.
+//! connection then stops relaying the upload, still reads the response, and is not reused.
 //!
 //! With TLS the guarantees are the same. Sending starts when the kernel accepts the first
 //! encrypted byte. The leader cannot read a request whose last bytes were not accepted, because a

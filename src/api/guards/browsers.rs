@@ -1,12 +1,12 @@
 //! Keeps foreign web pages from using a visitor's browser against the node.
 //!
-//! Checks the `Host` header on nodes without authentication, to prevent DNS rebinding.
+//! # DNS rebinding, on a node without authentication
 //!
 //! A web site can point its own name at this machine, and the browser then lets its pages read and
 //! write. So the node accepts only IP addresses, its own names, and names that cannot be publicly
 //! registered. TLS makes the check unnecessary, because the name must be in the certificate.
 //!
-//! Protects against cross-site request forgery (CSRF).
+//! # Cross-site request forgery (CSRF)
 //!
 //! A browser sends forms and plain text to another site without a preflight, and adds the user's
 //! credentials. It hides the response from the page, but the write still happens. So cross-site

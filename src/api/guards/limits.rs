@@ -51,13 +51,13 @@ pub(in crate::api) fn instructions(time: Duration) -> u64 {
 /// instructions per microsecond, so the limit is approximate.
 const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
 
-/// Limits how many requests of one kind run at a time. Nobody waits for a place.
+/// Limits how many requests of one kind run at a time. Nobody waits for a permit.
 pub(in crate::api) struct Places {
     taken: Arc<AtomicUsize>,
     max: AtomicUsize,
 }
 
-/// A request's place. It is free again on drop.
+/// The permit of one request. It is free again on drop.
 pub(in crate::api) struct Place(Arc<AtomicUsize>);
 
 impl Places {

@@ -1,6 +1,4 @@
-//! The API's part of the memory budget, and the report of its use.
-//!
-//! Estimates the memory of a request from its body, before anything is parsed.
+//! Estimates the memory of a request before it is parsed, and reports the use of the budget.
 //!
 //! A statement of four bytes takes hundreds once it is parsed and answered, so the length of a body
 //! says little.
@@ -38,7 +36,7 @@ const PARAMETER_BYTES: u64 = 48;
 /// A name is in a map and then in a list.
 const NAME_BYTES: u64 = 192;
 
-/// The place of each statement in a text that holds several.
+/// The position of each statement in a text that holds several.
 const PIECE_BYTES: u64 = 16;
 
 /// JSON takes up to six bytes for one.
@@ -93,10 +91,11 @@ pub(in crate::api) fn metrics(requests: &Pool) -> [Vec<(&'static str, &'static s
 
 /// The response to a request that got no memory, and has done nothing.
 pub(in crate::api) fn refusal(short: Short) -> Reply {
-    match short {
+    let reply = match short {
         Short::Never => reply::text(413, short.sentence()),
         Short::Now => reply::busy(short.sentence()),
-    }
+    };
+    reply.with_code(short.code())
 }
 
 /// The bytes that a JSON body takes. Invalid JSON takes less, because parsing stops at the error.

@@ -1,4 +1,4 @@
-//! Refuses the second copy of a request that has `X-QUORLITE-ONCE`.
+//! Refuses the repeat of a request that has `X-QUORLITE-ONCE`.
 //!
 //! If a reused connection breaks before the response, a browser silently sends the request again,
 //! even a POST. A page cannot forbid that, so the console gives each write a random value.

@@ -55,9 +55,15 @@ impl Baton {
     }
 
     pub(in crate::api) fn decode(text: &str, owner: &str) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(Some(text).filter(|it| it.len() <= BYTES_MAX)?).ok()?;
+        if text.len() > BYTES_MAX {
+            return None;
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (json, found) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-        serde_json::from_slice(json).ok().filter(|_| checksum(json, owner) == *found)
+        if checksum(json, owner) != *found {
+            return None;
+        }
+        serde_json::from_slice(json).ok()
     }
 }
 
@@ -85,7 +91,9 @@ impl Spent {
             all.remove(&in_order.pop_front().expect("it has one").0);
         }
         let is_new = all.insert(nonce);
-        in_order.extend(is_new.then(|| (nonce, os::now())));
+        if is_new {
+            in_order.push_back((nonce, os::now()));
+        }
         is_new
     }
 

@@ -1,8 +1,8 @@
 //! Reports what a request would lose unnoticed, because it also closes its session.
 //!
-//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as if
-//! the state were there: a rename breaks foreign keys, a table is dropped whose copy is gone, or the
-//! second half of a transaction commits without the first.
+//! libSQL's clients do that to a single statement. Their program then goes on in a new session, as
+//! if the state were there: a rename breaks foreign keys, a table is dropped whose copy is gone, or
+//! the second half of a transaction commits without the first.
 
 use crate::db::class::{self, Class};
 use crate::db::connection::has_recursive_triggers;

@@ -1,6 +1,6 @@
 //! Reads the JSON of Hrana: requests on the server, and results for our own client.
 //!
-//! Parses request bodies. Unknown fields are ignored, as the protocol asks.
+//! Unknown fields are ignored, as the protocol asks.
 //!
 //! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the
 //! whole object a second time. serde_json's limit on nesting also bounds the conditions.
@@ -207,7 +207,7 @@ enum ConditionType {
 }
 
 impl WireCondition {
-    /// `place` is that of its own step.
+    /// `position` is that of its own step.
     fn check(self, place: usize) -> Result<Condition, BadBody> {
         let Self { r#type, step, cond, conds } = self;
         let succeeded = || match step {
@@ -245,10 +245,12 @@ impl WireStatement {
         let values: Vec<Value> = self.args.into_iter().flatten().map(|it| it.0).collect();
         let names = self.named_args.into_iter().flatten().map(|it| (it.name, it.value.0));
         let names: Vec<(String, Value)> = names.collect();
-        let parameters = match (values.is_empty(), names.is_empty()) {
-            (_, true) => Parameters::Positional(values),
-            (true, false) => Parameters::Named(names),
-            (false, false) => Parameters::Mixed { names, values },
+        let parameters = if names.is_empty() {
+            Parameters::Positional(values)
+        } else if values.is_empty() {
+            Parameters::Named(names)
+        } else {
+            Parameters::Mixed { names, values }
         };
         let (sql, wants_rows) = (Sql::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
         Ok(Statement { sql, parameters, wants_rows })

@@ -123,6 +123,9 @@ fn run_body(
     let failure = match caller.run_pipeline(pipeline) {
         Ok(answered) => return Ok(answered),
         Err(StreamError::Refused(failure)) => return Err(failed(400, &failure)),
+        Err(StreamError::SessionLost(code, failure)) => {
+            return Err(failed(400, &failure).with_code(code));
+        }
         Err(StreamError::TooManyStatements) => {
             let limit = call.api.settings.limits.statements_max;
             return Err(reply::text(413, &format!("a request may hold {limit} statements")));
@@ -214,7 +217,13 @@ fn with_outcome(failure: errors::Failure, has_committed: bool) -> errors::Failur
         F::NotLeader => {
             "its first statements are committed, and then the leader changed".to_owned()
         }
-        F::InResults(why) | F::NotDone(why) | F::NoRoom(why) | F::Text(_, why) | F::Busy(why) => {
+        F::InResults(why)
+        | F::NotDone(why)
+        | F::NotDoneBecause(_, why)
+        | F::MemoryLimit(why)
+        | F::NoRoom(why)
+        | F::Text(_, why)
+        | F::Busy(why) => {
             format!("its first statements are committed, and a later one has failed: {why}")
         }
     };

@@ -11,6 +11,7 @@ use crate::command::{self, Parameters};
 use crate::db::class::Class;
 use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
 use crate::db::splitter::Splitter;
+use crate::error_code::{ErrorCode, NOT_PERMITTED};
 use crate::memory::{Held, Short};
 use crate::node::{LOST, Session, SessionError, Visit, lost};
 use crate::os;
@@ -54,8 +55,10 @@ pub(super) enum Response {
 /// Why a whole body fails.
 #[derive(Debug)]
 pub(super) enum StreamError {
-    /// The client has made a mistake, or has lost its session. Nothing has run.
+    /// The client has made a mistake, or has lost its stored SQL. Nothing has run.
     Refused(Failure),
+    /// The baton leads to no session. Nothing has run.
+    SessionLost(ErrorCode, Failure),
     TooManyStatements,
     Session(SessionError),
 }
@@ -104,9 +107,9 @@ impl Caller<'_> {
 
     /// Answers a request that no leader has served, so that its session goes on.
     ///
-    /// After any status but 200, Turso's drivers forget their transaction, and then report its COMMIT
-    /// as done. The driver of knex never uses its stream again, and knex never replaces it. So
-    /// for knex, a single statement fails by itself outside a transaction too.
+    /// After any status but 200, Turso's drivers forget their transaction, and then report its
+    /// COMMIT as done. The driver of knex never uses its stream again, and knex never replaces it.
+    /// So for knex, a single statement fails by itself outside a transaction too.
     pub(super) fn answer_unserved(
         &mut self,
         Pipeline { baton, requests }: Pipeline,
@@ -142,14 +145,14 @@ impl Caller<'_> {
 
     fn accept(&self, text: &str) -> Result<Baton, StreamError> {
         let baton = Baton::decode(text, &self.owner()).ok_or_else(|| {
-            refused("BATON_INVALID", "this cluster has not given this baton to this user")
+            bad_baton("BATON_INVALID", "this cluster has not given this baton to this user")
         })?;
         if self.api.spent.spend(baton.nonce) {
             return Ok(baton);
         }
         let message = "this baton is in use or was used already: send one request at a time, each \
                        with the baton of the last response";
-        Err(refused("BATON_REUSED", message))
+        Err(bad_baton("BATON_REUSED", message))
     }
 
     fn resume(&self, baton: Baton, requests: &[Request]) -> Result<Session, StreamError> {
@@ -163,7 +166,8 @@ impl Caller<'_> {
         if kept.has_temporary && !matches!(requests, [Request::Close]) {
             let message = format!("the temporary tables are lost, because {GONE}. Connect again");
             let code = if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" };
-            return Err(refused(code, &message));
+            let failure = Failure::new(code, &message);
+            return Err(StreamError::SessionLost(ErrorCode::TemporaryTablesLost, failure));
         }
         if !kept.is_in_transaction {
             return Ok(Session::new(context));
@@ -282,8 +286,8 @@ fn may_commit(requests: &[Request]) -> bool {
         || classes.any(|class| class != Class::Query)
 }
 
-fn refused(code: &'static str, message: &str) -> StreamError {
-    StreamError::Refused(Failure::new(code, message))
+fn bad_baton(code: &'static str, message: &str) -> StreamError {
+    StreamError::SessionLost(ErrorCode::SessionLost, Failure::new(code, message))
 }
 
 /// Turns requests into steps.
@@ -368,8 +372,8 @@ impl Preparing<'_, '_> {
         }
         let reads = step.class().may_read() && !step.class().is_pragma();
         if reads && !self.caller.may_read {
-            let message = "not authorized: this statement needs the permission query";
-            step.kind = Kind::invalid("SQLITE_AUTH", message);
+            let message = format!("not authorized: this statement {NOT_PERMITTED} query");
+            step.kind = Kind::invalid("SQLITE_AUTH", &message);
         }
         Ok(Step { condition, wants_rows, ..step })
     }
@@ -385,7 +389,7 @@ impl Preparing<'_, '_> {
                 return Err(StreamError::Refused(loss.clone()));
             }
             let message = format!("the session has no SQL with the id {id}: store it again");
-            return Err(refused("SQL_NOT_FOUND", &message));
+            return Err(StreamError::Refused(Failure::new("SQL_NOT_FOUND", &message)));
         };
         self.charge(text.len() as u64 * BODY_COPIES).map(|()| text)
     }

@@ -4,8 +4,7 @@
 //!
 //! `/readyz?leader`: the node is ready, and a majority confirms that it leads.
 //!
-//! The `/readyz` check on the age of automatic backups.
-//!
+//! `/readyz?backup_max_age`: the last automatic backup is recent enough.
 //! Only the leader takes backups, so a follower asks it for the age of the last one. The follower
 //! caches the response for a few seconds, because probes are frequent.
 
@@ -164,7 +163,11 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
         return Some(format!("[+]db not ok: ({why}, [])"));
     }
     report.push("[+]db ok".to_owned());
-    let age_max = params.backup_max_age.or(params.backup_target.as_ref().map(|_| Duration::MAX))?;
+    let age_max = match params.backup_max_age {
+        Some(age_max) => age_max,
+        None if params.backup_target.is_some() => Duration::MAX,
+        None => return None,
+    };
     if let Err(why) = check_age(api, age_max, params.backup_target.as_deref()) {
         return Some(format!("[+]backup not ok: {why}"));
     }

@@ -82,7 +82,7 @@ pub(crate) fn own_report(api: &Api) -> Value {
         "not_ready": health::why_not_ready(api),
         "has_backups": backups.is_some(),
         // What another node knows of the targets dates from the time when it led.
-        "backups": backups.filter(|_| leads).map(Board::overview),
+        "backups": if leads { backups.map(Board::overview) } else { None },
         "lacking": lacking.collect::<Value>(),
         "cdc": cdc,
         "activity": api.activity.steps(),

@@ -181,9 +181,10 @@ fn runtime() -> Value {
 
 fn store(api: &Api, status: &Status) -> Value {
     // Report only a reachable leader, to agree with /readyz.
-    let leader = status.cluster.leader.as_deref();
-    let leader = leader.filter(|_| matches!(api.reach_leader(LEADER_TIMEOUT), Some(Ok(()))));
-    let leader = leader.unwrap_or_default();
+    let leader = match status.cluster.leader.as_deref() {
+        Some(leader) if api.reach_leader(LEADER_TIMEOUT) == Some(Ok(())) => leader,
+        _ => "",
+    };
     let has_cdc = api.node.outbox().is_some();
     let mut store = json!({
         "addr": raft_address(status, &status.cluster.id),

@@ -13,8 +13,8 @@ use serde::Deserialize;
 use crate::api::forward::{Fate, Outgoing, Passed, Remote, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
+use crate::error_code::ErrorCode;
 use crate::http::{Content, Method, Reply};
-use crate::memory::Short;
 use crate::node::ProposeError;
 use crate::stats::{self, Stat};
 
@@ -90,7 +90,7 @@ impl Delivery {
             }
             ProposeError::Stopped => Undelivered::Lost(503, "node has stopped".to_owned()),
             ProposeError::NotLeader => no_leader(Stat::QueuedNotLeader),
-            ProposeError::Refused(why) if Short::named_in(&why) == Some(Short::Never) => {
+            ProposeError::Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => {
                 Undelivered::Lost(413, why)
             }
             ProposeError::Refused(why)

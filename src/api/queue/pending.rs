@@ -113,7 +113,7 @@ pub(super) struct Pending {
     /// The requests' memory reservations, which now cover `payload`.
     pub(super) held: Vec<Held>,
     pub(super) waiters: Vec<Waiter>,
-    /// For each request: its place in `payload`, and whether its client waits.
+    /// For each request: its range in `payload`, and whether its client waits.
     pub(super) requests: Vec<(Range<usize>, bool)>,
     /// Whether the batch holds a request that must run alone.
     pub(super) is_alone: bool,
@@ -124,7 +124,7 @@ impl Pending {
     pub(super) fn takes(&self, item: &Item, limits: &Limits) -> bool {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
-        // The joint takes the place of the item's first bracket.
+        // `JOINT` replaces the item's first bracket.
         let joint = if self.payload.is_empty() { 0 } else { JOINT.len() - 1 };
         let bytes = (self.payload.len() + joint + payload.len()) as u64;
         !(item.is_alone || self.is_alone)
@@ -159,7 +159,7 @@ impl Pending {
             let read = || parse_statements(&payload).expect("it was read before").0;
             let statements = if is_empty { Vec::new() } else { read() };
             payload.pop();
-            let waiter = is_awaited.then(|| waiters.next()).flatten();
+            let waiter = if is_awaited { waiters.next() } else { None };
             let waiter = waiter.map(|waiter| Waiter { statements: 0..statements.len(), ..waiter });
             flush(Self {
                 credentials: self.credentials.clone(),

@@ -47,15 +47,18 @@ pub(super) fn is_keyed(request: &Request<'_>) -> bool {
 /// Refuses a key that is malformed, or that the route could not honour.
 pub(in crate::api) fn check(call: &Call<'_, '_>, writes: bool) -> Result<(), Reply> {
     let request = &*call.request;
-    let text = match is_keyed(request) {
-        true if call.has(Flag::Queue) => ELSEWHERE,
-        true if name(request).is_none() => {
-            &format!("this request needs one {HEADER}, and {KEY_RULE}; nothing was done")
+    if is_keyed(request) {
+        if call.has(Flag::Queue) {
+            return Err(reply::text(400, ELSEWHERE));
         }
-        false if writes && request.header(HEADER).is_some() => ELSEWHERE,
-        _ => return Ok(()),
-    };
-    Err(reply::text(400, text))
+        if name(request).is_none() {
+            let text = format!("this request needs one {HEADER}, and {KEY_RULE}; nothing was done");
+            return Err(reply::text(400, &text));
+        }
+    } else if writes && request.header(HEADER).is_some() {
+        return Err(reply::text(400, ELSEWHERE));
+    }
+    Ok(())
 }
 
 /// Explains the response of a leader that does not know the path.
@@ -66,7 +69,10 @@ pub(in crate::api) fn relayed(request: &Request<'_>, reply: Reply) -> Reply {
 /// The draft of the standard puts the key in quotes, and most clients do not.
 fn name<'r>(request: &'r Request<'_>) -> Option<&'r str> {
     let mut all = request.headers_named(HEADER);
-    let name = all.next().filter(|_| all.next().is_none())?;
+    let name = all.next()?;
+    if all.next().is_some() {
+        return None;
+    }
     let name = name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name);
     is_key(name).then_some(name)
 }
@@ -78,7 +84,10 @@ pub(super) fn of(
     batch: &Batch,
     json: &[u8],
 ) -> Option<Arc<Key>> {
-    let name = is_keyed(request).then(|| name(request))??.to_owned();
+    if !is_keyed(request) {
+        return None;
+    }
+    let name = name(request)?.to_owned();
     let options = [batch.transaction, batch.returns_rows, batch.qualify_columns].map(u8::from);
     let request = Sha256::new().chain_update(options).chain_update(json).finalize().into();
     let user = user.unwrap_or_default().to_owned();

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::keys;
-use crate::api::body::{Form as BodyForm, Submission};
+use crate::api::body::{self, Submission};
 use crate::api::call::{Call, Routed};
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, Endpoint, Envelope, Form};
@@ -43,14 +43,14 @@ pub(in crate::api) fn execute(call: &mut Call<'_, '_>) -> Routed {
     }
     call.params.origin.count(Stat::Executions, 1);
     let mode = Mode::new(Form::new(Endpoint::Execute, call.params), Level::Strong);
-    let submission = submission(call, BodyForm::JsonOrText, mode)?;
+    let submission = submission(call, body::Form::JsonOrText, mode)?;
     stats::add(Stat::ExecuteStatements, submission.statements.len() as u64);
     write(call, submission, mode)
 }
 
 /// Runs statements that only read, once.
 pub(super) fn read_once(call: &mut Call<'_, '_>, mode: Mode) -> Routed {
-    let submission = submission(call, BodyForm::JsonOrText, mode)?;
+    let submission = submission(call, body::Form::JsonOrText, mode)?;
     stats::add(Stat::QueryStatements, submission.statements.len() as u64);
     read(call, submission, mode)
 }
@@ -58,7 +58,7 @@ pub(super) fn read_once(call: &mut Call<'_, '_>, mode: Mode) -> Routed {
 /// Runs statements of both kinds, through the log if one of them writes.
 pub(in crate::api) fn request(call: &mut Call<'_, '_>) -> Routed {
     let mode = Mode::new(Form::new(Endpoint::Request, call.params), level(call));
-    let submission = submission(call, BodyForm::Json, mode)?;
+    let submission = submission(call, body::Form::Json, mode)?;
     stats::add(Stat::RequestStatements, submission.statements.len() as u64);
     if mode.level == Level::Strong || keys::is_keyed(call.request) {
         return write(call, submission, mode);
@@ -107,7 +107,7 @@ type Begun = (Answering, Job, u64);
 
 /// Reads and parses a request's statements. A follower forwards the request instead, unless the
 /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
-fn submission(call: &mut Call<'_, '_>, form: BodyForm, mode: Mode) -> Result<Submission, Reply> {
+fn submission(call: &mut Call<'_, '_>, form: body::Form, mode: Mode) -> Result<Submission, Reply> {
     let body = if call.request.method == Method::Get { None } else { Some(call.body()?) };
     if mode.level != Level::None && !call.node.is_leader() {
         let sent = body.as_ref().map_or(&[][..], |body| &body.bytes);
@@ -163,8 +163,10 @@ fn write(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed 
 fn writing_user(call: &Call<'_, '_>) -> Option<String> {
     let (users, needed) = (call.api.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
     let anybody = users.check(&Credentials::None, call.request.peer.ip(), needed);
-    let name = || users.name_of(&Credentials::read(call.request.headers_named("Authorization")));
-    (anybody == Verdict::Refused).then(name).flatten()
+    if anybody != Verdict::Refused {
+        return None;
+    }
+    users.name_of(&Credentials::read(call.request.headers_named("Authorization")))
 }
 
 fn read(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed {
@@ -199,7 +201,7 @@ pub(super) fn begin_read(
         transaction: call.has(Flag::Transaction),
         qualify_columns: call.has(Flag::QualifyColumns),
         level,
-        freshness: call.params.freshness.filter(|_| level == Level::None),
+        freshness: if level == Level::None { call.params.freshness } else { None },
         wait_max: match level {
             Level::Linearizable => call.params.linearizable_timeout.unwrap_or(READ_INDEX_WAIT),
             Level::None | Level::Weak | Level::Strong => call.api.settings.apply_timeout,

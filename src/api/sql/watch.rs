@@ -1,6 +1,4 @@
-//! `/db/query`: chooses the format, and whether the read waits for a change.
-//!
-//! `/db/query?watch`: a read that waits until its result differs from the client's.
+//! `/db/query`: runs a read once, or with `watch` waits until its result differs from the client's.
 //!
 //! A request waits on the node that the client called, and runs again after each change there. A
 //! follower forwards each run, and the leader does not wait for a change. So the wait outlasts a
@@ -10,7 +8,7 @@ use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
 use super::statements::{Mode, begin_read, level, read_once};
-use crate::api::body::{Form as BodyForm, Submission};
+use crate::api::body::{self, Submission};
 use crate::api::call::{Call, Routed};
 use crate::api::copies::conditions::is_known;
 use crate::api::encode::reply::{self, SQL_FAILED};
@@ -25,7 +23,7 @@ use crate::http::{Method, Reply};
 use crate::node::{Level, ReadError};
 use crate::{memory, os};
 
-/// Longest wait of one request. A client that has vanished keeps its place no longer.
+/// Longest wait of one request. A client that has vanished keeps its permit no longer.
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// How often a waiter checks that its client and a leader are still there.
@@ -54,11 +52,11 @@ const WAITERS_OF_CONNECTIONS: (usize, usize) = (2, 3);
 /// The limit until that of the listener is known.
 pub(in crate::api) const WAITERS_DEFAULT: usize = 200;
 
-/// A waiter rests this many times as long as all would need for a query like its own. So a flood of
-/// writes costs a tenth of one core at most.
+/// A waiter pauses this many times as long as all would need for a query like its own. So a flood
+/// of writes costs a tenth of one core at most.
 const REST_PER_WORK: u32 = 10;
 
-/// The least rest. It covers the work on a request that is not measured.
+/// The least pause. It covers the work on a request that is not measured.
 const REST_MIN: Duration = Duration::from_millis(10);
 
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
@@ -86,7 +84,7 @@ fn watch(call: &mut Call<'_, '_>, mode: Mode, wait: Duration) -> Routed {
         let (seen, worked) = (call.node.standing(), os::thread_time());
         let reply = look(call, &submission, mode)?;
         let is_unchanged = reply.status == UNCHANGED;
-        // A client that is outdated on arrival will ask again at once, so it rests too.
+        // A client that is outdated on arrival will ask again at once, so it pauses too.
         let is_outdated = reply.status == 200 && is_first && !is_forwarded;
         let is_over = !is_unchanged || is_forwarded || os::now() >= deadline;
         if is_unchanged || is_outdated {
@@ -122,7 +120,7 @@ fn watched(call: &mut Call<'_, '_>, mode: Mode) -> Result<Submission, Reply> {
             let text = format!("watch takes up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
             return Err(reply::text(413, &text));
         }
-        call.parse(body, BodyForm::JsonOrText)?
+        call.parse(body, body::Form::JsonOrText)?
     };
     if submission.statements.is_empty() {
         return Err(reply::text(400, "watch needs a statement, in q or in the body"));
@@ -205,7 +203,7 @@ pub(in crate::api) fn waiters_max(connections_max: usize) -> usize {
     connections_max * waiters / connections
 }
 
-/// How long to rest after a query that took this much processor time.
+/// How long to pause after a query that took this much processor time.
 fn rest_after(work: Duration, waiters: &Places) -> Duration {
     let waiters = u32::try_from(waiters.figures().0).unwrap_or(u32::MAX);
     work.saturating_mul(waiters.saturating_mul(REST_PER_WORK)).max(REST_MIN)

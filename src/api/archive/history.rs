@@ -1,0 +1,112 @@
+//! The routes that list the writes to the database, newest first.
+//!
+//! `/db/history` reads only the log. `/db/archive` begins with the leader's log, because the
+//! archive may not have the newest writes yet, and goes on in the archive.
+
+use serde_json::{Value, json};
+
+use super::past::{LOCKED, board};
+use crate::api::call::{Call, Routed};
+use crate::api::encode::errors::Failure;
+use crate::api::params::Flag;
+use crate::api::remote::{Carried, Task};
+use crate::command::history::{self, is_partial};
+use crate::past::ArchiveError;
+use crate::stop::Stop;
+
+/// A page ends with the entry that gives it this many statements.
+const LISTED_MAX: usize = 100;
+
+/// A search also ends its page after this many statements, so that each request is short.
+const SEARCHED_MAX: usize = 20_000;
+
+/// Returns one page, from the entry `index` or the newest one backwards.
+pub(in crate::api) fn changes(call: &mut Call<'_, '_>) -> Routed {
+    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+    let board = board(call.api)?;
+    let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
+    let mut page = Page { wanted: call.params.grep.to_lowercase(), ..Page::default() };
+    let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
+    let (mut is_in_log, mut gaps) = (true, Vec::new());
+    while is_in_log && last > 0 && page.next.is_none() {
+        let changes;
+        (changes, last, is_in_log) = call.node.history(last).map_err(Failure::InResults)?;
+        is_in_log &= changes.into_iter().all(|change| page.take(change));
+    }
+    let mut locked = None;
+    if last > 0 && page.next.is_none() {
+        let read = archive.statements_from(Some(last), &mut |change| match change {
+            Ok(change) => page.take(change),
+            Err(why) => {
+                gaps.push(why);
+                true
+            }
+        });
+        match read {
+            // A client that has the key still learns whose timeline this is.
+            Err(ArchiveError::Locked(_)) => locked = Some(json!({ "entry": last, "why": LOCKED })),
+            read => read?,
+        }
+    }
+    let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
+    let listed = json!({
+        "changes": page.changes,
+        "next": page.next,
+        "gaps": gaps,
+        "oldest": oldest,
+        "timeline": archive.timeline(),
+        "timelines": board.timelines(),
+        "locked": locked,
+    });
+    Ok(call.served(call.json(&listed)))
+}
+
+#[derive(Default)]
+struct Page {
+    /// Words in lower case. A statement must hold each of them.
+    wanted: String,
+    changes: Vec<Value>,
+    searched: usize,
+    repeats: history::Repeats,
+    /// The entry of the last statement.
+    entry: Option<u64>,
+    /// The entry at which the next page begins, once this one is full.
+    next: Option<u64>,
+}
+
+impl Page {
+    /// Lists a statement if it is wanted. Returns false if it belongs to the next page.
+    fn take(&mut self, mut change: Value) -> bool {
+        let entry = change["entry"].as_u64();
+        let is_full = self.changes.len() >= LISTED_MAX || self.searched >= SEARCHED_MAX;
+        if is_full && entry != self.entry {
+            self.next = entry;
+            return false;
+        }
+        (self.entry, self.searched) = (entry, self.searched + 1);
+        if self.repeats.has_seen(&change) {
+            return true;
+        }
+        // As text, a 64-bit integer survives the JSON parser of a browser.
+        change["parameters"] = json!(change["parameters"].to_string());
+        let texts = ["sql", "parameters", "user"].map(|key| change[key].as_str().unwrap_or(""));
+        let text = texts.join(" ").to_lowercase();
+        if self.wanted.split_whitespace().all(|word| text.contains(word)) || is_partial(texts[0]) {
+            self.changes.push(change);
+        }
+        true
+    }
+}
+
+/// Returns one page, from the entry `index` or the newest one backwards.
+pub(in crate::api) fn history(call: &mut Call<'_, '_>) -> Routed {
+    // A follower's log may lack the newest entries.
+    if call.has(Flag::Leader) {
+        call.lead(Carried::AsSent(&[]), Task::Small)?;
+    }
+    let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
+    let (changes, next, has_more) = call.node.history(last).map_err(Failure::InResults)?;
+    let more = has_more && next > 0;
+    let page = json!({ "changes": changes, "next": next, "more": more, "lists_unchanged": true });
+    Ok(call.served(call.json(&page)))
+}

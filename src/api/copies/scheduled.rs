@@ -1,0 +1,26 @@
+//! `/backups`: lists the scheduled backups at their targets, or takes them at once.
+
+use crate::api::call::{Call, Routed};
+use crate::api::encode::errors::Failure;
+use crate::api::encode::reply;
+use crate::api::remote::{Carried, Task};
+use crate::http::Method;
+
+pub(in crate::api) fn backups(call: &mut Call<'_, '_>) -> Routed {
+    if let Some(board) = &call.api.settings.backups
+        && call.request.method == Method::Post
+    {
+        let refusal = |why| Failure::Text(409, format!("no backup was taken: {why}"));
+        board.prepare_order().map_err(refusal)?;
+    }
+    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+    let text = "the leader takes no scheduled backups: start it with -auto-backup";
+    let board = call.api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;
+    let waits = || call.node.is_leader() && !call.request.client.is_gone();
+    let found = if call.request.method == Method::Post {
+        board.take_now(&waits)
+    } else {
+        board.inventory()
+    };
+    Ok(call.served(call.json(&found)))
+}
