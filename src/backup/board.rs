@@ -1,6 +1,6 @@
 //! The status of the backups to one target, for `/status`, `/metrics` and `/readyz`.
 //!
-//! The backup thread writes it, and any thread may read it. Ages of copies that this process took
+//! The backup thread writes it, and any thread may read it. Ages of backups that this process took
 //! or confirmed use the monotonic clock. Ages read from the catalogue use the wall clock.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ const OTHERS: &str = "another cluster writes to this place, or has copies there:
 
 const UNSOUND: &str = "the copy is stored, but it has a broken index: run REINDEX";
 
-/// The warning for copies that the database has left behind.
+/// The warning for backups of a diverged timeline.
 const LEFT: &str = "the data was set back, and the target has later copies that it does not descend \
     from: they are never removed, and quorlite backups lists them";
 
@@ -34,7 +34,7 @@ const LEFT: &str = "the data was set back, and the target has later copies that 
 const NO_IDENTITY: &str = "the proof after each copy, and the past in the console and under \
     /db/archive. Run quorlite verify on a machine that has the key";
 
-/// The newest copies that the overview lists. An open console fetches them every few seconds.
+/// The newest backups that the overview lists. An open console fetches them every few seconds.
 const LISTED_MAX: usize = 200;
 
 /// Clones are cheap and share their state.
@@ -58,7 +58,7 @@ impl std::fmt::Debug for TargetBoard {
 #[derive(Default)]
 pub(super) struct Facts {
     pub(super) heartbeat_error: Option<String>,
-    /// Number of copies that are not encrypted.
+    /// Number of backups that are not encrypted.
     clear: usize,
     newest: Option<Entry>,
     newest_age: Age,
@@ -69,19 +69,19 @@ pub(super) struct Facts {
     catalogue: Option<Catalogue>,
     sequence: u64,
     kept: usize,
-    /// The newest copy comes first. They have no row counts and no lineage, to save memory.
+    /// The newest backup comes first. They have no row counts and no lineage, to save memory.
     listed: Vec<Entry>,
-    /// The names and times of the copies that their last lookup found missing or changed.
+    /// The names and times of the backups that their last lookup found missing or changed.
     missed: BTreeSet<(String, i64)>,
     /// The names that this cluster's takeovers have replaced.
     pub(super) replaced: Vec<String>,
-    /// Number of this cluster's copies from before a takeover.
+    /// Number of this cluster's backups from before a takeover.
     earlier: usize,
-    /// Number of other clusters' copies at the same target.
+    /// Number of other clusters' backups at the same target.
     others: usize,
-    /// Those of them that this cluster has left behind when it was set back.
+    /// Those of them that are on a timeline from which this cluster has diverged.
     left: usize,
-    /// Time since the database last matched the newest verified copy.
+    /// Time since the database last matched the newest verified backup.
     verified_age: Age,
     failures: u32,
     last_error: Option<String>,
@@ -90,7 +90,7 @@ pub(super) struct Facts {
     /// Milliseconds since 1970.
     running_since: Option<i64>,
     pub(super) shrunk: Option<String>,
-    /// The result of the last lookup of the newest copy.
+    /// The result of the last lookup of the newest backup.
     pub(super) doubt: Option<Doubt>,
 }
 
@@ -110,20 +110,20 @@ impl Facts {
     }
 }
 
-/// The name alone does not identify a copy, because a newer one may take it.
+/// The name alone does not identify a backup, because a newer one may take it.
 fn key(copy: &Entry) -> (String, i64) {
     (copy.name.clone(), copy.taken_at)
 }
 
-/// How old a copy is.
+/// How old a backup is.
 #[derive(Clone, Copy, Debug, Default)]
 enum Age {
-    /// There is no copy.
+    /// There is no backup.
     #[default]
     Unknown,
-    /// The age that the copy had at this instant of the monotonic clock.
+    /// The age that the backup had at this instant of the monotonic clock.
     Since(Instant, Duration),
-    /// The wall-clock time of the copy, in milliseconds since 1970.
+    /// The wall-clock time of the backup, in milliseconds since 1970.
     At(i64),
 }
 
@@ -136,7 +136,7 @@ impl Age {
         entry.map_or(Self::Unknown, |entry| Self::At(entry.taken_at))
     }
 
-    /// The current age. `None` also for a copy dated in the future, since a clock was wrong.
+    /// The current age. `None` also for a backup dated in the future, since a clock was wrong.
     fn now(self) -> Option<Duration> {
         match self {
             Self::Unknown => None,
@@ -152,15 +152,15 @@ impl Age {
 /// Backup gauges for `/metrics`.
 #[derive(Clone, Copy, Debug)]
 pub struct Gauges {
-    /// Bytes of the last copy that this process took.
+    /// Bytes of the last backup that this process took.
     pub last_upload_bytes: u64,
-    /// Age of the newest copy; `None` if this node knows of none.
+    /// Age of the newest backup; `None` if this node knows of none.
     pub age: Option<Duration>,
-    /// Time since the database last matched the newest verified copy.
+    /// Time since the database last matched the newest verified backup.
     pub verified_age: Option<Duration>,
     /// Failures since the last successful run.
     pub failures: u32,
-    /// Number of stored copies.
+    /// Number of stored backups.
     pub kept: usize,
 }
 
@@ -184,13 +184,14 @@ impl TargetBoard {
         self.archive.with(access)
     }
 
-    /// Says why the archive does not protect the newest writes, or the newest copy does not count.
+    /// Says why the archive does not protect the newest writes, or the newest backup does not
+    /// count.
     pub(super) fn alarm(&self) -> Option<String> {
         let doubt = || self.with(|state| state.doubt.as_ref().map(Doubt::to_string));
         self.archive(|log| log.alarm()).or_else(doubt)
     }
 
-    /// Like [`Self::alarm`], and also says that the newest copy has not passed its check.
+    /// Like [`Self::alarm`], and also says that the newest backup has not passed its check.
     pub(super) fn flaw(&self) -> Option<String> {
         let is_unsound = self.plan.verify && self.newest().is_some_and(|it| !it.is_verified);
         self.alarm().or_else(|| is_unsound.then(|| UNSOUND.to_owned()))
@@ -206,7 +207,7 @@ impl TargetBoard {
         if self.with(|state| state.running_since.is_some()) { None } else { self.watch.ask() }
     }
 
-    /// The name of the newest copy, if the target no longer has it.
+    /// The name of the newest backup, if the target no longer has it.
     pub(super) fn lost(&self) -> Option<String> {
         let Doubt::Lost(name) = self.with(|state| state.doubt.clone())? else { return None };
         Some(name)
@@ -270,7 +271,7 @@ impl TargetBoard {
         });
     }
 
-    /// Records a new copy.
+    /// Records a new backup.
     pub(super) fn taken(&self, entry: &Entry, spent: Duration) {
         self.with(|state| {
             if entry.is_verified {
@@ -284,7 +285,7 @@ impl TargetBoard {
         });
     }
 
-    /// Records that the database has not changed since the newest copy.
+    /// Records that the database has not changed since the newest backup.
     pub(super) fn confirmed(&self, catalogue: &Catalogue) {
         if catalogue.newest().is_some_and(|newest| newest.is_verified) {
             self.with(|state| state.verified_age = Age::from_now(Duration::ZERO));
@@ -314,7 +315,7 @@ impl TargetBoard {
         self.archive(|log| log.is_copying = since.is_some());
     }
 
-    /// Time since the database last matched the newest verified copy.
+    /// Time since the database last matched the newest verified backup.
     pub(super) fn verified_age(&self) -> Option<Duration> {
         self.with(|state| state.verified_age.now())
     }
@@ -330,7 +331,7 @@ impl TargetBoard {
         })
     }
 
-    /// The status with the list of copies.
+    /// The status with the list of backups.
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
         let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));

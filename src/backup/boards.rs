@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::board::{Gauges, TargetBoard};
+use crate::archive::Status;
 use crate::os;
 use crate::past::{Archive, ArchiveError, inventory};
 use crate::stop::Stop;
@@ -23,9 +24,9 @@ struct Shared {
     stale: Option<String>,
 }
 
-/// What the board asks of the owner of the threads, which itself holds the board.
+/// Lets [`Board`] call the owner of the threads, which itself holds the `Board`.
 pub(super) trait Reload: Send + Sync {
-    /// Takes up the file if it has changed.
+    /// Reloads the file if it has changed.
     fn reload(&self) -> Result<(), Stale>;
     /// Fails on a follower whose file encrypts to other keys than the leader's.
     fn compare_with_leader(&self) -> Result<(), Stale>;
@@ -57,6 +58,27 @@ pub(crate) enum Stale {
 /// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
 pub(crate) type Labelled = (&'static str, &'static str, Vec<(String, u64)>);
 
+/// How well this node can read an archive. The best comes first.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Readability {
+    #[default]
+    Healthy,
+    Alarmed,
+    NoKey,
+    NoKeyAndAlarmed,
+}
+
+impl Readability {
+    fn of(archive: &Status) -> Self {
+        match archive.alarm() {
+            None if archive.lacks_identity() => Self::NoKey,
+            None => Self::Healthy,
+            Some(_) if archive.lacks_identity() => Self::NoKeyAndAlarmed,
+            Some(_) => Self::Alarmed,
+        }
+    }
+}
+
 impl Board {
     pub(super) fn new(targets: Arc<[TargetBoard]>) -> Self {
         Self(Arc::new(Mutex::new(Shared { targets, reloader: None, stale: None })))
@@ -79,7 +101,7 @@ impl Board {
         os::lock(&self.0).reloader.as_ref()?.upgrade()
     }
 
-    /// Takes up the file if it has changed.
+    /// Reloads the file if it has changed.
     pub(crate) fn reload(&self) -> Result<(), Stale> {
         self.reloader().map_or(Ok(()), |reloader| reloader.reload())
     }
@@ -93,7 +115,7 @@ impl Board {
         }
     }
 
-    /// Fails unless a backup that is ordered on this node would follow its file.
+    /// Fails unless an on-demand backup on this node would follow its file.
     pub(crate) fn prepare_order(&self) -> Result<(), Stale> {
         self.reloader().map_or(Ok(()), |it| it.reload().and_then(|()| it.compare_with_leader()))
     }
@@ -124,7 +146,7 @@ impl Board {
     }
 
     pub(super) fn archives(&self) -> Vec<TargetBoard> {
-        self.targets().iter().filter(|target| target.archive(|_| true)).cloned().collect()
+        self.targets().iter().filter(|target| target.plan.log.is_some()).cloned().collect()
     }
 
     /// Whether the configuration asks for an archive.
@@ -132,17 +154,15 @@ impl Board {
         !self.archives().is_empty()
     }
 
-    /// The timelines that this node writes, once they have a copy. Those that it can best read
+    /// The timelines that this node writes, once they have a backup. Those that it can best read
     /// come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut all = self.archives();
-        crate::sorting::by_key(&mut all, |it| {
-            it.archive(|log| (log.lacks_identity(), log.alarm().is_some()))
-        });
+        crate::sorting::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
         all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 
-    /// The name of the timeline that this node writes, once it has a copy. Of several, it is the
+    /// The name of the timeline that this node writes, once it has a backup. Of several, it is the
     /// one that the node can best read.
     pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
@@ -161,7 +181,7 @@ impl Board {
         target.unwrap_or_else(|| self.first_archive()).archive.open(timeline, stop)
     }
 
-    /// Says why an archive does not protect the newest writes, or a newest copy does not count.
+    /// Says why an archive does not protect the newest writes, or a newest backup does not count.
     pub fn alarm(&self) -> Option<String> {
         let (alarm, label) =
             self.targets().iter().find_map(|it| Some((it.alarm()?, it.label())))?;
@@ -173,7 +193,7 @@ impl Board {
         super::watch::wait(self.targets().iter().filter_map(TargetBoard::check_newest).collect());
     }
 
-    /// Time since the database last matched the newest verified copy, at the target that has
+    /// Time since the database last matched the newest verified backup, at the target that has
     /// waited longest.
     pub fn verified_age(&self) -> Option<Duration> {
         oldest(self.targets().iter().map(TargetBoard::verified_age))
@@ -181,12 +201,12 @@ impl Board {
 
     /// Names the target of [`Self::verified_age`], if there are several.
     pub(crate) fn stalest(&self) -> Option<String> {
+        let targets = self.targets();
+        if targets.len() < 2 {
+            return None;
+        }
         let age = |target: &&TargetBoard| target.verified_age().unwrap_or(Duration::MAX);
-        self.targets()
-            .iter()
-            .max_by_key(age)
-            .filter(|_| self.targets().len() > 1)
-            .map(TargetBoard::label)
+        targets.iter().max_by_key(age).map(TargetBoard::label)
     }
 
     /// The current values for `/metrics`.
@@ -260,7 +280,7 @@ impl Board {
         inventory(self.targets().iter().map(TargetBoard::location), &Stop::default())
     }
 
-    /// The status of each target with its copies, for `/overview`.
+    /// The status of each target with its backups, for `/overview`.
     pub(crate) fn overview(&self) -> Value {
         self.targets().iter().map(TargetBoard::overview).collect()
     }

@@ -34,7 +34,7 @@ const MIN_FREE_DEFAULT: u64 = 64 << 20;
 /// A shorter `log` is a number without its unit, which counts as nanoseconds.
 const LOG_EVERY_MIN: Duration = Duration::from_millis(10);
 
-/// The compression format of a copy.
+/// The compression format of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pack {
     Gzip,
@@ -54,7 +54,7 @@ pub(super) enum Due {
 pub(super) struct Plan {
     pub(super) due: Due,
     pub(super) pack: Pack,
-    /// Whether names of copies get a timestamp prefix.
+    /// Whether names of backups get a timestamp prefix.
     pub(super) timestamp: bool,
     pub(super) vacuum: bool,
     pub(super) verify: bool,
@@ -209,14 +209,16 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
 
 pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<Keep>, ConfigError> {
     let keep = fields.take("keep").map(Keep::parse).transpose()?;
-    // With one copy, the moment before a mistake would be gone as soon as the next is taken.
+    // With one backup, the moment before a mistake would be gone as soon as the next is taken.
     Ok(keep.map(|keep| if has_log { Keep { count: keep.count.max(2), ..keep } } else { keep }))
 }
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
     let label = fields.text("label")?.unwrap_or_default();
-    let wrong = || ConfigError::wrong("label", "in the file", "text without control characters");
-    (!label.contains(char::is_control)).then_some(label).ok_or_else(wrong)
+    if label.contains(char::is_control) {
+        return Err(ConfigError::wrong("label", "in the file", "text without control characters"));
+    }
+    Ok(label)
 }
 
 fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {

@@ -1,6 +1,6 @@
-//! Takes pages from the backups that a node has lost and no peer has supplied.
+//! Repairs corrupt pages from the backups, if no peer has supplied them.
 //!
-//! Most pages have not changed since the last copy, and the archive rebuilds the others. The node
+//! Most pages have not changed since the last backup, and the archive rebuilds the others. The node
 //! accepts a page only if it has the right checksum. So every write stays, unlike in a restore.
 
 use std::fs::{self, File};
@@ -28,7 +28,7 @@ const PEERS_WAIT: Duration = Duration::from_mins(1);
 /// Time until the same pages are looked for again. The target may have been away.
 const AGAIN_AFTER: Duration = Duration::from_mins(15);
 
-/// A rebuild holds the copy and the database made from it. The node's own writes need room too.
+/// A rebuild holds the backup and the database made from it. The node's own writes need space too.
 const DATABASES_OF_ROOM: u64 = 3;
 
 /// The page size in a database's header (SQLite: fileformat2.html, section 1.3.2).
@@ -60,8 +60,9 @@ pub(crate) fn offer_file(path: &Path, wanted: &mut Vec<u32>, offer: Offer<'_>) -
     Ok(())
 }
 
-/// Offers the `wanted` pages of each target's newest copy, and then those of its archive after the
-/// node's last `entry`. It works in the folder `scratch`. Returns why a target could not be read.
+/// Offers the `wanted` pages of each target's newest backup, and then those of its archive after
+/// the node's last `entry`. It works in the folder `scratch`. Returns why a target could not be
+/// read.
 pub(crate) fn offer_targets(
     (locations, entry): (&[Location], u64),
     (scratch, stop): (&Path, &Stop),
@@ -72,7 +73,7 @@ pub(crate) fn offer_targets(
     let folder = scratch.join("state");
     let build = |location: &Location, from_log| -> Result<PathBuf, ArchiveError> {
         fs::create_dir_all(&folder).map_err(local)?;
-        // The checksums tell whether a page is right, whatever its history.
+        // The checksums tell whether a page is right, whatever its timeline.
         let (one, wish) =
             (std::slice::from_ref(location), Wish { takes_any: true, ..Wish::default() });
         if from_log {
@@ -99,7 +100,7 @@ pub(crate) fn offer_targets(
     failures
 }
 
-/// Starts the thread that heals `node` from the targets in `config`, the file of `-auto-backup`.
+/// Starts the thread that repairs `node` from the targets in `config`, the file of `-auto-backup`.
 pub(crate) fn start_healing(node: Handle, config: PathBuf, folder: &Path) -> io::Result<Healing> {
     let (stop, scratch) = (Stop::default(), folder.join(FOLDER));
     let healing = Healing(stop.clone());

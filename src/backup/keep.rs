@@ -1,12 +1,12 @@
-//! The retention policy: decides from the catalogue alone which copies to remove.
+//! The retention policy: decides from the catalogue alone which backups to remove.
 //!
-//! Only scheduled copies count, so `backups now` and restores push none of them out. The *recovery
-//! window* begins with the oldest copy that `count` or `daily` keeps. An archive keeps every moment
-//! since then, whichever copies are removed within the window.
+//! Only scheduled backups count, so `backups now` and restores push none of them out. The *recovery
+//! window* begins with the oldest backup that `count` or `daily` keeps. An archive keeps every
+//! moment since then, whichever backups are removed within the window.
 //!
-//! Copies are ordered by sequence number, because a clock may have been wrong by years. Times only
-//! group copies into days, weeks and months. A copy with a wrong time uses one such slot like any
-//! other, and the newest copies are kept regardless of their times.
+//! Backups are ordered by sequence number, because a clock may have been wrong by years. Times only
+//! group backups into days, weeks and months. A backup with a wrong time uses one such slot like
+//! any other, and the newest backups are kept regardless of their times.
 
 use std::collections::BTreeSet;
 
@@ -17,32 +17,32 @@ use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
 use crate::past::catalogue::{Catalogue, Entry};
 
-/// This many of the newest extra copies stay within the recovery window, whatever `keep` says. It
+/// This many of the newest extra backups stay within the recovery window, whatever `keep` says. It
 /// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
 const EXTRA_COPIES_KEPT: u64 = 16;
 
-/// What the removal of a copy means for the archive's log.
+/// What the removal of a backup means for the archive's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Removal {
-    /// The log before the next copy expires with it.
+    /// The log before the next backup expires with it.
     Expired,
-    /// The log stays. So the copy may go only if the log leads to it from the copy before.
+    /// The log stays. So the backup may go only if the log leads to it from the backup before.
     Redundant,
 }
 
 /// Maps a time to the first day of its period.
 type Span = fn(DateTime) -> Date;
 
-/// How many copies to keep. A copy stays if any of the rules keeps it.
+/// How many backups to keep. A backup stays if any of the rules keeps it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Keep {
-    /// Number of newest copies to keep.
+    /// Number of newest backups to keep.
     pub(super) count: u64,
-    /// Number of days whose last copy is kept.
+    /// Number of days whose last backup is kept.
     pub(super) daily: u64,
-    /// Number of weeks whose last copy is kept. Weeks begin on Monday.
+    /// Number of weeks whose last backup is kept. Weeks begin on Monday.
     pub(super) weekly: u64,
-    /// Number of months whose last copy is kept.
+    /// Number of months whose last backup is kept.
     pub(super) monthly: u64,
 }
 
@@ -72,7 +72,8 @@ impl Keep {
         Ok(keep)
     }
 
-    /// The copies to remove, oldest first. Never includes the newest or the newest verified copy.
+    /// The backups to remove, oldest first. Never includes the newest or the newest verified
+    /// backup.
     pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c Entry, Removal)> {
         let sound = catalogue.taken().rev().filter(|copy| !copy.is_broken);
         let (extra, scheduled): (Vec<&Entry>, Vec<&Entry>) = sound.partition(|copy| copy.is_extra);
@@ -101,7 +102,7 @@ impl Keep {
         removable
     }
 
-    /// The sequence numbers of the copies that one of the rules keeps.
+    /// The sequence numbers of the backups that one of the rules keeps.
     fn retained(&self, newest_first: &[&Entry]) -> BTreeSet<u64> {
         let newest = newest_first.iter().take(wide(self.count));
         let mut kept: BTreeSet<u64> = newest.map(|copy| copy.sequence).collect();
@@ -114,7 +115,7 @@ impl Keep {
     }
 
     /// The sequence number with which the recovery window begins. It is 0 while the target has
-    /// fewer copies or days than are to be kept.
+    /// fewer backups or days than are to be kept.
     fn window_start(&self, newest_first: &[&Entry]) -> u64 {
         let counted = newest_first.get(wide(self.count.saturating_sub(1)));
         let by_count = counted.map_or(0, |copy| copy.sequence);
@@ -125,8 +126,8 @@ impl Keep {
         by_count.min(by_day.unwrap_or(0))
     }
 
-    /// The sequence number of the copy after the newest one that goes before the recovery window.
-    /// The log and the extra copies before it expire. It is 0 if no such copy goes.
+    /// The sequence number of the backup after the newest one that goes before the recovery window.
+    /// The log and the extra backups before it expire. It is 0 if no such backup goes.
     fn log_start(&self, newest_first: &[&Entry], kept: &BTreeSet<u64>) -> u64 {
         let window_start = self.window_start(newest_first);
         for [newer, older] in newest_first.array_windows() {
@@ -138,7 +139,7 @@ impl Keep {
     }
 }
 
-/// The sequence number of the last copy of each period, the newest first.
+/// The sequence number of the last backup of each period, the newest first.
 fn last_of_each(newest_first: &[&Entry], span: Span) -> impl Iterator<Item = u64> {
     let mut seen = BTreeSet::new();
     let period = move |copy: &Entry| civil(copy.scheduled_at.unwrap_or(copy.taken_at)).map(span);
@@ -167,7 +168,7 @@ mod tests {
     const HOUR: i64 = 3_600_000;
     const DAY: i64 = 24 * HOUR;
 
-    /// Builds a catalogue of copies with these times. `verified` lists sequence numbers.
+    /// Builds a catalogue of backups with these times. `verified` lists sequence numbers.
     fn catalogue(times: &[i64], verified: &[u64]) -> Catalogue {
         let mut catalogue = Catalogue::default();
         for (sequence, taken_at) in (1..).zip(times) {
@@ -259,10 +260,10 @@ mod tests {
 
     #[test]
     fn clocks_that_jumped_take_no_more_than_their_places() {
-        // A machine without a hardware clock boots in 1970, so all copies fall on one day.
+        // A machine without a hardware clock boots in 1970, so all backups fall on one day.
         let stuck = [1, 2, 3, 1, 2, 3];
         assert_eq!(kept(json!({ "daily": 3 }), &stuck, &[]), [6]);
-        // The clock jumps far ahead for one copy. The days around it are still kept.
+        // The clock jumps far ahead for one backup. The days around it are still kept.
         let ahead = [0, DAY, 9999 * DAY, 2 * DAY, 3 * DAY];
         assert_eq!(kept(json!({ "daily": 4 }), &ahead, &[]), [2, 3, 4, 5]);
         let back = [10 * DAY, 11 * DAY, 0, HOUR, 2 * HOUR];

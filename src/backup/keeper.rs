@@ -24,12 +24,12 @@ const FILE_NAME: &str = "auto-backups.json";
 pub struct Keeper(PathBuf);
 
 impl Keeper {
-    /// Creates the keeper for this data directory.
+    /// Names the local catalogue of this data directory.
     pub fn new(folder: &Path) -> Self {
         Self(folder.join(FILE_NAME))
     }
 
-    /// The keeper for one of several commands. `place` is a SHA-256.
+    /// The local catalogue of one of several commands, which its SHA-256 identifies.
     fn apart(&self, place: &str) -> Self {
         let short: String = place.chars().filter(char::is_ascii_hexdigit).take(16).collect();
         Self(self.0.with_file_name(format!("auto-backups-{short}.json")))
@@ -71,7 +71,7 @@ fn parsed(bytes: Option<&[u8]>) -> Option<Catalogue> {
 /// Access to the catalogue on this node and on its peers.
 pub(super) struct Replicated {
     own: Keeper,
-    /// Identifies the command that stores the copies.
+    /// Identifies the command that stores the backups.
     place: String,
     pub(super) peers: Option<Arc<dyn Peers>>,
     /// Whether there are other commands beside this one.
@@ -85,7 +85,7 @@ impl Replicated {
     }
 
     /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
-    /// its sequence number is kept, because the current target has no copies yet.
+    /// its sequence number is kept, because the current target has no backups yet.
     pub(super) fn newest(&self) -> io::Result<Option<Vec<u8>>> {
         let is_own = |bytes: &Vec<u8>| {
             parsed(Some(bytes)).is_some_and(|known| known.place.as_ref() == Some(&self.place))

@@ -1,6 +1,6 @@
-//! Keeps the catalogue at a target true to the copies that are there.
+//! Keeps the catalogue at a target in step with the backups that are there.
 //!
-//! An upload may have been interrupted, and a listed copy may be gone or no longer serve.
+//! An upload may have been interrupted, and a listed backup may be gone or no longer serve.
 
 use super::error::BackupError;
 use super::run::{Runner, may_replace, stamp};
@@ -9,7 +9,7 @@ use crate::past::catalogue::{Catalogue, Entry, Unreadable};
 use crate::stats::{self, Stat};
 use crate::{os, past};
 
-/// An append-only target gets a new copy of an unchanged database after 23 hours. A rule of the
+/// An append-only target gets a new backup of an unchanged database after 23 hours. A rule of the
 /// target that removes old files would otherwise remove the last one.
 const RENEW_MS: i64 = 23 * 3_600_000;
 
@@ -34,18 +34,20 @@ impl Runner {
     }
 
     /// Handles a missing catalogue. Uses the cached one if the target hides its catalogue or still
-    /// has the newest copy. Otherwise starts an empty one.
+    /// has the newest backup. Otherwise starts an empty one.
     fn without_catalogue(&mut self) -> Result<Catalogue, BackupError> {
         let Some(known) = self.known.clone() else { return Ok(Catalogue::default()) };
+        if self.target.hides_catalogue {
+            return Ok(known);
+        }
         let is_there = match known.newest() {
-            _ if self.target.hides_catalogue => true,
             Some(newest) => self.is_stored(newest)?,
             None => false,
         };
         Ok(if is_there { known } else { Catalogue::default() })
     }
 
-    /// Sets a damaged catalogue aside. The copies that it lists are never overwritten or removed.
+    /// Sets a damaged catalogue aside. The backups that it lists are never overwritten or removed.
     fn replace_damaged(&mut self, why: String) -> Result<Catalogue, BackupError> {
         let place = self.target.describe();
         let name = self.target.catalogue_name();
@@ -88,7 +90,7 @@ impl Runner {
         self.origin.catch_up();
         self.target.place.check()?;
         let mut catalogue = self.read()?;
-        // Without the mark, later writes could make the numbers of its entries look like a descent.
+        // Save that the timeline has diverged. After more writes, the indexes would not show it.
         if self.known.is_none()
             && catalogue.others.iter().any(|copy| copy.is_left)
             && self.check_keys(&catalogue).and(self.check_not_replaced(&catalogue)).is_ok()
@@ -183,7 +185,7 @@ impl Runner {
         Ok(Some(Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun.clone() }))
     }
 
-    /// Corrects the time of the newest copy, which this process took while the clock was wrong.
+    /// Corrects the time of the newest backup, which this process took while the clock was wrong.
     pub(super) fn restamp(&mut self, taken_at: i64) {
         let Some(mut catalogue) = self.known.clone() else { return };
         let noted = self.update(&mut catalogue, |now| now.restamp(taken_at));
@@ -192,33 +194,43 @@ impl Runner {
         }
     }
 
-    /// Fails if the target has a copy of a cluster that has taken over from this one.
+    /// Fails if the target has a backup of a cluster that has taken over from this one.
     pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
         catalogue.successor_of(&self.origin.cluster_name()).map_or(Ok(()), |copy| {
             Err(BackupError::Replaced { target: self.target.describe(), copy: copy.name.clone() })
         })
     }
 
-    /// Fails if this node would store in clear where copies were encrypted.
+    /// Fails if this node would store in clear where backups were encrypted.
     pub(super) fn check_keys(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
         let newest = catalogue.newest().or(catalogue.others.last());
         Ok(self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?)
     }
 
-    /// Whether a copy suits the plan, is still stored, and is verified if the plan requires it.
+    /// Whether a backup suits the plan, is still stored, and is verified if the plan requires it.
     pub(super) fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        let may_expire = self.plan.is_append_only
-            && os::unix_milliseconds().saturating_sub(copy.taken_at) > RENEW_MS;
-        let suits = copy.encrypted_to == self.plan.keys.short_names() && !may_expire;
+        let age_ms = os::unix_milliseconds().saturating_sub(copy.taken_at);
+        if self.plan.is_append_only && age_ms > RENEW_MS {
+            return Ok(false);
+        }
+        if copy.encrypted_to != self.plan.keys.short_names() {
+            return Ok(false);
+        }
         // Another cluster has set it aside, and the configured name holds that cluster's data.
-        let is_aside = !self.plan.timestamp && copy.name != self.target.name();
-        // An older release drops the list when it saves the catalogue.
-        let has_rank = copy.replaces == self.origin.replaced();
-        let suits = suits && !is_aside && has_rank;
-        Ok(suits && (copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
+        if !self.plan.timestamp && copy.name != self.target.name() {
+            return Ok(false);
+        }
+        // An older release drops this list when it saves the catalogue.
+        if copy.replaces != self.origin.replaced() {
+            return Ok(false);
+        }
+        if self.plan.verify && !copy.is_verified {
+            return Ok(false);
+        }
+        self.is_stored(copy)
     }
 
-    /// Whether the newest copy was made for other recipients, or for none.
+    /// Whether the newest backup was made for other recipients, or for none.
     pub(super) fn has_new_keys(&self) -> bool {
         self.board.newest().is_some_and(|copy| copy.encrypted_to != self.plan.keys.short_names())
     }
@@ -228,7 +240,7 @@ impl Runner {
         self.compare(copy).inspect(|is_stored| self.board.looked_up(copy, *is_stored))
     }
 
-    /// Records which copies were found changed, so that the next leader knows it too. A missing
+    /// Records which backups were found changed, so that the next leader knows it too. A missing
     /// file is not recorded, because its disk may come back.
     pub(super) fn record_broken(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
         let mut broken = Vec::new();

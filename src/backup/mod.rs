@@ -1,24 +1,28 @@
 //! Automatic backups on a schedule, and automatic restore at the first start.
 //!
-//! A *copy* is one stored backup, and a *target* is where copies go. Each target has a `backup`
-//! thread, which takes copies only on the leader. Scheduling and retention are pure code. The module `places` does the
-//! I/O, `archive` keeps the log between the copies, and `past` reads both.
+//! A *target* is a configured destination of backups, and its *catalogue* lists them. Each target
+//! has a `backup` thread, which takes backups only on the leader. Scheduling and the retention
+//! policy are pure code. The module `backends` does the I/O, `archive` stores the log between the
+//! backups, and the top-level `restore` reads both.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `source`, `reload` | noticing that it has changed; taking the change up |
-//! | `timetable` | when the next backup is due |
-//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates; whether the newest copy still serves |
-//! | `order` | backups that a user asks for |
-//! | `stage` | copying, verifying and compressing; the database that is copied |
-//! | `keep` | which copies stay |
-//! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
-//! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
-//! | `restore` | loading a copy into a new cluster |
-//! | `healing` | taking damaged pages from the copies and the archive |
-//! | `prune` | thinning a target from another machine |
-//! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
+//! | `fingerprint`, `reload` | noticing that it has changed; applying the change |
+//! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
+//! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
+//! | `host` | what a backup needs from the node |
+//! | `run` | the steps of one backup |
+//! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
+//! | `reconcile` | keeping the catalogue in step with the files at the target |
+//! | `policy`, `retention` | which backups stay; removing the others |
+//! | `prune` | removing them from an append-only target, on another machine |
+//! | `target` | a storage backend with its catalogue |
+//! | `local_catalogue` | the catalogue that the nodes keep for a target of type `exec` |
+//! | `restore` | loading a backup into a new cluster |
+//! | `page_repair` | replacing corrupt pages from the backups and the archive |
+//! | `target_status`, `status` | the status of one target, and of all |
+//! | `heartbeat` | telling a monitor of each good backup |
 //! | `error` | why a backup fails |
 
 mod board;
@@ -29,6 +33,7 @@ mod error;
 pub(crate) mod fuzz;
 mod healing;
 mod heartbeat;
+mod host;
 mod keep;
 mod keeper;
 mod listing;
@@ -43,6 +48,7 @@ mod stage;
 pub(crate) mod target;
 mod thread;
 mod timetable;
+mod upload;
 mod watch;
 
 #[cfg(test)]
@@ -167,7 +173,7 @@ pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
     if let Some(board) = board
         && question["reload"] == true
     {
-        // The order that follows this question fails with the error.
+        // The on-demand backup that follows this request fails with the error.
         board.reload().ok();
         answer["recipients"] = json!(board.recipients());
     }

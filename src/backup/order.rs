@@ -1,4 +1,4 @@
-//! Takes the scheduled backups on a user's order.
+//! Takes a backup at each target on demand, for `quorlite backups now`.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) type Report = Result<Outcome, Unfulfilled>;
 
-/// Why a target does not protect all writes after an order.
+/// Why a target does not protect all writes after an on-demand backup.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Unfulfilled {
     #[error("the node leads no longer, so the backup may not be stored. Try again")]
@@ -33,7 +33,7 @@ impl super::Board {
     /// `label`, `place`, `result`, `copy` and `error`.
     pub(super) fn take_at(all: &[TargetBoard], waits: &dyn Fn() -> bool) -> Value {
         let order = |target: &TargetBoard| {
-            // The archive must first learn of a load, which needs a copy.
+            // The archive must first learn of a load, which needs a backup.
             send_log(target, waits).ok();
             let (reply, report) = bounded(1);
             target.watch.order.send(reply).ok();
@@ -42,12 +42,8 @@ impl super::Board {
         let reports: Vec<_> = all.iter().map(order).collect();
         let targets = all.iter().zip(reports).map(|(target, report)| {
             let copied = wait(&report, waits);
-            let result = match copied {
-                Ok(Outcome::Taken) => "taken",
-                Ok(Outcome::Unchanged) => "unchanged",
-                Ok(Outcome::Empty) | Err(_) => "failed",
-            };
-            let copy = target.newest().filter(|_| result != "failed").map(|copy| copy.name);
+            let newest = target.newest().map(|copy| copy.name);
+let (result, copy) = match copied { Ok(Outcome::Taken) => ("taken", newest), Ok(Outcome::Unchanged) => ("unchanged", newest), Ok(Outcome::Empty) | Err(_) => ("failed", None), };
             let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
             let error = error.map(|why| why.to_string());
             let (label, place) = (target.label(), &*target.destination);

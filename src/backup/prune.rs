@@ -1,7 +1,7 @@
 //! Applies `keep` to an append-only target, from a machine that may remove files.
 //!
 //! It only removes. The leader updates the lists when it misses the files, so the two never write
-//! the same file. The log goes before its copies, so an interrupted run can be repeated.
+//! the same file. The log goes before its backups, so an interrupted run can be repeated.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -78,14 +78,14 @@ pub(crate) fn prune(
     Ok(Some(Pruned { copies, other_files }))
 }
 
-/// The names of copies, by their kind of [`Removal`].
+/// The names of backups, by their kind of [`Removal`].
 #[derive(Default)]
 struct Removable {
     expired: BTreeSet<String>,
     redundant: BTreeSet<String>,
 }
 
-/// Names the copies that `keep` does not retain. Each history counts for itself.
+/// Names the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
     place: &dyn Place,
     catalogue: &[u8],

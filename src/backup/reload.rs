@@ -16,10 +16,10 @@ use crate::memory;
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 
-/// How often the file is read. A change counts at the second look, when its editor has finished.
+/// How often the file is read. A change counts at the second read, when its editor has finished.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a stop waits for a look. The file may lie on a share that hangs.
+/// How long a stop waits for a read. The file may lie on a share that hangs.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Running backups that follow their file.
@@ -94,7 +94,7 @@ impl Reloader {
             };
             let before = std::mem::replace(&mut seen, self.first.now());
             if is_asked || before == seen {
-                // The board shows the error.
+                // `/status` shows the error.
                 self.follow(&seen).ok();
             }
         }

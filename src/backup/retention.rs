@@ -1,9 +1,9 @@
-//! Removes the copies that `keep` no longer retains.
+//! Removes the backups that `keep` no longer retains.
 //!
-//! Nothing is removed or forgotten unless the target shows the newest copy and answers every
-//! lookup. A target that is away can look empty, and its copies may be the only ones.
+//! Nothing is removed or forgotten unless the target shows the newest backup and answers every
+//! lookup. A target that is away can look empty, and its backups may be the only ones.
 //!
-//! At an append-only target, others remove the copies, and the leader only forgets them.
+//! At an append-only target, others remove the backups, and the leader only forgets them.
 
 use std::collections::BTreeSet;
 
@@ -15,18 +15,22 @@ use crate::past;
 use crate::past::catalogue::{Catalogue, Entry};
 
 impl Runner {
-    /// Removes expired copies. Failed removals are retried next time.
+    /// Removes expired backups. Failed removals are retried next time.
     pub(super) fn clear_old(&mut self, catalogue: &mut Catalogue) {
         self.has_failed_removal = false;
+        // Only the open archive knows which backups it needs.
+        if self.board.archive(|log| log.is_closed()) {
+            return;
+        }
         let mut removed = Vec::new();
-        let cleared = match self.plan.keep {
-            // Only the open archive knows which copies it needs.
-            _ if self.board.archive(|log| log.is_closed()) => return,
-            _ if self.plan.is_append_only => self.find_pruned(catalogue, &mut removed),
-            Some(keep) if !keep.removable(catalogue).is_empty() => {
-                self.remove_old(keep, catalogue, &mut removed)
-            }
-            Some(_) | None => return,
+        let cleared = if self.plan.is_append_only {
+            self.find_pruned(catalogue, &mut removed)
+        } else if let Some(keep) = self.plan.keep
+            && !keep.removable(catalogue).is_empty()
+        {
+            self.remove_old(keep, catalogue, &mut removed)
+        } else {
+            return;
         };
         if let Err(why) = cleared {
             log::warn!("cannot remove old backups yet: {why}");
@@ -52,18 +56,18 @@ impl Runner {
         if !self.shows(newest)? {
             return Ok(());
         }
-        // The target may have returned just before it showed the newest copy.
+        // The target may have returned just before it showed the newest backup.
         let missing = self.absent(suspects)?;
-        // Copies that were removed by hand must not count as kept.
+        // Backups that were removed by hand must not count as kept.
         let mut present = catalogue.clone();
         missing.iter().for_each(|name| present.forget(name));
-        // A copy that is alone may have gone to a bare mount point.
+        // A backup that is alone may have gone to a bare mount point.
         if present.taken().count() < 2 {
             return Ok(());
         }
         let is_complete = missing.is_empty();
         *removed = missing;
-        // Nor must copies that were changed.
+        // Nor must backups that were changed.
         for copy in present.entries.iter_mut().filter(|copy| copy.is_taken) {
             copy.is_broken = !self.is_stored(copy)?;
         }
@@ -75,7 +79,7 @@ impl Runner {
             }
             let is_needed = self.board.archive(|log| match removal {
                 Removal::Expired => log.refuses_removal(name),
-                // The index still counts on the missing copies.
+                // The index still counts on the missing backups.
                 Removal::Redundant => !is_complete || log.refuses_redundant(name),
             });
             if is_needed {
@@ -96,7 +100,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Whether a log needs the copy, and may have writes that this cluster lost when it was set back.
+    /// Whether the backup is the last base of a diverged timeline, whose archive may have writes
+    /// that this cluster lacks.
     fn bears_rival(&self, copy: &Entry, catalogue: &Catalogue) -> bool {
         let timeline = |copy: &Entry| copy.log.as_ref().map(|log| log.timeline.clone());
         let Some(name) = timeline(copy) else { return false };
@@ -107,14 +112,14 @@ impl Runner {
             && past::may_outrun(&self.plan.location(), &name, &self.origin.position(), &self.stop)
     }
 
-    /// Adds the copies that `prune` or a rule of the target has removed to `removed`.
+    /// Adds the backups that `prune` or a rule of the target has removed to `removed`.
     fn find_pruned(
         &mut self,
         catalogue: &Catalogue,
         removed: &mut Vec<String>,
     ) -> Result<(), BackupError> {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
-        // One listing serves for all copies. There are many if nobody prunes.
+        // One listing serves for all backups. There are many if nobody prunes.
         let Some(files) = self.target.place.list("")? else { return Ok(()) };
         let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
         if !stored.contains(&newest.name) {
@@ -127,7 +132,7 @@ impl Runner {
                 is_oldest = false;
                 continue;
             }
-            // The log around a copy that was merely lost must stay, to stand in for it.
+            // The log around a backup that was merely lost must stay, to stand in for it.
             let is_retired = is_oldest || expired.contains(&(copy, Removal::Expired));
             if !(is_retired && self.board.archive(|log| log.refuses_removal(&copy.name))) {
                 removed.push(copy.name.clone());
@@ -146,19 +151,19 @@ impl Runner {
         Ok(absent)
     }
 
-    /// Whether the target shows the newest copy. If not, the next run tries the removal again.
+    /// Whether the target shows the newest backup. If not, the next run tries the removal again.
     fn shows(&mut self, newest: &Entry) -> Result<bool, BackupError> {
         let is_stored = self.is_stored(newest)?;
         self.has_failed_removal |= !is_stored;
         Ok(is_stored)
     }
 
-    /// Forgets the copies of others whose files are gone. It removes no file.
+    /// Forgets the backups of others whose files are gone. It removes no file.
     pub(super) fn forget_others(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
         if catalogue.taken_by_others().next().is_none() || !self.is_in_sight(catalogue)? {
             return Ok(());
         }
-        // A listing saves a lookup for each copy, where the target allows one.
+        // A listing saves a lookup for each backup, where the target allows one.
         let files = self.target.place.list("").ok().flatten().unwrap_or_default();
         let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
         let names = catalogue.taken_by_others().map(|copy| copy.name.clone());
@@ -169,7 +174,7 @@ impl Runner {
         let missing = self.absent(suspects)?;
         let (mut gone, present): (Vec<_>, Vec<_>) =
             catalogue.taken_by_others().cloned().partition(|copy| missing.contains(&copy.name));
-        // Another cluster that still has a copy may be running, and then keeps its own list.
+        // Another cluster that still has a backup may be running, and then keeps its own list.
         let replaced = self.origin.replaced();
         gone.retain(|copy| {
             copy.is_before(&replaced)
@@ -182,7 +187,7 @@ impl Runner {
         self.update(catalogue, |now| now.others.retain(|copy| !gone.contains(copy)))
     }
 
-    /// Whether the target shows this cluster's newest copy. If the nodes keep the catalogue, it
+    /// Whether the target shows this cluster's newest backup. If the nodes keep the catalogue, it
     /// must show two, because one may have gone to a bare mount point.
     fn is_in_sight(&self, catalogue: &Catalogue) -> Result<bool, BackupError> {
         let needed = if self.target.is_shared() { 1 } else { 2 };
@@ -193,7 +198,7 @@ impl Runner {
         Ok(shown == needed)
     }
 
-    /// Forgets a lost copy that a new one has made up for, or the next proof would ask for it.
+    /// Forgets a lost backup that a new one has made up for, or the next proof would ask for it.
     pub(super) fn forget_lost(&mut self, catalogue: &mut Catalogue, name: &str) {
         if self.target.find(name) == Ok(Found::Absent)
             && let Err(why) = self.update(catalogue, |now| now.forget(name))

@@ -1,18 +1,14 @@
-//! Runs one backup, from checking for changes to removing old copies.
+//! Runs one backup, from checking for changes to removing old backups.
 //!
 //! | step | a crash before it completes leaves |
 //! |---|---|
-//! | stage the copy | a local file, which the next start or run removes |
+//! | stage the backup | a local file, which the next start or run removes |
 //! | record it as begun | the same |
 //! | upload it | a partial upload, which the next leader removes |
-//! | record it as taken | a complete copy, which the next run records |
-//! | remove old copies | old copies, which the next run removes |
-//!
-//! A copy without a timestamp replaces the previous one only if the database is known to descend
-//! from that. Any other file is renamed first, because it may be the last copy of a lost database.
-//!
+//! | record it as taken | a complete backup, which the next run records |
+//! | remove old backups | old backups, which the next run removes |
 //! The catalogue is re-read before each change, because disks may be rotated, and another cluster
-//! or leader may have added a copy.
+//! or leader may have added a backup.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -20,22 +16,17 @@ use std::time::Instant;
 use super::board::TargetBoard;
 use super::config::{Pack, Plan};
 use super::error::BackupError;
-use super::stage::{self, Origin, Staged};
+use super::host::Origin;
+use super::stage::{self, Staged};
 use super::target::{Found, Target};
 use super::timetable::civil;
 use crate::archive::NotLeading;
-use crate::db::lineage::Lineage;
 use crate::node::Content;
 use crate::os;
-use crate::past::catalogue::{Catalogue, Entry, Log, moment};
-use crate::past::{shelf, sign_of_life};
-use crate::places::throttle::{self, Metered};
-use crate::places::{Copy, PlaceError, Seen};
+use crate::past::catalogue::{Catalogue, Entry};
+use crate::places::PlaceError;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
-
-/// Maximum number of catalogue entries when `keep` is not set.
-const REMEMBERED_MAX: usize = 100;
 
 /// Takes backups, and caches the state of the target while this node leads.
 pub(super) struct Runner {
@@ -46,17 +37,17 @@ pub(super) struct Runner {
     pub(super) board: TargetBoard,
     /// The catalogue as last read or saved, for targets that cannot return it.
     pub(super) known: Option<Catalogue>,
-    /// New versions, by name, of copies whose version changed but whose digest still matches.
+    /// New versions, by name, of backups whose version changed but whose digest still matches.
     pub(super) proven: BTreeMap<String, String>,
     /// The term in which leadership was confirmed at the start of this run.
     pub(super) term: u64,
     /// The tag of this process's last upload.
     pub(super) sent_tag: Option<String>,
-    /// Whether an expired copy could not be removed, for example because a proof was reading it.
+    /// Whether an expired backup could not be removed, for example because a proof was reading it.
     pub(super) has_failed_removal: bool,
-    /// A copy that could not be sent yet.
+    /// A backup that could not be sent yet.
     pub(super) staged: Option<Staged>,
-    /// Whether this run is due by the timetable. Otherwise its copy is extra.
+    /// Whether this run is due by the timetable. Otherwise its backup is extra.
     pub(super) is_scheduled: bool,
 }
 
@@ -64,10 +55,18 @@ pub(super) struct Runner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Taken,
-    /// Nothing has changed since the newest copy.
+    /// Nothing has changed since the newest backup.
     Unchanged,
-    /// Skipped: the database is empty, and the target cannot show whether it holds a copy.
+    /// Skipped: the database is empty, and the target cannot show whether it holds a backup.
     Empty,
+}
+
+/// Whether a target has backups of another cluster and none of this one.
+enum ForeignBackups {
+    Absent,
+    Present,
+    /// The target cannot tell.
+    Unknown,
 }
 
 impl Runner {
@@ -112,13 +111,13 @@ impl Runner {
 
     fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<Outcome, BackupError> {
         self.check_keys(catalogue)?;
-        let has_foreign_copies = self.has_foreign_copies(catalogue)?;
-        if has_foreign_copies != Some(false) && self.origin.is_empty()? {
-            return if has_foreign_copies.is_some() {
-                Err(BackupError::EmptyDatabase { target: self.target.describe() })
-            } else {
-                Ok(Outcome::Empty)
-            };
+        // A backup of an empty database must not hide the last backup of a lost one.
+        match self.foreign_backups(catalogue)? {
+            ForeignBackups::Present if self.origin.is_empty()? => {
+                return Err(BackupError::EmptyDatabase { target: self.target.describe() });
+            }
+            ForeignBackups::Unknown if self.origin.is_empty()? => return Ok(Outcome::Empty),
+            ForeignBackups::Present | ForeignBackups::Unknown | ForeignBackups::Absent => {}
         }
         stats::add(Stat::ProviderChecks, 1);
         let now = self.origin.content_tag();
@@ -135,7 +134,7 @@ impl Runner {
         }
         let content = self.origin.pin(self.plan.log.as_ref().map(|log| log.number))?;
         let began = Instant::now();
-        // Remove expired copies first, so that they do not make the disk space check fail.
+        // Remove expired backups first, so that they do not make the disk space check fail.
         self.clear_old(catalogue);
         let mut staged = self.staged(content, catalogue)?;
         if !is_needed && self.is_known(&staged.copy, catalogue)? {
@@ -165,7 +164,7 @@ impl Runner {
         Ok(Outcome::Taken)
     }
 
-    /// Lets an extra copy of the unchanged data serve a scheduled run. Returns whether one does.
+    /// Lets an extra backup of the unchanged data serve a scheduled run. Returns whether one does.
     fn count_newest_as_scheduled(
         &mut self,
         catalogue: &mut Catalogue,
@@ -177,7 +176,7 @@ impl Runner {
         Ok(serves)
     }
 
-    /// Records that the upload was skipped because the newest copy is current.
+    /// Records that the upload was skipped because the newest backup is current.
     fn skip(&mut self, catalogue: &Catalogue, tag: &str) -> Outcome {
         let is_own = self.sent_tag.as_deref() == Some(tag);
         stats::add(if is_own { Stat::UploadsSkipped } else { Stat::UploadsSkippedId }, 1);
@@ -186,25 +185,25 @@ impl Runner {
         Outcome::Unchanged
     }
 
-    /// Whether the target may hold copies of another cluster and none of this one. They could be
-    /// the last copies of a lost database. `None` if the target cannot tell.
-    fn has_foreign_copies(&mut self, catalogue: &Catalogue) -> Result<Option<bool>, BackupError> {
+    fn foreign_backups(&mut self, catalogue: &Catalogue) -> Result<ForeignBackups, BackupError> {
         if catalogue.newest().is_some() {
-            return Ok(Some(false));
+            return Ok(ForeignBackups::Absent);
         }
         for other in catalogue.others.iter().rev() {
             if self.target.find(&other.name)? != Found::Absent {
-                return Ok(Some(true));
+                return Ok(ForeignBackups::Present);
             }
         }
         if self.plan.timestamp {
-            return Ok(Some(false));
+            return Ok(ForeignBackups::Absent);
         }
         // Backups written by rqlite have no catalogue.
-        Ok(match self.target.find(self.target.name())? {
-            Found::Bytes(_) => Some(true),
-            Found::Absent => Some(false),
-            Found::Unknown => self.target.fetch(self.target.name()).map(|_| true),
+        let name = self.target.name();
+        Ok(match self.target.find(name)? {
+            Found::Bytes(_) => ForeignBackups::Present,
+            Found::Absent => ForeignBackups::Absent,
+            Found::Unknown if self.target.fetch(name).is_some() => ForeignBackups::Present,
+            Found::Unknown => ForeignBackups::Unknown,
         })
     }
 
@@ -226,8 +225,8 @@ impl Runner {
             .inspect_err(|_| stats::add(Stat::ProviderCopiesFailed, 1))
     }
 
-    /// Whether the staged copy equals the newest stored one, as after an `UPDATE` of no rows. If
-    /// so, updates the stored tag, so that a duplicate does not push an older copy out of
+    /// Whether the staged backup equals the newest stored one, as after an `UPDATE` of no rows. If
+    /// so, updates the stored tag, so that a duplicate does not push an older backup out of
     /// retention.
     fn is_known(&mut self, new: &Entry, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
         let same = catalogue.newest().filter(|newest| {
@@ -241,207 +240,10 @@ impl Runner {
         self.update(catalogue, |now| now.confirm(&new.tag, &new.lineage))?;
         Ok(true)
     }
-
-    /// Sends and catalogues a copy.
-    fn send(
-        &mut self,
-        staged: &mut Staged,
-        catalogue: &mut Catalogue,
-    ) -> Result<Entry, BackupError> {
-        let (mut source, packed_bytes) = staged.source(self.plan.pack)?;
-        self.check_room(catalogue, packed_bytes, staged.copy.bytes)?;
-        check_leads(&*self.origin, self.term)?;
-        let seen = if self.plan.timestamp {
-            Seen::Absent
-        } else {
-            self.set_foreign_copy_aside(catalogue)?
-        };
-        let stored_bytes = packed_bytes.filter(|_| self.plan.keys.recipients.is_none());
-        let begun =
-            Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.describe(staged, catalogue)? };
-        if self.plan.pack == Pack::Gzip {
-            source = Box::new(shelf::attach_label(source, &begun)?);
-        }
-        let mut source = stage::encrypt(source, &self.plan.keys)?;
-        self.update(catalogue, |now| now.begin(begun.clone()))?;
-        let copy = Copy {
-            name: begun.name.clone(),
-            bytes: stored_bytes,
-            index: begun.index,
-            tag: begun.tag.clone(),
-            taken_at: begun.taken_at,
-            sha256: begun.sha256.clone(),
-        };
-        let mut metered = Metered::new(&mut source, self.plan.max_rate, self.stop.clone());
-        let (origin, term) = (&*self.origin, self.term);
-        let mut still_leads = || may_replace(origin, term);
-        let sent = self.target.put(&copy, &seen, &mut metered, &mut still_leads);
-        let sent = sent.and_then(|()| Ok(metered.finish()?));
-        let (stored_bytes, stored_sha256) =
-            sent.inspect_err(|_| self.give_up(catalogue, &begun))?;
-        let version = self.target.version(&begun.name).unwrap_or_else(|why| {
-            log::debug!("the copy will be identified only by its length: {why}");
-            None
-        });
-        let stored_sha256 = Some(stored_sha256);
-        let taken = Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
-        self.warn_if_shrunk(catalogue, &taken);
-        let is_kept = self.plan.keep.is_some() || self.plan.is_append_only;
-        self.update(catalogue, |now| {
-            now.finish(taken.clone());
-            if !is_kept {
-                // Old entries are needed only for removing their copies.
-                now.shorten(REMEMBERED_MAX);
-            }
-        })?;
-        Ok(taken)
-    }
-
-    /// Makes the entry of a copy whose upload begins.
-    fn describe(&mut self, staged: &Staged, catalogue: &Catalogue) -> Result<Entry, BackupError> {
-        let mut copy = staged.copy.clone();
-        copy.name = if self.plan.timestamp {
-            self.free_name(catalogue, copy.taken_at)?
-        } else {
-            self.target.name().to_owned()
-        };
-        let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
-        let same_data = catalogue.newest().filter(|newest| newest.tag == copy.tag);
-        copy.alive_at = same_data.and_then(|newest| newest.alive_at);
-        let now = os::unix_milliseconds().unsigned_abs();
-        Ok(Entry {
-            sequence: catalogue.sequence + 1,
-            log: log.map(|(timeline, start)| Log { timeline, start }),
-            is_extra: self.plan.timestamp && !self.is_scheduled,
-            alive_at: sign_of_life(&copy, &catalogue.others, now).or(copy.alive_at),
-            replaces: self.origin.replaced(),
-            ..copy
-        })
-    }
-
-    /// Renames the file that the upload would replace, unless the database descends from it.
-    /// Returns what the upload may replace.
-    fn set_foreign_copy_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
-        let name = self.target.name().to_owned();
-        // Look before the check of ownership, so that any later change makes the upload fail.
-        let found = self.target.find(&name)?;
-        if found == Found::Absent {
-            return Ok(Seen::Absent);
-        }
-        let seen = self.target.version(&name)?.map_or(Seen::Unknown, Seen::Marked);
-        let own = catalogue.taken().find(|entry| entry.name == name).cloned();
-        let is_own = match found {
-            Found::Unknown => self.fetches_own(&name, own.as_ref())?,
-            _ => own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)),
-        };
-        if is_own {
-            return Ok(seen);
-        }
-        let other = catalogue.others.iter().rfind(|entry| entry.name == name);
-        let taken_at = other.map_or_else(os::unix_milliseconds, |other| other.taken_at);
-        let kept_as = self.free_name(catalogue, taken_at)?;
-        let place = self.target.describe();
-        let Lineage { is_born, forebears, .. } = self.origin.position().lineage;
-        let may_descend = !is_born || !forebears.is_empty() || !self.origin.replaced().is_empty();
-        match self.target.place.set_aside(&name, &kept_as) {
-            // Commands that know only one name must go on working after a restore from them.
-            Err(PlaceError::Final(_)) if found == Found::Unknown && may_descend => return Ok(seen),
-            kept => {
-                kept.map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
-            }
-        }
-        let what = if other.is_some_and(|other| other.is_left) {
-            "later than this cluster's data was when it was set back"
-        } else {
-            "not known as this cluster's"
-        };
-        log::warn!("{place} held a copy that is {what}: it is kept as {kept_as}");
-        self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
-        // A target that cannot rename leaves the original in place.
-        Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
-    }
-
-    /// Whether the database descends from the file that a command prints. True if there is no such
-    /// command. A file without a label is read whole, so only for a leader's first upload.
-    fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
-        let Some(file) = self.target.fetch(name) else { return Ok(true) };
-        if let Some(found) = shelf::read_label(file) {
-            return Ok(self.origin.position().continues(&found.position(), false));
-        }
-        let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
-        if self.sent_tag.is_some() {
-            return Ok(true);
-        }
-        Ok(throttle::digest(&mut self.target.place.get(name)?, &self.stop)? == *digest)
-    }
-
-    /// Cleans up after a failed upload. If that fails too, a later run does it.
-    fn give_up(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
-        let undone = self.target.place.discard(&begun.name).map_err(BackupError::from);
-        let undone =
-            undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
-        if let Err(why) = undone {
-            log::debug!("the leftovers of a failed backup will be removed later: {why}");
-        }
-    }
-
-    /// Checks the free space at the target. `bytes` is the size of the uncompressed database.
-    fn check_room(
-        &self,
-        catalogue: &Catalogue,
-        stored_bytes: Option<u64>,
-        bytes: u64,
-    ) -> Result<(), BackupError> {
-        let Some(free) = self.target.place.free_bytes() else { return Ok(()) };
-        // Estimate the size from the previous copy, if that used the same compression.
-        let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.pack.name());
-        let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
-        let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
-        if free < needed {
-            return Err(BackupError::NoRoomAtTarget { needed, free });
-        }
-        Ok(())
-    }
-
-    /// Returns an unused name with a timestamp prefix, even if the clock was set back.
-    fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
-        let plain = self.target.name().to_owned();
-        let time = stamp(taken_at);
-        let mut name = format!("{time}_{plain}");
-        let mut number = 1;
-        // A removed copy may have had that name, and a stale catalogue would take this one for it.
-        let mut listed = catalogue.entries.iter().chain(&catalogue.others);
-        if self.plan.timestamp && listed.any(|copy| stamp(copy.taken_at) > time) {
-            number = catalogue.sequence + 1;
-            name = format!("{time}_{number}_{plain}");
-        }
-        while catalogue.is_known(&name) || matches!(self.target.find(&name)?, Found::Bytes(_)) {
-            number += 1;
-            name = format!("{time}_{number}_{plain}");
-        }
-        Ok(name)
-    }
-
-    /// Warns if the database is less than half as large as in the previous backup.
-    fn warn_if_shrunk(&self, catalogue: &Catalogue, taken: &Entry) {
-        let before = catalogue.newest().filter(|before| taken.bytes < before.bytes / 2);
-        let warning = before.map(|before| {
-            format!(
-                "the database has shrunk by more than half: {} bytes, {} in the backup before ({})",
-                taken.bytes,
-                before.bytes,
-                moment(before.taken_at)
-            )
-        });
-        if let Some(warning) = &warning {
-            log::warn!("{warning}");
-        }
-        self.board.with(|it| it.shrunk = warning);
-    }
 }
 
-/// Fails unless this node still leads in `term`. Another leader may have taken a newer copy.
-fn check_leads(origin: &dyn Origin, term: u64) -> Result<(), NotLeading> {
+/// Fails unless this node still leads in `term`. Another leader may have taken a newer backup.
+pub(super) fn check_leads(origin: &dyn Origin, term: u64) -> Result<(), NotLeading> {
     if origin.confirm_lead()? == term { Ok(()) } else { Err(NotLeading::Interrupted) }
 }
 

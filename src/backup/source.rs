@@ -1,4 +1,4 @@
-//! The file of `-auto-backup` with the files of keys that it names, as they were at one moment.
+//! Detects edits of the file of `-auto-backup`, and of the key files that it names, by hashes.
 
 use std::path::{Path, PathBuf};
 

@@ -8,21 +8,17 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 use std::sync::Mutex;
-use std::time::Duration;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
-use crate::archive::{self, NotLeading};
-use crate::db::lineage::Lineage;
 use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
 use crate::encrypt::{CHUNK_BYTES, Keys};
-use crate::node::{Content, Handle};
+use crate::node::Content;
 use crate::os;
-use crate::past::Position;
 use crate::past::catalogue::Entry;
 use crate::places::Reader;
 use crate::places::throttle::digest;
@@ -33,22 +29,19 @@ use crate::storage::durable::{self, Temporary};
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
 
-/// A new leader applies the entries of its predecessor within this time.
-const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
-
 /// Targets copy in turn, or each would count on the same free space.
 static COPYING: Mutex<()> = Mutex::new(());
 
-/// A copy that is ready to be sent.
+/// A backup that is ready to be sent.
 pub(super) struct Staged {
     database: Database,
     /// Its entry in the catalogue, as far as that is known before the upload.
     pub(super) copy: Entry,
-    /// Where the log continues the copy, if the log is archived.
+    /// Where the log continues the backup, if the log is archived.
     pub(super) start: Option<Start>,
 }
 
-/// Where the copy comes from.
+/// Where the backup comes from.
 enum Database {
     /// An unlinked temporary file.
     File(File),
@@ -65,7 +58,7 @@ impl Staged {
         matches!(self.database, Database::File(_))
     }
 
-    /// Opens the stream to upload, from the start of the copy.
+    /// Opens the stream to upload, from the start of the backup.
     pub(super) fn source(&mut self, packed: Pack) -> io::Result<Source> {
         match &mut self.database {
             Database::File(file) => {
@@ -109,7 +102,8 @@ pub(super) fn stage(
         encrypted_to: plan.keys.short_names(),
         ..Entry::default()
     };
-    let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &stop.goes_on())).transpose()?;
+    let start =
+        if plan.log.is_some() { Some(Start::of(&snapshot, &stop.goes_on())?) } else { None };
     if !plan.verify && !plan.vacuum {
         let database = Database::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
         return Ok(Staged { database, copy, start });
@@ -120,7 +114,10 @@ pub(super) fn stage(
     drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
     copy.is_verified = verified.is_some();
-    copy.tables = verified.filter(|_| copy.encrypted_to.is_empty()).unwrap_or_default();
+    // The catalogue is stored in clear, so it must not name the tables of an encrypted backup.
+    if copy.encrypted_to.is_empty() {
+        copy.tables = verified.unwrap_or_default();
+    }
     let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
     (copy.bytes, copy.sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
@@ -143,8 +140,8 @@ fn write(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Res
     Ok(vacuumed)
 }
 
-/// Checks the copy and returns the row count of each table. Returns `None` if an index is broken.
-/// Such a copy is worth keeping, because it has all rows.
+/// Checks the backup and returns the row count of each table. Returns `None` if an index is broken.
+/// Such a backup is worth keeping, because it has all rows.
 fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, BackupError> {
     let verdict = load::examine(path, stop.goes_on()).map_err(BackupError::Unsound)?;
     if let Some(how) = verdict.index_damage {
@@ -192,89 +189,4 @@ pub(super) fn encrypt(mut source: Reader, keys: &Keys) -> io::Result<Reader> {
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, &mut source), &mut writer)?;
         writer.finish().map(drop)
     })?))
-}
-
-/// The node operations that a backup needs.
-pub(super) trait Origin: Send {
-    /// Whether this node is the one to take backups now.
-    fn is_due(&self) -> bool;
-
-    /// Confirms leadership with a majority and returns the term.
-    fn confirm_lead(&self) -> Result<u64, NotLeading>;
-
-    /// The name of the cluster, with which each tag begins.
-    fn cluster_name(&self) -> String;
-
-    /// The names that the cluster had before its takeovers, and those of their losers.
-    fn replaced(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// The tag that a copy taken now would have: equal tags mean equal content.
-    fn content_tag(&self) -> String;
-
-    /// Waits briefly until the database has what earlier leaders have committed.
-    fn catch_up(&self) {}
-
-    /// The lineage of the database.
-    fn lineage(&self) -> Lineage;
-
-    /// Identifies the data.
-    fn position(&self) -> Position {
-        Position::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
-    }
-
-    /// Whether the database has no tables or other schema objects.
-    fn is_empty(&self) -> Result<bool, BackupError>;
-
-    /// Whether the database is known to be damaged.
-    fn is_damaged(&self) -> bool;
-
-    /// Pins a snapshot of the database without blocking writes. After a load, the `archive` with
-    /// this number gets the database as the load left it.
-    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
-}
-
-impl Origin for Handle {
-    fn is_due(&self) -> bool {
-        archive::is_on_duty(self)
-    }
-
-    fn confirm_lead(&self) -> Result<u64, NotLeading> {
-        archive::confirm_lead(self)
-    }
-
-    fn cluster_name(&self) -> String {
-        Self::cluster_name(self)
-    }
-
-    fn replaced(&self) -> Vec<String> {
-        self.desk().replaced_histories()
-    }
-
-    fn content_tag(&self) -> String {
-        Self::content_tag(self)
-    }
-
-    fn catch_up(&self) {
-        // A damaged database applies nothing, and its copy is needed all the more.
-        self.wait_applied(APPLY_WAIT_MAX).ok();
-    }
-
-    fn lineage(&self) -> Lineage {
-        Self::lineage(self).1
-    }
-
-    fn is_empty(&self) -> Result<bool, BackupError> {
-        Self::is_empty(self).map_err(BackupError::Node)
-    }
-
-    fn is_damaged(&self) -> bool {
-        self.damage().is_some()
-    }
-
-    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
-        let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
-        loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
-    }
 }

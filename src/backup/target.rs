@@ -1,4 +1,4 @@
-//! A target: the place of the copies, together with their catalogue.
+//! A target: the storage backend of the backups, together with their catalogue.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -23,14 +23,14 @@ pub struct Context {
     pub stop: Stop,
 }
 
-/// The result of looking up a copy.
+/// The result of looking up a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// The target cannot tell.
     Unknown,
-    /// The copy does not exist.
+    /// The backup does not exist.
     Absent,
-    /// The copy exists and has this size.
+    /// The backup exists and has this size.
     Bytes(u64),
 }
 
@@ -105,10 +105,13 @@ impl Target {
 
     /// Opens a file, if the target is a command that can print it. Such a target tells no sizes.
     pub(super) fn fetch(&self, name: &str) -> Option<Reader> {
-        (self.place.kind() == PlaceKind::Command).then(|| self.place.get(name).ok())?
+        if self.place.kind() != PlaceKind::Command {
+            return None;
+        }
+        self.place.get(name).ok()
     }
 
-    /// Identifies the stored version of a copy; `None` if the place does not tell.
+    /// Identifies the stored version of a backup; `None` if the backend does not tell.
     pub(crate) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
         match self.place.version(name) {
             Err(PlaceError::Denied(_)) => Ok(None),
@@ -116,7 +119,7 @@ impl Target {
         }
     }
 
-    /// Stores a copy, unless its name no longer holds what was `seen`.
+    /// Stores a backup, unless its name no longer holds what was `seen`.
     pub(crate) fn put(
         &self,
         copy: &Copy,
@@ -148,7 +151,7 @@ impl Target {
             }
             Err(PlaceError::Missing(_)) => Ok(None),
             // Without list permission, a missing object is also reported as denied. But if it was
-            // readable before, starting a new one would lose the list of copies.
+            // readable before, starting a new one would lose the list of backups.
             Err(PlaceError::Denied(why)) if memory.get(Fact::ReadableCatalogue).is_none() => {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
                     log::warn!("{why}: older copies are not known, and none is removed");
@@ -165,7 +168,7 @@ impl Target {
         memory.get(Fact::ReadableCatalogue).is_none()
     }
 
-    /// Whether other clusters may keep their copies in the same catalogue.
+    /// Whether other clusters may keep their backups in the same catalogue.
     pub(crate) fn is_shared(&self) -> bool {
         !matches!(self.home, Home::Nodes(_))
     }

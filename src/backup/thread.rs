@@ -1,4 +1,5 @@
-//! The `backup` thread of a target: watches the clocks and leadership, and takes a backup when one is due.
+//! The `backup` thread of a target: watches the clocks and leadership, and takes a backup when one
+//! is due.
 
 use std::io;
 use std::sync::Arc;
@@ -24,13 +25,14 @@ const DRIFT_MAX: u64 = 10_000;
 /// Maximum interval between checks of leadership and the wall clock.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
-/// The same while the archive is being opened. No write can be restored before the first copy.
+/// The same while the archive is being opened. No write can be restored before the first backup.
 const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The longest pause between a follower's attempts to read the catalogue. Each is one request.
 const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
 
-/// How often an idle leader reads the catalogue, to notice a drill. Each time is one request.
+/// How often an idle leader reads the catalogue, to notice a test restore. Each time is one
+/// request.
 const LOOK_EVERY: Duration = Duration::from_hours(1);
 
 /// The running threads; dropping this ends them.
@@ -56,7 +58,7 @@ impl Thread {
     }
 
     /// Prepares the stop. It waits until each archive can restore all writes so far, or
-    /// `is_hurried` says yes. It cancels the running backups to other targets.
+    /// `is_cancelled` says yes. It cancels the running backups to other targets.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
         self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(Running::begin_stop);
         let mut archives: Vec<_> =
@@ -106,7 +108,7 @@ pub(super) struct Timed {
     is_leading: bool,
     /// The wall-clock time of `began`, as computed at the last check.
     zero: i64,
-    /// Monotonic time of the newest copy that this process took.
+    /// Monotonic time of the newest backup that this process took.
     taken: Option<Duration>,
     /// When a schedule began on this node. It tells whether the first backup was missed.
     since: Option<i64>,
@@ -142,7 +144,7 @@ impl Timed {
         let watch = Arc::clone(&self.board.watch);
         loop {
             let pause = self.tick();
-            // An order waits like the timetable, until the leader is ready for it.
+            // An on-demand backup waits like a scheduled one, until the leader is ready.
             let is_ready = self.is_leading && !self.board.archive(|log| log.is_opening());
             let ordered = if is_ready { watch.ordered.clone() } else { never() };
             select! {
@@ -188,7 +190,7 @@ impl Timed {
         if has_turn || is_needed || is_lost {
             let is_first = is_needed && self.board.gauges().kept == 0;
             if is_first {
-                // The archive's first copy takes the place of the first scheduled one.
+                // The archive's first backup takes the place of the first scheduled one.
                 self.table.resume(Some(self.now().wall), self.now());
             }
             self.take_one(is_scheduled || is_first).ok();
@@ -266,7 +268,7 @@ impl Timed {
         self.table.resume(newest.or(self.since.filter(|since| *since <= now.wall)), now);
     }
 
-    /// Handles a wall-clock jump: corrects the time of this process's last copy, or else
+    /// Handles a wall-clock jump: corrects the time of this process's last backup, or else
     /// reschedules.
     fn watch_clock(&mut self) {
         let now = self.now();
@@ -282,7 +284,8 @@ impl Timed {
         }
     }
 
-    /// Calls the heartbeat's URL, unless the copy has a broken index or the archive is in trouble.
+    /// Calls the heartbeat's URL, unless the backup has a broken index or the archive is in
+    /// trouble.
     fn beat(&self) {
         if self.board.newest().is_some() && self.board.flaw().is_none() {
             self.heartbeat.iter().for_each(Worker::wake);

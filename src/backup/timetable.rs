@@ -25,7 +25,7 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 /// Minimum gap between scheduled starts. Only a clock jump brings them closer than a minute.
 const GAP_MIN: Duration = Duration::from_secs(50);
 
-/// Maximum wait for the first backup if no copy of known age exists. Without it, a node that
+/// Maximum wait for the first backup if none of known age exists. Without it, a node that
 /// restarts more often than the interval would never take one.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
@@ -87,7 +87,7 @@ impl Timetable {
         }
     }
 
-    /// Reschedules from `newest`, the time of the last copy by any leader.
+    /// Reschedules from `newest`, the time of the last backup by any leader.
     pub(super) fn resume(&mut self, newest: Option<i64>, now: Now) {
         let is_interval = matches!(self.due, Due::Every(_));
         let Some(newest) = newest else {
@@ -103,7 +103,7 @@ impl Timetable {
             }
             // A backup that was missed while there was no leader is due now.
             Ok(_) => self.next_wall = self.scheduled_after(newest),
-            // The copy is dated in the future, so a backup may have been missed.
+            // The newest backup is dated in the future, so one may have been missed.
             Err(_) => self.begin_soon(now),
         }
     }
@@ -185,10 +185,13 @@ impl Timetable {
 
     /// Time until the next backup is due, if no clock jumps.
     pub(super) fn wait(&self, now: Now) -> Duration {
-        let steady = self.retry.unwrap_or(self.next_steady).saturating_sub(now.steady);
-        let wall = self.next_wall.filter(|_| self.retry.is_none());
-        let wall = wall.map(|next| u64::try_from(next.saturating_sub(now.wall)).unwrap_or(0));
-        wall.map_or(steady, |wall| steady.min(Duration::from_millis(wall)))
+        if let Some(retry) = self.retry {
+            return retry.saturating_sub(now.steady);
+        }
+        let steady = self.next_steady.saturating_sub(now.steady);
+        let Some(next_wall) = self.next_wall else { return steady };
+        let wall = u64::try_from(next_wall.saturating_sub(now.wall)).unwrap_or(0);
+        steady.min(Duration::from_millis(wall))
     }
 }
 
@@ -213,7 +216,10 @@ impl Schedule {
         };
         let pattern = parser.parse(text).map_err(|error| wrong(error.to_string()))?;
         let schedule = Self { pattern: Box::new(pattern), text: text.to_owned() };
-        schedule.next(0).map(|_| schedule).ok_or_else(|| wrong("there is no such day".to_owned()))
+        if schedule.next(0).is_none() {
+            return Err(wrong("there is no such day".to_owned()));
+        }
+        Ok(schedule)
     }
 
     /// The first occurrence after `now`. Both are in milliseconds since 1970.

@@ -1,7 +1,7 @@
-//! Lets `/readyz` ask whether the target still has the newest copy.
+//! Requests to a target's backup thread: to take a backup, or to look up the newest one.
 //!
-//! The backup thread does the lookup, so a target that hangs cannot hold a probe. Nothing is asked
-//! of a target unless somebody probes.
+//! The lookup is for `/readyz`. The backup thread does it, so a target that hangs cannot hold a
+//! probe. Nothing is asked of a target unless somebody probes.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,10 +19,10 @@ const POLL_EVERY: Duration = Duration::from_secs(2);
 /// there for the next probe.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Why the newest copy does not count.
+/// Why the newest backup does not count.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Doubt {
-    /// The target answers, and has no such copy or another file of this name.
+    /// The target answers, and has no such backup or another file of this name.
     #[error("the newest copy, {0}, was removed or changed")]
     Lost(String),
     /// The target fails with this message.
@@ -36,7 +36,7 @@ pub(super) struct Watch {
     /// The backup thread drops each message when the lookup is done.
     pub(super) asked: Receiver<Sender<()>>,
     asked_at: Mutex<Option<Instant>>,
-    /// Orders for a backup, each with the channel for its report.
+    /// Requests for a backup, each with the channel for its report.
     pub(super) order: Sender<Sender<Report>>,
     pub(super) ordered: Receiver<Sender<Report>>,
 }
@@ -74,7 +74,7 @@ pub(super) fn wait(lookups: Vec<Lookup>) {
 }
 
 impl Runner {
-    /// Looks for the newest copy at the target, and puts the result on the board.
+    /// Looks for the newest backup at the target, and records the result in the status.
     pub(super) fn check_newest(&mut self) {
         let Some(newest) = self.board.newest() else { return };
         let checked = self.target.place.check().map_err(Into::into);

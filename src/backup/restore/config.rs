@@ -25,15 +25,15 @@ const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 /// The restore settings.
 pub(in crate::backup) struct Plan {
     pub(super) wanted: Wanted,
-    /// The history, if the user has named one.
+    /// The timeline, if the user has named one.
     pub(super) timeline: Option<String>,
-    /// Whether the node starts empty if no copy can be fetched.
+    /// Whether the node starts empty if no backup can be fetched.
     pub(super) continues_on_failure: bool,
 }
 
 /// The database to restore.
 pub(super) enum Wanted {
-    /// The newest good copy.
+    /// The newest good backup.
     Copy(Vec<Shelf>),
     /// A moment of an archive. A time that seems to be in the future must
     /// not keep a node with data from starting, so its error waits until the moment is needed.
@@ -118,8 +118,9 @@ impl Restore {
     ) -> Result<(), StoringCommand> {
         let storing = backup.map(commands_in).unwrap_or_default();
         let has_sign = |word: &String| SIGNS_OF_STORING.iter().any(|sign| word.contains(sign));
-        let stores = |(words, has_fetch): &(Vec<String>, bool)| {
-            !has_fetch && (storing.iter().any(|it| it.0 == *words) || words.iter().any(has_sign))
+        let stores = |ConfiguredCommand { words, has_fetch }: &ConfiguredCommand| {
+            !has_fetch
+                && (storing.iter().any(|it| it.words == *words) || words.iter().any(has_sign))
         };
         if !commands_in(file).iter().any(stores) {
             return Ok(());
@@ -132,10 +133,18 @@ impl Restore {
     }
 }
 
-/// Each `command` of a configuration, and whether it has `fetch`. Its own parser reports errors.
-fn commands_in(file: &Path) -> Vec<(Vec<String>, bool)> {
+/// The `command` of one target.
+struct ConfiguredCommand {
+    words: Vec<String>,
+    /// With `fetch`, a restore never runs the command.
+    has_fetch: bool,
+}
+
+/// Each `command` of a configuration. Errors are left to the parser of that file.
+fn commands_in(file: &Path) -> Vec<ConfiguredCommand> {
     let command = |mut sub: Fields| {
-        Some((command::parse("command", sub.take("command")).ok()??, sub.take("fetch").is_some()))
+        let words = command::parse("command", sub.take("command")).ok()??;
+        Some(ConfiguredCommand { words, has_fetch: sub.take("fetch").is_some() })
     };
     let targets = Location::read(file, &Identities::default()).unwrap_or_default();
     targets.into_iter().filter_map(|(target, _)| command(target.address.sub)).collect()

@@ -1,4 +1,4 @@
-//! The thread that waits until the copy can be loaded, or is not needed.
+//! The thread that waits until the backup can be loaded, or is not needed.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::SIGTERM;
 
 use super::{ADOPTED, Restore, remove};
-use crate::memory::Short;
+use crate::error_code::ErrorCode;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os::{Sleeper, Worker};
 use crate::stats::{self, Stat};
@@ -18,7 +18,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Timeout for applying the log entry that loads the copy, and for the entries before it.
+/// Timeout for applying the log entry that loads the backup, and for the entries before it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How long to wait for another node's restore before logging a warning.
@@ -49,18 +49,18 @@ impl Drop for Installing {
 
 /// The result of one attempt.
 enum Attempt {
-    /// The database is still empty, and this node cannot load the copy yet.
+    /// The database is still empty, and this node cannot load the backup yet.
     TooEarly,
     /// The restore is over.
     Done(Restored),
     /// The attempt failed and will be retried.
     Failed(String),
-    /// The cluster needs the copy, which this node could not make or can never load.
+    /// The cluster needs the backup, which this node could not make or can never load.
     NoCopy(String),
 }
 
 impl Restore {
-    /// Starts a thread that loads the copy once this node leads, unless the cluster has data by
+    /// Starts a thread that loads the backup once this node leads, unless the cluster has data by
     /// then.
     pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
         let seen = stop.clone();
@@ -78,7 +78,7 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Opti
                 break;
             }
             Attempt::NoCopy(why) => {
-                // Another node may have the copy, and a supervisor may start this one again.
+                // Another node may have the backup, and a supervisor may start this one again.
                 log::error!("auto-restore: the cluster has no data, so this node stops");
                 signal_hook::low_level::raise(SIGTERM).ok();
                 return Some(why);
@@ -131,7 +131,7 @@ fn attempt(restore: &Restore, node: &Handle) -> Attempt {
         Err(LoadError::Propose(error)) => match error {
             // The current leader takes over. If our entry is applied after all, the data shows it.
             NotLeader | OutcomeUnknown(_) | Stopped => Attempt::TooEarly,
-            Refused(why) if Short::named_in(&why) == Some(Short::Never) => Attempt::NoCopy(why),
+            Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => Attempt::NoCopy(why),
             Refused(why) | NoRoom(why) | NotReady(why) => Attempt::Failed(why),
         },
         Err(
@@ -148,7 +148,7 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     if !restore.folder.join(ADOPTED).exists() {
         node.desk().note_restored();
     }
-    // Not fatal: the next start finds that the copy is not needed.
+    // Not fatal: the next start finds that the backup is not needed.
     if let Err(error) = remove(&restore.folder) {
         log::warn!("auto-restore: cannot remove the fetched copy: {error}");
     }

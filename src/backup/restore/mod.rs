@@ -1,21 +1,21 @@
 //! Loads a backup as the first database of a new cluster (`-auto-restore`).
 //!
-//! Only a node with an empty data directory begins a restore. It first fetches the copy into the
+//! Only a node with an empty data directory begins a restore. It first fetches the backup into the
 //! subfolder `restore`, which exists until the restore is done. After a crash, the node reuses a
-//! complete copy or fetches it again. Meanwhile the node serves nobody and is not ready.
+//! complete backup or fetches it again. Meanwhile the node serves nobody and is not ready.
 //!
-//! The first leader loads its copy through a log entry that can replace only an empty database. The
-//! other nodes then see data and discard their copies.
+//! The first leader loads its backup through a log entry that can replace only an empty database.
+//! The other nodes then see data and discard their backups.
 //!
 //! A node that joins others may replace a lost member, long after the moment in its file has left
 //! the archive. So it starts without that state, and fails only if it leads an empty cluster.
 //!
-//! `quorlited adopt` puts a copy into the same folder, which is loaded without `-auto-restore`.
+//! `quorlited adopt` puts a backup into the same folder, which is loaded without `-auto-restore`.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `config` | the configuration file; refusing a command that would overwrite the copy |
-//! | `install` | the thread that waits until the copy can be loaded, or is not needed |
+//! | `config` | the configuration file; refusing a command that would overwrite the backup |
+//! | `install` | the thread that waits until the backup can be loaded, or is not needed |
 
 pub(super) mod config;
 mod install;
@@ -42,19 +42,19 @@ const FOLDER: &str = "restore";
 /// The name of that folder during its removal.
 const DONE: &str = "restore.done";
 
-/// The name of the copy until its origin is stored.
+/// The name of the backup until its origin is stored.
 const FETCHED: &str = "fetched";
 
-/// File name of the completely fetched copy.
+/// File name of the completely fetched backup.
 const COPY: &str = "copy";
 
-/// A file with the lineage that the copy descends from. It is written before the copy.
+/// A file with the lineage that the backup descends from. It is written before the backup.
 const ORIGIN: &str = "origin";
 
-/// How the lines of a question begin.
+/// The prefix of the advice for a user who must choose a timeline.
 const ADVICE: &str = "add to the file of -auto-restore, for this one restore,";
 
-/// A file that shows that the copy is adopted. It describes the state of its origin.
+/// A file that shows that the backup is adopted. It describes the state of its origin.
 const ADOPTED: &str = "adopted";
 
 /// A folder that shows that the node has started although it could not build the moment.
@@ -66,16 +66,16 @@ const SCRATCH: &str = "scratch";
 /// Entries that show that a data directory has been used.
 const USED: [&str; 3] = ["identity", "raft", "db"];
 
-/// A restore whose copy is not yet loaded.
+/// A restore whose backup is not yet loaded.
 #[derive(Debug)]
 pub struct Restore {
     folder: PathBuf,
-    /// Why there is no copy, if the node has started without one.
+    /// Why there is no backup, if the node has started without one.
     failure: Option<String>,
 }
 
 impl Restore {
-    /// Fetches the copy if this data directory needs one. `file` is the configuration. A failure
+    /// Fetches the backup if this data directory needs one. `file` is the configuration. A failure
     /// leaves no data in the directory. `joins` says whether the node may find a cluster with data.
     pub(crate) fn begin_as(
         joins: bool,
@@ -116,7 +116,7 @@ impl Restore {
         restore.fetch(plan, joins || is_used, stop)
     }
 
-    /// Makes a checked `database` the copy that the next start loads. The caller holds the lock.
+    /// Makes a checked `database` the backup that the next start loads. The caller holds the lock.
     pub(crate) fn adopt(directory: &Path, database: &Path, origin: &str) -> io::Result<()> {
         let folder = directory.join(FOLDER);
         remove(&folder)?;
@@ -127,7 +127,7 @@ impl Restore {
         durable::replace(&folder.join(ADOPTED), origin.as_bytes())
     }
 
-    /// The `origin` of an [adopted](Self::adopt) copy that waits to be loaded.
+    /// The `origin` of an [adopted](Self::adopt) backup that waits to be loaded.
     pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
         let path = directory.join(FOLDER).join(ADOPTED);
         durable::optional(&path, fs::read_to_string(&path))
@@ -150,7 +150,7 @@ impl Restore {
         };
         let why = if let Err(RestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let needs_user = why.is_some_and(FetchError::needs_user);
-        // Rival histories must not keep a member with a new disk from its cluster.
+        // Diverged timelines must not keep a member with a new disk from its cluster.
         let is_open = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
         let may_wait = joins && (is_moment && !plan.continues_on_failure || is_open);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
@@ -177,13 +177,13 @@ impl Restore {
         Ok(self.keep(&staged, &origin)?)
     }
 
-    /// Makes a file the copy that is to be loaded.
+    /// Makes a file the backup that is to be loaded.
     fn keep(&self, file: &Path, origin: &Lineage) -> io::Result<()> {
         durable::replace(&self.folder.join(ORIGIN), origin.to_string().as_bytes())?;
         durable::rename(file, &self.copy())
     }
 
-    /// What the copy descends from. An adopted one has no known origin.
+    /// What the backup descends from. An adopted one has no known origin.
     fn origin(&self) -> Lineage {
         Lineage::parse(&fs::read_to_string(self.folder.join(ORIGIN)).unwrap_or_default())
     }

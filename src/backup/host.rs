@@ -1,0 +1,97 @@
+//! What a backup needs from the node. It is a trait, so that simulations can replace the node.
+
+use std::time::Duration;
+
+use super::error::BackupError;
+use crate::archive::{self, NotLeading};
+use crate::db::lineage::Lineage;
+use crate::node::{Content, Handle};
+use crate::past::Position;
+
+/// A new leader applies the entries of its predecessor within this time.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The node operations that a backup needs.
+pub(super) trait Origin: Send {
+    /// Whether this node is the one to take backups now.
+    fn is_due(&self) -> bool;
+
+    /// Confirms leadership with a majority and returns the term.
+    fn confirm_lead(&self) -> Result<u64, NotLeading>;
+
+    /// The name of the cluster, with which each tag begins.
+    fn cluster_name(&self) -> String;
+
+    /// The names that the cluster had before its takeovers, and those of their losers.
+    fn replaced(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The tag that a backup taken now would have: equal tags mean equal content.
+    fn content_tag(&self) -> String;
+
+    /// Waits briefly until the database has what earlier leaders have committed.
+    fn catch_up(&self) {}
+
+    /// The lineage of the database.
+    fn lineage(&self) -> Lineage;
+
+    /// Identifies the data.
+    fn position(&self) -> Position {
+        Position::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
+    }
+
+    /// Whether the database has no tables or other schema objects.
+    fn is_empty(&self) -> Result<bool, BackupError>;
+
+    /// Whether the database is known to be damaged.
+    fn is_damaged(&self) -> bool;
+
+    /// Pins a snapshot of the database without blocking writes. After a load, the `archive` with
+    /// this number gets the database as the load left it.
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
+}
+
+impl Origin for Handle {
+    fn is_due(&self) -> bool {
+        archive::is_on_duty(self)
+    }
+
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        archive::confirm_lead(self)
+    }
+
+    fn cluster_name(&self) -> String {
+        Self::cluster_name(self)
+    }
+
+    fn replaced(&self) -> Vec<String> {
+        self.desk().replaced_histories()
+    }
+
+    fn content_tag(&self) -> String {
+        Self::content_tag(self)
+    }
+
+    fn catch_up(&self) {
+        // A damaged database applies nothing, and its backup is needed all the more.
+        self.wait_applied(APPLY_WAIT_MAX).ok();
+    }
+
+    fn lineage(&self) -> Lineage {
+        Self::lineage(self).1
+    }
+
+    fn is_empty(&self) -> Result<bool, BackupError> {
+        Self::is_empty(self).map_err(BackupError::Node)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.damage().is_some()
+    }
+
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
+        let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
+        loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
+    }
+}

@@ -1,0 +1,219 @@
+//! Uploads a staged backup to its target, and records it in the catalogue.
+//!
+//! A backup without a timestamp replaces the previous one only if the database is known to descend
+//! from that. Any other file is renamed first: it may be the last backup of a lost database.
+
+use super::config::Pack;
+use super::error::BackupError;
+use super::run::{Runner, check_leads, may_replace, stamp};
+use super::stage::{self, Staged};
+use super::target::Found;
+use crate::db::lineage::Lineage;
+use crate::os;
+use crate::past::catalogue::{Catalogue, Entry, Log, moment};
+use crate::past::{shelf, sign_of_life};
+use crate::places::throttle::{self, Metered};
+use crate::places::{Copy, PlaceError, Seen};
+
+/// Maximum number of catalogue entries when `keep` is not set.
+const REMEMBERED_MAX: usize = 100;
+
+impl Runner {
+    /// Sends and catalogues a backup.
+    pub(super) fn send(
+        &mut self,
+        staged: &mut Staged,
+        catalogue: &mut Catalogue,
+    ) -> Result<Entry, BackupError> {
+        let (mut source, packed_bytes) = staged.source(self.plan.pack)?;
+        self.check_room(catalogue, packed_bytes, staged.copy.bytes)?;
+        check_leads(&*self.origin, self.term)?;
+        let seen = if self.plan.timestamp {
+            Seen::Absent
+        } else {
+            self.set_foreign_copy_aside(catalogue)?
+        };
+        let stored_bytes = if self.plan.keys.recipients.is_some() { None } else { packed_bytes };
+        let begun =
+            Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.describe(staged, catalogue)? };
+        if self.plan.pack == Pack::Gzip {
+            source = Box::new(shelf::attach_label(source, &begun)?);
+        }
+        let mut source = stage::encrypt(source, &self.plan.keys)?;
+        self.update(catalogue, |now| now.begin(begun.clone()))?;
+        let copy = Copy {
+            name: begun.name.clone(),
+            bytes: stored_bytes,
+            index: begun.index,
+            tag: begun.tag.clone(),
+            taken_at: begun.taken_at,
+            sha256: begun.sha256.clone(),
+        };
+        let mut metered = Metered::new(&mut source, self.plan.max_rate, self.stop.clone());
+        let (origin, term) = (&*self.origin, self.term);
+        let mut still_leads = || may_replace(origin, term);
+        let sent = self.target.put(&copy, &seen, &mut metered, &mut still_leads);
+        let sent = sent.and_then(|()| Ok(metered.finish()?));
+        let (stored_bytes, stored_sha256) =
+            sent.inspect_err(|_| self.give_up(catalogue, &begun))?;
+        let version = self.target.version(&begun.name).unwrap_or_else(|why| {
+            log::debug!("the copy will be identified only by its length: {why}");
+            None
+        });
+        let stored_sha256 = Some(stored_sha256);
+        let taken = Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
+        self.warn_if_shrunk(catalogue, &taken);
+        let is_kept = self.plan.keep.is_some() || self.plan.is_append_only;
+        self.update(catalogue, |now| {
+            now.finish(taken.clone());
+            if !is_kept {
+                // Old entries are needed only for removing their backups.
+                now.shorten(REMEMBERED_MAX);
+            }
+        })?;
+        Ok(taken)
+    }
+
+    /// Makes the entry of a backup whose upload begins.
+    fn describe(&mut self, staged: &Staged, catalogue: &Catalogue) -> Result<Entry, BackupError> {
+        let mut copy = staged.copy.clone();
+        copy.name = if self.plan.timestamp {
+            self.free_name(catalogue, copy.taken_at)?
+        } else {
+            self.target.name().to_owned()
+        };
+        let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
+        let same_data = catalogue.newest().filter(|newest| newest.tag == copy.tag);
+        copy.alive_at = same_data.and_then(|newest| newest.alive_at);
+        let now = os::unix_milliseconds().unsigned_abs();
+        Ok(Entry {
+            sequence: catalogue.sequence + 1,
+            log: log.map(|(timeline, start)| Log { timeline, start }),
+            is_extra: self.plan.timestamp && !self.is_scheduled,
+            alive_at: sign_of_life(&copy, &catalogue.others, now).or(copy.alive_at),
+            replaces: self.origin.replaced(),
+            ..copy
+        })
+    }
+
+    /// Renames the file that the upload would replace, unless the database descends from it.
+    /// Returns what the upload may replace.
+    fn set_foreign_copy_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
+        let name = self.target.name().to_owned();
+        // Look before the check of ownership, so that any later change makes the upload fail.
+        let found = self.target.find(&name)?;
+        if found == Found::Absent {
+            return Ok(Seen::Absent);
+        }
+        let seen = self.target.version(&name)?.map_or(Seen::Unknown, Seen::Marked);
+        let own = catalogue.taken().find(|entry| entry.name == name).cloned();
+        let is_own = match found {
+            Found::Unknown => self.fetches_own(&name, own.as_ref())?,
+            _ => own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)),
+        };
+        if is_own {
+            return Ok(seen);
+        }
+        let other = catalogue.others.iter().rfind(|entry| entry.name == name);
+        let taken_at = other.map_or_else(os::unix_milliseconds, |other| other.taken_at);
+        let kept_as = self.free_name(catalogue, taken_at)?;
+        let place = self.target.describe();
+        let Lineage { is_born, forebears, .. } = self.origin.position().lineage;
+        let may_descend = !is_born || !forebears.is_empty() || !self.origin.replaced().is_empty();
+        match self.target.place.set_aside(&name, &kept_as) {
+            // Commands that know only one name must go on working after a restore from them.
+            Err(PlaceError::Final(_)) if found == Found::Unknown && may_descend => return Ok(seen),
+            kept => {
+                kept.map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
+            }
+        }
+        let what = if other.is_some_and(|other| other.is_left) {
+            "later than this cluster's data was when it was set back"
+        } else {
+            "not known as this cluster's"
+        };
+        log::warn!("{place} held a copy that is {what}: it is kept as {kept_as}");
+        self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
+        // A target that cannot rename leaves the original in place.
+        Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
+    }
+
+    /// Whether the database descends from the file that a command prints. True if there is no such
+    /// command. A file without a label is read whole, so only for a leader's first upload.
+    fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
+        let Some(file) = self.target.fetch(name) else { return Ok(true) };
+        if let Some(found) = shelf::read_label(file) {
+            return Ok(self.origin.position().continues(&found.position(), false));
+        }
+        let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
+        if self.sent_tag.is_some() {
+            return Ok(true);
+        }
+        Ok(throttle::digest(&mut self.target.place.get(name)?, &self.stop)? == *digest)
+    }
+
+    /// Cleans up after a failed upload. If that fails too, a later run does it.
+    fn give_up(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
+        let undone = self.target.place.discard(&begun.name).map_err(BackupError::from);
+        let undone =
+            undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
+        if let Err(why) = undone {
+            log::debug!("the leftovers of a failed backup will be removed later: {why}");
+        }
+    }
+
+    /// Checks the free space at the target. `bytes` is the size of the uncompressed database.
+    pub(super) fn check_room(
+        &self,
+        catalogue: &Catalogue,
+        stored_bytes: Option<u64>,
+        bytes: u64,
+    ) -> Result<(), BackupError> {
+        let Some(free) = self.target.place.free_bytes() else { return Ok(()) };
+        // Estimate the size from the previous backup, if that used the same compression.
+        let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.pack.name());
+        let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
+        let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
+        if free < needed {
+            return Err(BackupError::NoRoomAtTarget { needed, free });
+        }
+        Ok(())
+    }
+
+    /// Returns an unused name with a timestamp prefix, even if the clock was set back.
+    fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
+        let plain = self.target.name().to_owned();
+        let time = stamp(taken_at);
+        let mut name = format!("{time}_{plain}");
+        let mut number = 1;
+        // A removed backup may have had that name, and a stale catalogue would take this one for
+        // it.
+        let mut listed = catalogue.entries.iter().chain(&catalogue.others);
+        if self.plan.timestamp && listed.any(|copy| stamp(copy.taken_at) > time) {
+            number = catalogue.sequence + 1;
+            name = format!("{time}_{number}_{plain}");
+        }
+        while catalogue.is_known(&name) || matches!(self.target.find(&name)?, Found::Bytes(_)) {
+            number += 1;
+            name = format!("{time}_{number}_{plain}");
+        }
+        Ok(name)
+    }
+
+    /// Warns if the database is less than half as large as in the previous backup.
+    fn warn_if_shrunk(&self, catalogue: &Catalogue, taken: &Entry) {
+        let before = catalogue.newest().filter(|before| taken.bytes < before.bytes / 2);
+        let warning = before.map(|before| {
+            format!(
+                "the database has shrunk by more than half: {} bytes, {} in the backup before ({})",
+                taken.bytes,
+                before.bytes,
+                moment(before.taken_at)
+            )
+        });
+        if let Some(warning) = &warning {
+            log::warn!("{warning}");
+        }
+        self.board.with(|it| it.shrunk = warning);
+    }
+}
