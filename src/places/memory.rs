@@ -52,7 +52,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Loads the facts about the target `place` from the data directory `folder`.
+    /// Loads the facts about `target` from the data directory `folder`.
     pub(crate) fn new(folder: &Path, place: String) -> Self {
         let mut memory = Self { file: folder.join(FILE_NAME), place, known: Map::new() };
         memory.known = memory.read().remove(&memory.place).map(facts).unwrap_or_default();

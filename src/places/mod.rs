@@ -1,15 +1,15 @@
-//! The places that keep backups and archives: a folder, a command, an S3 or a GCS bucket.
+//! Storage backends for backups and archives: a folder, a command, an S3 or a GCS bucket.
 //!
-//! A [`Place`] stores named files and has no policy. An [`Address`] opens one.
+//! A [`Place`] stores named files and has no policy. A [`Address`] opens one.
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `place` | the interface; its errors |
-//! | `versions` | lists at a place where no file may be replaced |
+//! | `backend` | the interface; its errors |
+//! | `versions` | lists at a backend where no file may be replaced |
 //! | `folder` | a folder on a local or network disk |
 //! | `command` | an operator's commands, and running them |
 //! | `s3`, `gcs`, `bucket` | the two object stores; what they share |
-//! | `memory` | facts about a place that survive restarts |
+//! | `facts` | facts about a backend that survive restarts |
 //! | `throttle` | counting, hashing and pacing a stream |
 
 mod bucket;
@@ -37,7 +37,7 @@ use self::versions::Versioned;
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 
-/// Each thread opens a place for itself, so that it has connections of its own.
+/// Each thread opens a backend for itself, so that it has connections of its own.
 #[derive(Clone)]
 pub(crate) struct Address {
     /// The fields `type` and `sub` of a configuration.
@@ -59,7 +59,7 @@ impl Address {
         Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
     }
 
-    /// Builds the place, without connecting to it.
+    /// Builds the backend, without connecting to it.
     pub(crate) fn open(&self, why: Purpose, stop: &Stop) -> Result<Box<dyn Place>, ConfigError> {
         let sub = self.sub.clone();
         let place: Box<dyn Place> = match self.kind.as_str() {
@@ -76,7 +76,7 @@ impl Address {
         Ok(Box::new(Versioned::new(place, self.is_append_only, self.as_of)))
     }
 
-    /// Whether the place has a way to list its files.
+    /// Whether the backend has a way to list its files.
     pub(crate) fn can_list(&self) -> bool {
         self.kind != "exec" || self.sub.peek("list").is_some()
     }

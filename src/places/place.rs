@@ -1,10 +1,10 @@
-//! The interface of all places, and its errors.
+//! The interface of all storage backends, and its errors.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Appended to the configured name of copies to form the name of their catalogue.
+/// Appended to the configured name of backups to form the name of their catalogue.
 pub(crate) const CATALOGUE: &str = ".catalogue.json";
 
 /// Appended to it to form the folders of the log, and of the versions of lists.
@@ -12,17 +12,17 @@ pub(crate) const LOG: &str = ".log";
 /// SeaweedFS hides a folder that ends in `.versions`.
 pub(crate) const VERSIONS: &str = ".lists";
 
-/// Named files. A name is relative to the folder of the copies.
+/// Named files. A name is relative to the folder of the backups.
 pub(crate) trait Place: Send + Sync {
     fn kind(&self) -> PlaceKind;
 
-    /// The configured name of copies, without the timestamp prefix.
+    /// The configured name of backups, without the timestamp prefix.
     fn name(&self) -> &str;
 
     /// How messages name a file.
     fn locate(&self, name: &str) -> String;
 
-    /// The place's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
+    /// The backend's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
     fn describe(&self) -> String {
         self.locate(self.name())
     }
@@ -36,19 +36,19 @@ pub(crate) trait Place: Send + Sync {
         None
     }
 
-    /// Creates and checks the place at startup. A service that is down must not delay it.
+    /// Creates and checks the backend at startup. A service that is down must not delay it.
     fn probe(&self) -> Result<(), PlaceError> {
         Ok(())
     }
 
-    /// Checks that the place is usable, before anything is written.
+    /// Checks that the backend is usable, before anything is written.
     fn check(&self) -> Result<(), PlaceError> {
         Ok(())
     }
 
     fn stat(&self, name: &str) -> Result<Metadata, PlaceError>;
 
-    /// The [version](Metadata::version) alone, for a place that can tell it with less work.
+    /// The [version](Metadata::version) alone, for a backend that can tell it with less work.
     fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
         Ok(self.stat(name)?.version)
     }
@@ -67,12 +67,12 @@ pub(crate) trait Place: Send + Sync {
     }
 
     /// Lists the files whose names begin with `prefix` and have no `/` behind it, in any order.
-    /// `None` if the place has no way to list. A folder that does not exist has no files.
+    /// `None` if the backend has no way to list. A folder that does not exist has no files.
     fn list(&self, _prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
         Ok(None)
     }
 
-    /// Creates or replaces a file. On success it is complete and as durable as the place allows.
+    /// Creates or replaces a file. On success it is complete and as durable as the backend allows.
     /// A failure leaves no partial file under its name.
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError>;
 
@@ -86,7 +86,7 @@ pub(crate) trait Place: Send + Sync {
         Ok(())
     }
 
-    /// Removes a file. Succeeds if it is missing, and fails if a reader has locked a copy.
+    /// Removes a file. Succeeds if it is missing, and fails if a reader has locked a backup.
     fn remove(&self, name: &str) -> Result<(), PlaceError>;
 }
 
@@ -97,24 +97,24 @@ pub(crate) enum PlaceKind {
     Bucket,
 }
 
-/// What a place is opened for. It decides which settings are needed, and how careful reads and
+/// What a backend is opened for. It decides which settings are needed, and how careful reads and
 /// removals are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Storing the copies of the node with this data directory.
+    /// Storing the backups of the node with this data directory.
     Backup(PathBuf),
     /// Writing or reading an archive.
     Archive,
-    /// Fetching a copy, with this idle timeout.
+    /// Fetching a backup, with this idle timeout.
     Restore(Duration),
 }
 
 pub(crate) type Reader = Box<dyn Read + Send>;
 
-/// The last word on a write. If it fails, the old file stays.
+/// The final check before a write takes effect. If it fails, the old file stays.
 pub(crate) type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), PlaceError>;
 
-/// What a place tells about a file.
+/// What a backend tells about a file.
 #[derive(Default)]
 pub(crate) struct Metadata {
     pub(crate) bytes: Option<u64>,
@@ -129,7 +129,7 @@ pub(crate) struct Metadata {
 pub(crate) struct Listed {
     /// The whole name, as [`Place::get`] takes it.
     pub(crate) name: String,
-    /// When the place received the file, by its own clock, in milliseconds since 1970.
+    /// When the backend received the file, by its own clock, in milliseconds since 1970.
     pub(crate) stored_at: Option<i64>,
 }
 
@@ -138,22 +138,22 @@ pub(crate) struct Put<'a> {
     pub(crate) name: &'a str,
     pub(crate) content: Content<'a>,
     pub(crate) source: &'a mut dyn Read,
-    /// Called after all of `source` is read, as late as the place allows.
+    /// Called after all of `source` is read, as late as the backend allows.
     pub(crate) may_replace: MayReplace<'a>,
 }
 
 /// What a file holds.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
-    /// A backup. The write fails if its name no longer holds what was seen, as far as the place
+    /// A backup. The write fails if its name no longer holds what was seen, as far as the backend
     /// can tell.
     Copy(&'a Copy, &'a Seen),
-    /// A JSON document that describes the copies.
+    /// A JSON document that describes the backups.
     Catalogue,
     /// A file of the archive. Its name begins with the archive's folder.
     Log,
     /// A file in a subfolder, like `Log`. The write fails with [`PlaceError::Changed`] if the name
-    /// is taken, as far as the place can tell.
+    /// is taken, as far as the backend can tell.
     Appended,
 }
 
@@ -168,14 +168,14 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Describes a copy to store.
+/// Describes a backup to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// A plain file name. An existing copy of this name is replaced once the new one is complete.
+    /// A plain file name. An existing backup of this name is replaced once the new one is complete.
     pub name: String,
     /// The stored length, if known in advance.
     pub bytes: Option<u64>,
-    /// Index of the last log entry in the copy.
+    /// Index of the last log entry in the backup.
     pub index: u64,
     /// Equal tags mean equal content of the database.
     pub tag: String,
@@ -212,13 +212,13 @@ impl Read for Guarded<'_> {
     }
 }
 
-/// Why an operation at a place has failed.
+/// Why an operation at a backend has failed.
 ///
 /// Each variant holds a sentence for the log and `/status`, without a final period. It names the
 /// operation, its object and the remote error, and never contains a password or key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PlaceError {
-    /// The place answers, and has no such file.
+    /// The backend answers, and has no such file.
     #[error("{0}")]
     Missing(String),
     /// The credentials do not allow it. The file may or may not exist.

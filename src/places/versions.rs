@@ -1,6 +1,6 @@
-//! Keeps the lists of a target at a place where no file may be replaced.
+//! Keeps the lists of a target at a backend where no file may be replaced.
 //!
-//! The catalogue, the timelines and each index change over time. At an append-only place, each
+//! The catalogue, the timelines and each index change over time. At an append-only backend, each
 //! change is a new file, and the highest number counts:
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //! NAME.log/TIMELINE.index    NAME.lists/TIMELINE.index.0000000001
 //! ```
 //!
-//! Everybody looks for versions first, so a reader need not be told what kind of place it reads.
+//! Everybody looks for versions first, so a reader need not be told what kind of backend it reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,7 @@ pub(super) struct Versioned {
     place: Box<dyn Place>,
     is_append_only: bool,
     as_of: Option<i64>,
-    /// The place cannot be listed, and has shown no first version.
+    /// The backend cannot be listed, and has shown no first version.
     is_plain: AtomicBool,
 }
 
@@ -65,7 +65,8 @@ impl Versioned {
         Ok(BTreeMap::new())
     }
 
-    /// Gets the current content of a file, although its version may be replaced and removed meanwhile.
+    /// Gets the current content of a file, although its version may be replaced and removed
+    /// meanwhile.
     fn fetch<T>(
         &self,
         name: &str,
@@ -99,7 +100,7 @@ fn is_known_at(file: &Listed, time: Option<i64>) -> bool {
     time.is_none_or(|time| file.stored_at.is_some_and(|stored_at| stored_at <= time))
 }
 
-/// Whether the lists at this place have versions.
+/// Whether the lists at this backend have versions.
 pub(crate) fn has_versions(place: &dyn Place) -> bool {
     place.list(&folder(place)).is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
 }

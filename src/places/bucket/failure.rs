@@ -1,6 +1,6 @@
 //! A failed request to an object store: its class and its message.
 //!
-//! The protocols need finer classes than the users of a place, who get a [`PlaceError`].
+//! The protocols need finer classes than the users of a backend, who get a [`PlaceError`].
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Failure {
         Self::new(Kind::Final, text.to_string())
     }
 
-    /// Says why what was `asked` has failed for good.
+    /// A permanent failure of the operation that `context` names.
     pub(in crate::places) fn of(asked: &str, why: impl Display) -> Self {
         Self::new(Kind::Final, format!("{asked}: {why}"))
     }

@@ -2,9 +2,9 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `service` | a bucket as a place; the names of objects |
-//! | `transfer` | reading an object; reading a copy in parts, for an upload |
-//! | `wire`, `failure` | sending and retrying a request; its errors |
+//! | `object_store` | a bucket as a backend; the names of objects |
+//! | `transfer` | reading an object; reading a backup in parts, for an upload |
+//! | `http_client`, `failure` | sending and retrying a request; its errors |
 
 mod failure;
 mod service;

@@ -1,6 +1,6 @@
-//! Makes a place of the requests that an object store offers.
+//! Implements a storage backend on the requests that an object store offers.
 //!
-//! A *key* is the full name of an object. A *name* is relative to the folder of the copies.
+//! A *key* is the full name of an object. A *name* is relative to the folder of the backups.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -14,10 +14,10 @@ use crate::places::{Listed, PlaceError, optional};
 /// Ends a listing that a service never ends. Full pages hold ten million objects.
 const PAGES_MAX: usize = 10_000;
 
-/// Size limit for reading a catalogue, enough for 100,000 copies.
+/// Size limit for reading a catalogue, enough for 100,000 backups.
 const WHOLE_BYTES_MAX: u64 = 64 << 20;
 
-/// The protocol of an object store. `asked` begins the messages of its failures.
+/// The protocol of an object store. `context` begins the messages of its failures.
 pub(in crate::places) trait Service: Clone + Send + Sync + 'static {
     fn keys(&self) -> &Keys;
 
@@ -58,7 +58,7 @@ pub(in crate::places) trait Service: Clone + Send + Sync + 'static {
 pub(in crate::places) struct Keys {
     /// How messages name the bucket, such as `s3://bucket`.
     pub(in crate::places) bucket: String,
-    /// The configured key of the copy.
+    /// The configured key of the backup.
     pub(in crate::places) path: String,
 }
 

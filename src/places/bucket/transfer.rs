@@ -17,7 +17,7 @@ const CONTINUED_MAX: u32 = 5;
 /// this size. S3 demands at least 5 MiB.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
 
-/// The part buffer grows in steps of this size, so that small copies use little memory.
+/// The part buffer grows in steps of this size, so that small backups use little memory.
 const READ_BYTES: u64 = 1 << 20;
 
 /// The remainder of an interrupted download.
@@ -122,7 +122,10 @@ impl Read for Stream {
 
 /// The start offset of a partial response.
 fn begins_at(answer: &Answer) -> Option<u64> {
-    let range = answer.header("content-range").filter(|_| answer.status == 206)?;
+    if answer.status != 206 {
+        return None;
+    }
+    let range = answer.header("content-range")?;
     range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok()
 }
 
@@ -148,7 +151,7 @@ pub(in crate::places) fn fill(
     Ok(false)
 }
 
-/// Fails if a copy does not have the length that was announced.
+/// Fails if a backup does not have the length that was announced.
 pub(in crate::places) fn check_total(
     asked: &str,
     expected: Option<u64>,

@@ -27,10 +27,10 @@ use crate::stop::Stop;
 
 pub(crate) use self::program::CommandError;
 
-/// The default name of copies.
+/// The default name of backups.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
 
-/// Appended to the name of copies, these are the subfolders whose files get flat names.
+/// Appended to the name of backups, these are the subfolders whose files get flat names.
 const SUBFOLDERS: [&str; 2] = [LOG, VERSIONS];
 
 /// Default time that a command may stall. A hung command must not block all later backups.
@@ -47,7 +47,7 @@ const NO_FETCH: &str = "there must be a way to read files: give sub a \"fetch\" 
 pub(super) struct Commands {
     name: String,
     purpose: Purpose,
-    /// Stores a file. In a restore without `fetch`, it prints the copy instead.
+    /// Stores a file. In a restore without `fetch`, it prints the backup instead.
     command: Option<Program>,
     fetch: Option<Program>,
     remove: Option<Program>,
@@ -80,10 +80,10 @@ impl Commands {
         Ok(Self { name, purpose, command, fetch, remove, list })
     }
 
-    /// The command that prints the one copy of a restore without `fetch`.
+    /// The command that prints the one backup of a restore without `fetch`.
     fn printing(&self) -> Option<&Program> {
         let prints_copy = matches!(self.purpose, Purpose::Restore(_)) && self.fetch.is_none();
-        self.command.as_ref().filter(|_| prints_copy)
+        if prints_copy { self.command.as_ref() } else { None }
     }
 
     /// Names a file without the archive's folder, so that the commands need not create one.
@@ -159,9 +159,10 @@ impl Place for Commands {
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
         // A restore without `fetch` can read only one file.
-        let Some(list) = self.list.as_ref().filter(|_| self.printing().is_none()) else {
+        if self.printing().is_some() {
             return Ok(None);
-        };
+        }
+        let Some(list) = &self.list else { return Ok(None) };
         let mut output = Vec::new();
         let read = list.output(&[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
         read.map_err(|error| PlaceError::Temporary(format!("cannot list the files: {error}")))?;
@@ -192,7 +193,8 @@ impl Place for Commands {
         store.run_on(&variables, &mut Guarded { source, may_replace })
     }
 
-    /// Stores the file once more. Commands that ignore the name would overwrite it while it is read.
+    /// Stores the file once more. Commands that ignore the name would overwrite it while it is
+    /// read.
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
         match (&self.command, optional(self.get(kept_as))?) {
             (Some(store), None) => store.run_on(&[self.variable(kept_as)], &mut self.get(name)?),
@@ -200,13 +202,14 @@ impl Place for Commands {
         }
     }
 
-    /// A plain `rm` fails for a missing file. The archive looks for the file first. A copy is
+    /// A plain `rm` fails for a missing file. The archive looks for the file first. A backup is
     /// large, so it is looked for only after a failure.
     fn remove(&self, name: &str) -> Result<(), PlaceError> {
         let Some(remove) = &self.remove else { return Ok(()) };
         let run = || remove.run_on(&[self.variable(name)], &mut io::empty());
         if self.purpose == Purpose::Archive {
-            return optional(self.stat(name))?.map_or(Ok(()), |_| run());
+            let exists = optional(self.stat(name))?.is_some();
+            return if exists { run() } else { Ok(()) };
         }
         run().or_else(|error| match self.stat(name) {
             Err(PlaceError::Missing(_)) => Ok(()),

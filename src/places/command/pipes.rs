@@ -1,9 +1,9 @@
 //! Feeds a command's stdin, or reads its stdout, and kills its process group if it stalls.
 //!
-//! A command treats EOF as the end of the copy. Its input must therefore stay open until everything
-//! is sent or the command is dead, even if the node is killed. So a second process, the guard, also
-//! holds the pipe open. The guard is a small shell script that leads the command's process group
-//! and kills the group when the node disappears.
+//! A command treats EOF as the end of the backup. Its input must therefore stay open until
+//! everything is sent or the command is dead, even if the node is killed. So a second process, the
+//! guard, also holds the pipe open. The guard is a small shell script that leads the command's
+//! process group and kills the group when the node disappears.
 //!
 //! The output counts as complete only if the command exits with status 0.
 
@@ -174,10 +174,12 @@ impl Watch {
         os::spawn("backup-watch", move || {
             while ended.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let late = os::lock(&since).is_some_and(|since| since.elapsed() > timeout);
-                let why = match (stop.is_set(), late) {
-                    (true, _) => Cause::Stopping,
-                    (false, true) => Cause::Stalled,
-                    (false, false) => continue,
+                let why = if stop.is_set() {
+                    Cause::Stopping
+                } else if late {
+                    Cause::Stalled
+                } else {
+                    continue;
                 };
                 *os::lock(&verdict) = Some(why);
                 kill(group);
@@ -212,7 +214,7 @@ pub(super) struct Output {
 
 /// A thread reads the pipe, because a process that has left the group may hold it open for ever.
 pub(super) fn start(program: &Program, variables: Variables<'_>) -> io::Result<Output> {
-    // Reading fails, as under nohup. A command that stores would take EOF for an empty copy.
+    // Reading fails, as under nohup. A command that stores would take EOF for an empty backup.
     let no_input = OpenOptions::new().write(true).open("/dev/null")?;
     let (mut child, stderr) = program.spawn(variables, no_input.into(), Stdio::piped(), None)?;
     let stdout = child.stdout.take();
@@ -252,10 +254,13 @@ impl Output {
     }
 
     fn check(&self, began: Instant) -> io::Result<()> {
-        let why = match began.elapsed() {
-            _ if self.program.stop.is_set() => Cause::Stopping,
-            silence if silence >= self.program.timeout => Cause::Silent(silence),
-            _ => return Ok(()),
+        let silence = began.elapsed();
+        let why = if self.program.stop.is_set() {
+            Cause::Stopping
+        } else if silence >= self.program.timeout {
+            Cause::Silent(silence)
+        } else {
+            return Ok(());
         };
         Err(io::Error::new(ErrorKind::TimedOut, format!("{} {why}", self.program.name())))
     }

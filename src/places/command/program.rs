@@ -1,6 +1,6 @@
 //! Starts an operator's command, and says why it has failed.
 //!
-//! Without `pipefail`, a shell reports only the status of a pipeline's last command, so a copy
+//! Without `pipefail`, a shell reports only the status of a pipeline's last command, so a backup
 //! truncated earlier in the pipeline would count as good.
 
 use std::io::{self, PipeWriter, Read as _};

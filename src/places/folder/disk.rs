@@ -1,7 +1,7 @@
 //! Notices that the disk of a folder is not mounted.
 //!
 //! The folder is created only at startup, and not if it used to be on a separate disk. That disk
-//! must be unmounted, and copies under the bare mount point would be no real backups.
+//! must be unmounted, and files under the bare mount point would be no real backups.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -17,7 +17,7 @@ const FOLDER_MODE: u32 = 0o755;
 
 pub(super) struct Disk {
     folder: PathBuf,
-    /// The data directory. Copies should be on a different disk.
+    /// The data directory. Backups should be on a different disk.
     data: PathBuf,
     /// Remembers across restarts which file system the folder was on.
     memory: Memory,

@@ -1,10 +1,10 @@
 //! The type `file`: a folder on a local or network disk.
 //!
-//! A copy is written to a temporary file, synced and renamed, so a file with the final name is
+//! A backup is written to a temporary file, synced and renamed, so a file with the final name is
 //! always complete. The temporary file is locked, because another cluster may use the same name.
 //!
-//! `METADATA.json` describes the newest copy in rqlite's format. A reader can protect a copy from
-//! removal with a shared `flock`.
+//! `METADATA.json` describes the newest backup in rqlite's format. A reader can protect a backup
+//! from removal with a shared `flock`.
 //!
 //! Other users may write to the folder. Every write therefore creates a new file with an
 //! unguessable name, so that it follows no symlink and no other process has the file open.
@@ -41,10 +41,10 @@ const UNFINISHED: &str = ".upload-";
 /// Name of the file that tests whether the folder is writable.
 const PROBE: &str = "touch";
 
-/// rqlite's name for the file that describes the newest copy.
+/// rqlite's name for the file that describes the newest backup.
 const METADATA: &str = "METADATA.json";
 
-/// Permissions of copies, which are as sensitive as the database.
+/// Permissions of backups, which are as sensitive as the database.
 const MODE: u32 = 0o600;
 
 /// Permissions of the archive's folder. The log is as sensitive as the database.
@@ -57,7 +57,7 @@ pub(super) struct Folder {
     /// Makes the names of temporary files unique to this process.
     token: String,
     stop: Stop,
-    /// Only a node that stores copies watches the disk.
+    /// Only a node that stores backups watches the disk.
     disk: Option<Mutex<Disk>>,
 }
 
@@ -75,8 +75,8 @@ impl Folder {
         Ok(Self { folder, name, purpose, token: os::random_name(), stop: stop.clone(), disk })
     }
 
-    /// Fails if the copy has a journal or WAL, which SQLite would apply to its replacement. Another
-    /// program has the copy open, or was killed while it did.
+    /// Fails if the backup has a journal or WAL, which SQLite would apply to its replacement.
+    /// Another program has the backup open, or was killed while it did.
     fn check_alone(&self, name: &str) -> Result<(), PlaceError> {
         for ending in ["-journal", "-wal"] {
             let path = self.path(&format!("{name}{ending}"));
@@ -146,7 +146,7 @@ impl Folder {
         Ok(file)
     }
 
-    /// A failure is not fatal: the copy is stored, and only rqlite uses the metadata.
+    /// A failure is not fatal: the backup is stored, and only rqlite uses the metadata.
     fn write_metadata(&self, copy: &Copy) {
         // Nothing is overwritten at an append-only target.
         if self.path(&format!("{}{VERSIONS}", self.name)).is_dir() {
@@ -253,7 +253,9 @@ impl Place for Folder {
             name.ends_with(&self.name) || [METADATA, PROBE, &catalogue].contains(&name)
         })?;
         let probe = self.unfinished(PROBE);
-        self.write(&probe, &mut io::empty()).and_then(|_| fs::remove_file(&probe))?;
+        let file = self.write(&probe, &mut io::empty())?;
+        fs::remove_file(&probe)?;
+        drop(file);
         disk.warn_if_unsafe();
         Ok(())
     }
@@ -286,7 +288,7 @@ impl Place for Folder {
         Ok(Some(read.map_err(|error| durable::at(&path, &error))?))
     }
 
-    /// Takes a shared lock, which keeps retention from removing a copy.
+    /// Takes a shared lock, which keeps retention from removing a backup.
     fn get(&self, name: &str) -> Result<Reader, PlaceError> {
         let file = self.open_file(name)?;
         if matches!(self.purpose, Purpose::Restore(_)) {
@@ -299,7 +301,7 @@ impl Place for Folder {
         Ok(Box::new(file))
     }
 
-    /// Takes no lock, because retention removes only copies.
+    /// Takes no lock, because retention removes only backups.
     fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
         let read = crate::streams::start(self.open_file(name)?, u64::MAX);
         read.map_err(|error| PlaceError::Temporary(self.unreadable(name, &error)))
@@ -368,7 +370,7 @@ impl Place for Folder {
     }
 }
 
-/// Reads the settings of a folder to store copies in.
+/// Reads the settings of a folder to store backups in.
 fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
     let (folder, name) = (sub.needed_text("dir")?, sub.needed_text("name")?);
     sub.finish()?;
@@ -379,7 +381,7 @@ fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
     Ok((folder.into(), name))
 }
 
-/// Reads the path of a copy to read, which may also be given in one piece.
+/// Reads the path of a backup to read, which may also be given in one piece.
 fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
     let path = match (sub.text("dir")?, sub.text("name")?) {
         (Some(folder), Some(name)) => Path::new(&folder).join(name),

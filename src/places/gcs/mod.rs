@@ -6,7 +6,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration and the URLs |
-//! | `client` | sending a request with a valid token; the key file; signing the request for a token |
+//! | `client` | sending a request with a valid token; the key file; getting a token |
 //! | `service` | the operations on objects |
 //! | `upload` | uploading one object |
 //! | `failure` | error responses |

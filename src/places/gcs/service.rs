@@ -16,7 +16,7 @@ use crate::places::bucket::{
 };
 use crate::places::place::{Content, Metadata, Seen};
 
-/// rqlite's metadata field for the Raft index of a copy.
+/// rqlite's metadata field for the Raft index of a backup.
 const INDEX_FIELD: &str = "rqlite-auto-backup-id";
 
 /// Maximum requests for one copy inside the bucket. Within a storage class, one is enough.
@@ -38,7 +38,7 @@ impl Service for Client {
             && let Err(failure) = self.ask(&Request::new(&asked, "GET", &url))
         {
             match (failure.kind, &self.settings.project) {
-                // The roles for objects do not include a look at their bucket.
+                // The roles for objects do not include reading their bucket's metadata.
                 (Kind::Denied, _) => {}
                 (Kind::Missing | Kind::NoBucket, Some(project)) => self.create_bucket(project)?,
                 _ => return Err(failure),

@@ -213,10 +213,12 @@ impl Chunk {
     /// Drops what lies before byte `end` of the object; `None` if that is outside the chunk.
     fn confirm(&mut self, end: u64) -> Option<()> {
         let count = usize::try_from(end.checked_sub(self.start)?).ok()?;
-        (count <= self.bytes.len()).then(|| {
-            self.bytes.drain(..count);
-            self.start = end;
-        })
+        if count > self.bytes.len() {
+            return None;
+        }
+        self.bytes.drain(..count);
+        self.start = end;
+        Some(())
     }
 
     fn end(&self) -> u64 {
@@ -230,10 +232,12 @@ impl Chunk {
     /// The value of the `Content-Range` header. A total tells the service that the object ends.
     fn range(&self) -> String {
         let (start, end) = (self.start, self.end());
-        match (self.is_last, self.bytes.is_empty()) {
-            (true, true) => format!("bytes */{end}"),
-            (true, false) => format!("bytes {start}-{}/{end}", end - 1),
-            (false, _) => format!("bytes {start}-{}/*", end - 1),
+        if !self.is_last {
+            format!("bytes {start}-{}/*", end - 1)
+        } else if self.bytes.is_empty() {
+            format!("bytes */{end}")
+        } else {
+            format!("bytes {start}-{}/{end}", end - 1)
         }
     }
 }

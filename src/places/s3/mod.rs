@@ -1,13 +1,13 @@
 //! The type `s3`: a bucket of any S3-compatible service.
 //!
 //! Permission to create objects is enough for backups. Checking uploads, reading the catalogue,
-//! removing copies and aborting stale uploads happen only where the credentials allow it.
+//! removing backups and aborting stale uploads happen only where the credentials allow it.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration; finding keys outside it |
 //! | `service` | the operations on objects |
-//! | `upload` | uploading one copy; part sizes; not replacing another writer's object; copying inside the bucket |
+//! | `upload` | conditional and multipart uploads; copying inside the bucket |
 //! | `client` | signing and sending a request; error responses |
 //! | `xml` | XML parsing |
 

@@ -9,7 +9,7 @@ use super::upload::{COPY_BYTES_MAX, Upload};
 use crate::places::bucket::{Answer, Failure, Keys, Kind, Page, Rest, Service, Wire};
 use crate::places::place::{Content, Metadata};
 
-/// rqlite's metadata header for the Raft index of a copy.
+/// rqlite's metadata header for the Raft index of a backup.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
 
 impl Service for Client {

@@ -134,8 +134,8 @@ fn find_credentials(variable: Lookup<'_>) -> Result<Credentials, Failure> {
     let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
     let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
                   configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
-    let asked = "instance and container roles are not supported";
-    let none = |why: &str| Failure::of_ours(format!("{looked}, and {why}; {asked}"));
+    let hint = "instance and container roles are not supported";
+    let none = |why: &str| Failure::of_ours(format!("{looked}, and {why}; {hint}"));
     let file = file.ok_or_else(|| none("HOME is not set to locate a credentials file"))?;
     let shown = file.display();
     let text = text::read(&file).map_err(|why| none(&format!("{shown} cannot be read ({why})")))?;

@@ -107,8 +107,10 @@ fn a_condition_is_dropped_only_if_it_is_unsupported_and_the_name_is_free() {
         let parts = Script::new(&parts);
         assert_eq!(put(&whole, &Seen::Absent), expected);
         assert_eq!(join(&parts, &Seen::Absent, &Stop::default()), expected);
-        for script in [whole, parts].iter().filter(|_| expected.is_ok()) {
-            assert!(!script.heads().last().unwrap().contains("if-none-match"));
+        if expected.is_ok() {
+            for script in [whole, parts] {
+                assert!(!script.heads().last().unwrap().contains("if-none-match"));
+            }
         }
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! An upload must not replace an object of another writer. Services differ. Ceph and DigitalOcean
 //! Spaces match an ETag only without its quotes. Others refuse conditions, or ignore them when they
-//! join parts. So the client also looks by itself.
+//! join parts. So the client also checks with a HEAD request.
 
 use std::io::Read;
 use std::time::Instant;
@@ -29,7 +29,7 @@ use crate::places::bucket::{
 /// The metadata that tells the object of one upload from all others.
 const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
 
-/// The smallest part size. A smaller copy is sent in a single PUT.
+/// The smallest part size. A smaller backup is sent in a single PUT.
 const PART_BYTES_MIN: u64 = crate::places::PART_BYTES;
 
 /// The largest part that services accept.
@@ -230,8 +230,10 @@ impl<'a> Upload<'a> {
             Err(failure) => return log::debug!("{}", failure.text),
         };
         for upload in root.iter().flat_map(|root| root.all("Upload")) {
-            let id = upload.value("UploadId").filter(|_| upload.exact("Key") == Some(self.key));
-            if let Some(id) = id.filter(|id| !self.client.may_be_joining(id)) {
+            if upload.exact("Key") == Some(self.key)
+                && let Some(id) = upload.value("UploadId")
+                && !self.client.may_be_joining(id)
+            {
                 log::info!("aborting an unfinished upload of {}", self.key);
                 self.abort(id);
             }
@@ -255,13 +257,14 @@ impl<'a> Upload<'a> {
                 failure.kind,
                 Kind::Changed | Kind::Denied | Kind::Missing | Kind::Unsupported
             );
-            let Some((name, value)) = condition.filter(|_| may_be_taken) else {
+            if !may_be_taken {
                 return Err(failure);
-            };
+            }
+            let Some((name, value)) = condition else { return Err(failure) };
             condition = match (self.look(), failure.kind) {
                 (Found::Ours, _) => return Ok(()),
                 (Found::Other, _) => return Err(Failure { kind: Kind::Changed, ..failure }),
-                // Only after a look, because a strict service might ignore a bare ETag.
+                // Only after a HEAD request, because a strict service might ignore a bare ETag.
                 (Found::Same, Kind::Changed) if value.starts_with('"') => {
                     Some((name, value.trim_matches('"')))
                 }
@@ -296,7 +299,7 @@ impl<'a> Upload<'a> {
 #[error("a copy of more than 5 TiB cannot be one object")]
 pub(super) struct TooLarge;
 
-/// The size of part `number`, counted from 1. Fails if the copy is too large for one object.
+/// The size of part `number`, counted from 1. Fails if the backup is too large for one object.
 pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, TooLarge> {
     match total {
         Some(total) if total > OBJECT_BYTES_MAX => Err(TooLarge),

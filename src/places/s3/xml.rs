@@ -46,7 +46,10 @@ impl Element {
                 Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
             }
         }
-        let root = open.pop().filter(|_| open.is_empty())?;
+        let root = open.pop()?;
+        if !open.is_empty() {
+            return None;
+        }
         root.children.into_iter().next()
     }
 
