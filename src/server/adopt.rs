@@ -1,7 +1,7 @@
 //! Data directories of rqlite: `quorlited adopt DIR`, and the refusal to start empty in one.
 //!
 //! rqlite's files are only read. `adopt` makes one database of `db.sqlite` and its WAL, and leaves
-//! it where `-auto-restore` keeps its copy. The next start loads it before it accepts a write.
+//! it where `-auto-restore` keeps its backup. The next start loads it before it accepts a write.
 //!
 //! rqlite does not record which entry it applied last. So a copy is known to be complete only if it
 //! has the checksum of the last snapshot, and no write or change of members follows in the log.

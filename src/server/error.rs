@@ -1,4 +1,4 @@
-//! The sentence with which a server fails.
+//! The error with which the server exits.
 
 use std::fmt::Display;
 

@@ -98,7 +98,9 @@ pub(super) fn watched(
     settled: &Config,
     restart: impl Fn() + Send + Sync + 'static,
 ) -> Option<Look> {
-    Setup::of(&given.folder).filter(|_| is_open(&given.raft_advertised))?;
+    if Setup::of(&given.folder).is_none() || !is_open(&given.raft_advertised) {
+        return None;
+    }
     let (chosen, given) = (settled.raft_advertised.host.parse::<IpAddr>().ok()?, given.clone());
     Some(Box::new(move || {
         if if_addrs::get_if_addrs().is_ok_and(|all| all.iter().all(|one| one.ip() != chosen))
@@ -129,11 +131,15 @@ fn warn_of_loopback(config: &Config) {
     }
 }
 
-/// A random id. Boards often share a host name, and DHCP gives an old address to a new board.
+/// A random id. Small machines often share a host name, and DHCP reuses addresses.
 pub(super) fn new_id(config: &Config) -> Option<String> {
-    let named = |_| format!("{}-{:.6}", setup::host_name(), os::random_name());
-    let of_lan = wanted(config).map(|_| format!("node-{:.8}", os::random_name()));
-    of_lan.or_else(|| Setup::of(&config.folder).map(named))
+    if wanted(config).is_some() {
+        Some(format!("node-{:.8}", os::random_name()))
+    } else if Setup::of(&config.folder).is_some() {
+        Some(format!("{}-{:.6}", setup::host_name(), os::random_name()))
+    } else {
+        None
+    }
 }
 
 fn wanted(config: &Config) -> Option<&DiscoveryConfig> {

@@ -92,10 +92,7 @@ pub(crate) fn serve(
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     let pending = Pending::new(config, flags, parts.backup_board());
-    // SQLite takes its allocator only before its first use.
-    settings::install_budget(config, extras, &parts)?;
-    check_sqlite();
-    let limits = settings::clients(config, extras, os::raise_files_max());
+    let limits = set_up_resources(config, extras, &parts)?;
     let listener = bind(&config.http_address, limits.clone(), parts.api_tls.clone())?;
     let nodes_listener = bind(&config.raft_address, settings::nodes(), parts.node_tls.clone())?;
     let ordered = prepare_directory(config, &parts)?;
@@ -106,8 +103,7 @@ pub(crate) fn serve(
         return Ok(End::Stop);
     }
     let settings = settings::node(config, &parts, restore.is_some());
-    let mut node = start_node(config, &settings, &parts).map_err(sentence)?;
-    obey_extras(&node, extras);
+    let mut node = start_node(config, extras, &settings, &parts).map_err(sentence)?;
     if may_restart {
         node.handle().desk().take_orders(restart::process(config, restart.clone(), ordered));
     }
@@ -128,8 +124,7 @@ pub(crate) fn serve(
     node.join(&settings).map_err(sentence)?;
     parts.start_backups(node.handle(), others).map_err(sentence)?;
     let healing = start_healing(config, &node).map_err(sentence)?;
-    let restore = restore.map(|restore| restore.install(node.handle(), backup::Stop::default()));
-    let restore = restore.transpose().map_err(sentence)?;
+    let restore = restore::install(restore, &node)?;
     announce(config);
     let watchdog = supervisor::report(&node.handle(), config).map_err(sentence)?;
     looks.extend([desk.map(Desk::watched), lan::watched(given, config, restart)]);
@@ -142,35 +137,74 @@ pub(crate) fn serve(
     }
     services::end_polling(files);
     let restored = restore::end(restore);
-    let mut backups = parts.running_backups.take().and_then(backup::Reloading::end);
-    // The next leader may be stopping too, so this one completes the archive first.
-    settle(backups.as_mut(), &mut signals, &mut end);
-    if end == End::Stop {
-        node.hand_over();
-    }
-    node.handle().changes().end();
-    drop(socket);
-    server.shutdown(GRACE);
-    *queued = queue.end(end == End::Restart);
-    settle(backups.as_mut(), &mut signals, &mut end);
-    drop((backups, services, healing));
-    node.stop();
-    nodes_server.shutdown(Duration::ZERO);
+    let backups = parts.running_backups.take().and_then(backup::Reloading::end);
+    let started =
+        StartedServer { node, socket, server, queue, backups, services, healing, nodes_server };
+    *queued = started.shut_down(&mut signals, &mut end);
     restored.map(|()| last_word(end, &mut signals))
 }
 
-fn start_node(config: &Config, settings: &Settings, parts: &Parts) -> Result<Node, StartError> {
-    let file = config.auto_backup.clone().map(BackupFile);
-    Node::start_with(settings, parts.capture(), file.as_ref().map(|file| file as &dyn Archives))
+/// The components that must stop in a certain order.
+struct StartedServer {
+    node: Node,
+    socket: Option<Socket>,
+    server: http::Server,
+    queue: api::QueueThread,
+    backups: Option<backup::Thread>,
+    services: Services,
+    healing: Option<backup::Healing>,
+    nodes_server: http::Server,
 }
 
-fn obey_extras(node: &Node, extras: &Extras) {
+impl StartedServer {
+    /// Returns the queued writes for the next process. A signal may turn a restart into a stop.
+    fn shut_down(mut self, signals: &mut Signals, end: &mut End) -> Vec<api::Waiting> {
+        // The next leader may be stopping too, so this one completes the archive first.
+        settle(self.backups.as_mut(), signals, end);
+        if *end == End::Stop {
+            self.node.hand_over();
+        }
+        self.node.handle().changes().end();
+        drop(self.socket);
+        self.server.shutdown(GRACE);
+        let queued = self.queue.end(*end == End::Restart);
+        settle(self.backups.as_mut(), signals, end);
+        drop((self.backups, self.services, self.healing));
+        self.node.stop();
+        self.nodes_server.shutdown(Duration::ZERO);
+        queued
+    }
+}
+
+/// Installs the memory budget and raises the limit on open files. Returns the limits for clients.
+fn set_up_resources(
+    config: &Config,
+    extras: &Extras,
+    parts: &Parts,
+) -> Result<http::Limits, ServerError> {
+    // SQLite takes its allocator only before its first use.
+    settings::install_budget(config, extras, parts)?;
+    check_sqlite();
+    Ok(settings::clients(config, extras, os::raise_files_max()))
+}
+
+fn start_node(
+    config: &Config,
+    extras: &Extras,
+    settings: &Settings,
+    parts: &Parts,
+) -> Result<Node, StartError> {
+    let file = config.auto_backup.clone().map(BackupFile);
+    let archives = file.as_ref().map(|file| file as &dyn Archives);
+    let node = Node::start_with(settings, parts.capture(), archives)?;
     node.handle().set_priority(extras.priority);
     let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
+    Ok(node)
 }
 
-/// Returns the configuration with its final addresses, or `None` if a signal ends the wait for them.
+/// Returns the configuration with its final addresses, or `None` if a signal ends the wait for
+/// them.
 fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, ServerError> {
     for notice in &config.notices {
         log::warn!("{notice}");

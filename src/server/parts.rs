@@ -45,8 +45,11 @@ impl Parts {
         let backups = backups.transpose().map_err(failed_to("start auto-backups"))?;
         let api_tls = doorkeeper(&config.http_tls, false)?;
         let node_tls = doorkeeper(&config.node_tls, true)?;
-        let caller = node_tls.as_ref().map(|_| Caller::new(trust(&config.node_tls)));
-        let caller = caller.transpose().map_err(sentence)?.map(Arc::new);
+        let caller = if node_tls.is_some() {
+            Some(Arc::new(Caller::new(trust(&config.node_tls)).map_err(sentence)?))
+        } else {
+            None
+        };
         let users = config.users.file.as_deref().map(Users::load).transpose();
         let users = users.map_err(failed_to("get credential store"))?.map(Arc::new);
         let join_as = join_as(config, users.as_ref())?;

@@ -1,4 +1,4 @@
-//! The settings that are stored, but with which the node does not run.
+//! Reports settings that have changed on disk, but are not in effect yet.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::config::{Config, Values, remembered};
 use crate::os;
 use crate::text::Digest;
 
-/// For each flag without its dash, a sentence with the way out.
+/// For each flag without its dash, a message that says what to do.
 pub(super) type Reasons = BTreeMap<String, String>;
 
 pub(super) struct Pending {
@@ -34,7 +34,7 @@ impl Pending {
         Arc::new(Self { files, folder, flags, backups })
     }
 
-    /// Takes up what needs no restart, and returns what is left.
+    /// Applies what needs no restart, and returns what is left.
     pub(super) fn after_reload(&self) -> Reasons {
         let mut all = self.changed_files();
         if let Some(Err(why)) = self.backups.as_ref().map(Board::reload) {

@@ -1,4 +1,4 @@
-//! Fetches the `-auto-restore` copy before the node starts.
+//! Fetches the `-auto-restore` backup before the node starts.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use signal_hook::iterator::Signals;
 use super::error::{ServerError, sentence};
 use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
+use crate::node::Node;
 use crate::{os, past};
 
 /// Interval between checks for signals.
@@ -22,7 +23,7 @@ pub(super) fn check_command(config: &Config) -> Result<(), ServerError> {
     checked.map_err(failed)
 }
 
-/// Fetches the copy if `-auto-restore` asks for one. SIGINT or SIGTERM sets `stop`, which cancels
+/// Fetches the backup if `-auto-restore` asks for one. SIGINT or SIGTERM sets `stop`, which cancels
 /// the fetch. The fetch may still succeed, so the caller must check `stop`.
 pub(super) fn begin(
     config: &Config,
@@ -55,12 +56,21 @@ pub(super) fn begin(
     }
 }
 
+/// Starts the thread that loads the fetched backup, if there is one.
+pub(super) fn install(
+    restore: Option<Restore>,
+    node: &Node,
+) -> Result<Option<Installing>, ServerError> {
+    let Some(restore) = restore else { return Ok(None) };
+    restore.install(node.handle(), Stop::default()).map(Some).map_err(sentence)
+}
+
 /// Whether the node may become part of a cluster that another node leads.
 pub(super) fn joins(config: &Config) -> bool {
     !config.cluster.join.is_empty() || config.cluster.discovery.is_some()
 }
 
-/// Ends the restore. Fails if the node was stopped for lack of its copy.
+/// Ends the restore. Fails if the node was stopped for lack of its backup.
 pub(super) fn end(installing: Option<Installing>) -> Result<(), ServerError> {
     installing.and_then(Installing::end).map_or(Ok(()), |why| Err(failed(why)))
 }

@@ -86,7 +86,7 @@ fn push_metrics(
     Ok(pusher)
 }
 
-/// Looks whether something has changed, and acts on it.
+/// Checks whether something has changed, and acts on it.
 pub(super) type Look = Box<dyn Fn() + Send>;
 
 /// Starts the thread that polls.

@@ -258,11 +258,12 @@ pub(super) fn install_budget(
 fn needs(config: &Config, extras: &Extras, parts: &Parts) -> Needs {
     let backups = parts.backups.as_ref();
     let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
+    let cdc = if parts.cdc.is_some() { CDC_BYTES } else { 0 };
     let hash = parts.users.as_ref().map_or(0, |users| users.hash_bytes());
     Needs {
         bytes: extras.memory_bytes_max,
         is_encrypted: config.http_tls.identity.is_some(),
-        standing_bytes: archive + parts.cdc.as_ref().map_or(0, |_| CDC_BYTES),
+        standing_bytes: archive + cdc,
         block_bytes: hash.max(backups.map_or(0, Configured::part_bytes)),
     }
 }

@@ -85,8 +85,10 @@ pub(super) fn check(extras: &Extras, users: Option<&Arc<Users>>) -> Result<(), S
 
 fn find_user(name: &str, users: Option<&Arc<Users>>) -> Result<User, ServerError> {
     let users = users.ok_or_else(|| sentence("-http-socket-user needs -auth"))?;
-    let unknown = || sentence(format!("-http-socket-user: the file of -auth has no user {name:?}"));
-    users.voucher(name).map(|_| (Arc::clone(users), name.to_owned())).ok_or_else(unknown)
+    if users.voucher(name).is_none() {
+        return Err(sentence(format!("-http-socket-user: the file of -auth has no user {name:?}")));
+    }
+    Ok((Arc::clone(users), name.to_owned()))
 }
 
 /// Whether there is a socket. Fails if there is something else.

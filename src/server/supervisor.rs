@@ -43,7 +43,7 @@ pub(super) fn report(node: &Handle, config: &Config) -> io::Result<Option<Worker
     })
 }
 
-/// Calls `look` at the interval that the supervisor asks for, until the result is dropped.
+/// Calls `check` at the interval that the supervisor asks for, until the result is dropped.
 fn watchdog(mut look: impl FnMut(Duration) + Send + 'static) -> io::Result<Option<Worker>> {
     let deadline = sd_notify::watchdog_enabled().filter(|time| !time.is_zero());
     let Some(every) = deadline.map(|time| time / LOOKS_PER_DEADLINE) else { return Ok(None) };

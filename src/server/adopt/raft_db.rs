@@ -18,6 +18,9 @@ use std::os::unix::fs::FileExt as _;
 
 /// The most that is read of a key or value. A longer entry, such as a load, counts as a write.
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// Wire types of Protocol Buffers.
+const VARINT: usize = 0;
+const LENGTH_DELIMITED: usize = 2;
 
 /// What an entry means for a copy that ends before it. A later variant outweighs an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +99,10 @@ impl<'a> Bolt<'a> {
             if kind == 1 {
                 for element in elements {
                     let child = self.number(element + 8, 8)?.checked_mul(self.page_bytes)?;
-                    pages.push(seen.insert(child).then_some(child)?);
+                    if !seen.insert(child) {
+                        return None;
+                    }
+                    pages.push(child);
                 }
                 continue;
             }
@@ -116,7 +122,10 @@ impl<'a> Bolt<'a> {
     }
 
     fn read(&self, at: u64, bytes: u64) -> Option<Vec<u8>> {
-        let mut read = vec![0; usize::try_from(bytes).ok().filter(|_| bytes <= READ_BYTES_MAX)?];
+        if bytes > READ_BYTES_MAX {
+            return None;
+        }
+        let mut read = vec![0; usize::try_from(bytes).ok()?];
         self.file.read_exact_at(&mut read, at).ok().map(|()| read)
     }
 }
@@ -169,11 +178,14 @@ fn only_selects(mut message: &[u8], path: &[usize]) -> Option<bool> {
     };
     while !message.is_empty() {
         let (tag, number) = (varint(&mut message)?, varint(&mut message)?);
-        if tag & 7 != 0 {
-            let value = message.split_off(..number).filter(|_| tag & 7 == 2)?;
-            if tag >> 3 == *wanted && !only_selects(value, inner)? {
-                return Some(false);
-            }
+        let (field, wire_type) = (tag >> 3, tag & 7);
+        let value = match wire_type {
+            VARINT => continue,
+            LENGTH_DELIMITED => message.split_off(..number)?,
+            _ => return None,
+        };
+        if field == *wanted && !only_selects(value, inner)? {
+            return Some(false);
         }
     }
     Some(true)

@@ -1,7 +1,4 @@
-//! The requests of `init` and `join` to a node.
-//!
-//! The token: `quorlite1.`, and then in base64 the SHA-256 of the authority's file, the secret, the
-//! members' HTTP addresses and a CRC32C. The checksum tells a mistyped token from a wrong one.
+//! Sends the requests of `init` and `join` to a running node.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -9,29 +6,19 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustix::fs::{MemfdFlags, memfd_create};
-use sha2::{Digest as _, Sha256};
 
 use super::desk::{ASK_AUTHORITY, ASK_JOIN, Grant};
+use super::token::{Token, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, Setup, SetupError};
 use crate::tls::Trust;
-use crate::{hex, os, outbound};
+use crate::{hex, outbound};
 
 /// Time limit of a request. The node may itself wait twice for a silent member.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 
 /// Size limit of an answer. The users file is its only large part.
 const ANSWER_BYTES_MAX: u64 = 8 << 20;
-
-/// How a token of any version begins.
-pub(super) const TOKEN_NAME: &str = "quorlite";
-
-const PREFIX: &str = "quorlite1.";
-
-/// 128 bits cannot be guessed, so wrong attempts need no delay.
-const SECRET_BYTES: usize = 16;
 
 /// Asks the token's members in turn for the files of the cluster.
 pub(super) fn admission(token: &Token) -> Result<Grant, SetupError> {
@@ -60,7 +47,8 @@ fn admission_at(address: &str, token: &Token) -> Result<Grant, SetupError> {
     ask(address, ASK_JOIN, &hex::encode(&token.secret), Path::new(&path))
 }
 
-/// Asks the node on this box. Knowing the authority's key shows that the caller is a member's owner.
+/// Asks the node on this box. Knowing the authority's key shows that the caller is a member's
+/// owner.
 pub(super) fn own_node(setup: &Setup, path: &str) -> Result<Grant, SetupError> {
     let proof = hex::encode(&digest(&setup.read(AUTHORITY_KEY)?));
     ask(&setup.local_address().unwrap_or_default(), path, &proof, &setup.0.join(AUTHORITY))
@@ -87,71 +75,6 @@ fn post(address: &str, path: &str, body: &str, trust: &Trust) -> Result<(u16, St
         ureq::Error::Io(error) if crate::tls::is_bad_certificate(&error) => SetupError::Stranger,
         error => SetupError::Silent(error),
     })
-}
-
-pub(super) struct Token {
-    pub(super) authority: [u8; 32],
-    pub(super) secret: [u8; SECRET_BYTES],
-    pub(super) addresses: Vec<String>,
-}
-
-/// The secret of the token. Of two, the greater one counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Secret {
-    generation: u64,
-    pub(super) bytes: [u8; SECRET_BYTES],
-}
-
-impl Token {
-    pub(super) fn text(&self) -> String {
-        let addresses = self.addresses.join(",");
-        let mut bytes = [&self.authority[..], &self.secret, addresses.as_bytes()].concat();
-        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
-    }
-
-    pub(super) fn parse(text: &str) -> Result<Self, SetupError> {
-        // A terminal or a mail may have folded the line.
-        let text: String = text.split_whitespace().collect();
-        let (version, rest) = text.split_once('.').ok_or(SetupError::Garbled)?;
-        let number = version.strip_prefix(TOKEN_NAME).and_then(|it| it.parse::<u8>().ok());
-        if number.is_some_and(|it| it > 1) {
-            return Err(SetupError::Newer);
-        }
-        let read = || {
-            let bytes = URL_SAFE_NO_PAD.decode(rest).ok().filter(|_| text.starts_with(PREFIX))?;
-            let (bytes, sum) = bytes.split_last_chunk()?;
-            let (authority, rest) = bytes.split_first_chunk()?;
-            let (secret, addresses) = rest.split_first_chunk()?;
-            let addresses = str::from_utf8(addresses).ok()?.split(',').map(str::to_owned).collect();
-            let token = Self { authority: *authority, secret: *secret, addresses };
-            (crc32c::crc32c(bytes).to_be_bytes() == *sum).then_some(token)
-        };
-        read().ok_or(SetupError::Garbled)
-    }
-}
-
-impl Secret {
-    /// Returns a random secret that outranks `old`.
-    pub(super) fn after(old: Option<Self>) -> Self {
-        let mut bytes = [0; SECRET_BYTES];
-        os::fill_random(&mut bytes);
-        Self { generation: old.map_or(1, |old| old.generation.saturating_add(1)), bytes }
-    }
-
-    pub(super) fn text(&self) -> String {
-        format!("{} {}\n", self.generation, hex::encode(&self.bytes))
-    }
-
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let (generation, digits) = text.trim().split_once(' ')?;
-        let bytes = hex::decode(digits)?.try_into().ok()?;
-        Some(Self { generation: generation.parse().ok()?, bytes })
-    }
-}
-
-pub(super) fn digest(text: &str) -> [u8; 32] {
-    Sha256::digest(text).into()
 }
 
 #[cfg(test)]

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
-use super::calls::{self, Secret, Token, digest};
+use super::calls;
 use super::contents::{self, Contents, holder};
 use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Files, Grant};
+use super::token::{Secret, TOKEN_NAME, Token, digest};
 use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
     SECRET, SETUP, SHARED, Setup, SetupError, USERS,
@@ -163,7 +164,7 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
     Ok(notes + &job.report(&setup))
 }
 
-/// Fails if the running node has not taken up one of the `given` flags, and warns of any other.
+/// Fails if the running node has not applied one of the `given` flags, and warns of any other.
 fn pending_notes(own: &Grant, given: &[String]) -> Result<String, SetupError> {
     let Some(pending) = &own.pending else {
         let note = "warning: the node runs an older release, which reads an edited file of \
@@ -182,7 +183,7 @@ fn read_token(word: &OsStr) -> Result<Token, SetupError> {
         Ok(file) => Box::new(file),
         Err(error) => {
             let text = word.to_string_lossy();
-            let is_path = text.contains('/') && !text.starts_with(calls::TOKEN_NAME);
+            let is_path = text.contains('/') && !text.starts_with(TOKEN_NAME);
             return if is_path { Err(SetupError::TokenFile(error)) } else { Token::parse(&text) };
         }
     };
@@ -262,7 +263,8 @@ impl Job {
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
-        let old_flags = Setup::of(&directory).map(|_| read_damaged(&path)).transpose()?;
+        let old_flags =
+            if Setup::of(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
         let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &first_flags()));
         let mut flags = repaired.unwrap_or_else(first_flags);
         for new in given {
@@ -333,7 +335,7 @@ impl Job {
         Ok(setup)
     }
 
-    /// Makes the running node take up the set-up, and waits until `judge` accepts its answer.
+    /// Makes the running node apply the set-up, and waits until `judge` accepts its answer.
     fn await_node<T>(
         &self,
         setup: &Setup,

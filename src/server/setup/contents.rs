@@ -94,6 +94,8 @@ pub(super) fn holder(directory: &Path) -> Option<Pid> {
             if pid == named.trim() && file.ends_with(&format!(":{inode}")))
     };
     let is_listed = |_| fs::read_to_string("/proc/locks").is_ok_and(|all| all.lines().any(holds));
-    let is_held = (0..LOCK_READS).any(is_listed);
-    Pid::from_raw(named.trim().parse().ok().filter(|_| is_held)?)
+    if !(0..LOCK_READS).any(is_listed) {
+        return None;
+    }
+    Pid::from_raw(named.trim().parse().ok()?)
 }

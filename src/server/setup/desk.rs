@@ -1,4 +1,4 @@
-//! What a running node does for its set-up: it admits boxes, and remembers the other members.
+//! Serves `/setup/*`: admits machines that have the join token, and stores the list of members.
 //!
 //! The token's secret is a register on a majority of the voters. A member reads a majority before
 //! it admits a box, so a replaced token fails also on a member that was off at the time.
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
-use super::calls::{Secret, digest};
+use super::token::{Secret, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, Setup, SetupError};
 use crate::api::Api;
 use crate::config::Config;
@@ -49,7 +49,7 @@ pub(super) struct Grant {
     pub(super) pending: Option<Reasons>,
 }
 
-/// Stands before the API of a node that was set up.
+/// Wraps the API of a node that was set up, and passes all other requests on to it.
 pub(in crate::server) struct Desk {
     setup: Setup,
     node: Handle,
@@ -64,9 +64,11 @@ pub(in crate::server) struct Desk {
 
 impl Handler for Desk {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
+        if request.method != Method::Post {
+            return self.api.answer(request);
+        }
         let paths = [ASK_AUTHORITY, ASK_JOIN, ASK_TOKEN, ASK_NEW_TOKEN];
-        let path = paths.into_iter().find(|path| *path == request.path);
-        let Some(path) = path.filter(|_| request.method == Method::Post) else {
+        let Some(path) = paths.into_iter().find(|path| *path == request.path) else {
             return self.api.answer(request);
         };
         let mut proof = String::new();
@@ -105,7 +107,7 @@ impl Desk {
 
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
         let check = |right: &[u8]| {
-            bool::from(right.ct_eq(proof)).then_some(()).ok_or(SetupError::WrongSecret)
+            if bool::from(right.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
         };
         let mut pending = Reasons::new();
         if path == ASK_JOIN {

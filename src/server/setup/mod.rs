@@ -7,14 +7,16 @@
 //! | file | purpose |
 //! |---|---|
 //! | `commands` | the two commands |
-//! | `calls` | the commands' requests to a node; the token and its secret |
-//! | `desk` | a running node's answers, and its list of members |
+//! | `requests` | the commands' requests to a node |
+//! | `token` | the join token and its secret |
+//! | `handler` | a running node's answers, and its list of members |
 //! | `contents` | what a directory holds already, and who runs in it |
 
 mod calls;
 mod commands;
 mod contents;
 mod desk;
+mod token;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,85 @@
+//! The join token, which `init` prints and `join` takes.
+//!
+//! It is `quorlite1.`, and then in base64 the SHA-256 of the CA certificate, the secret, the
+//! members' HTTP addresses and a CRC32C. The checksum tells a mistyped token from a wrong one.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::{Digest as _, Sha256};
+
+use super::SetupError;
+use crate::{hex, os};
+
+/// How a token of any version begins.
+pub(super) const TOKEN_NAME: &str = "quorlite";
+const PREFIX: &str = "quorlite1.";
+/// 128 bits cannot be guessed, so wrong attempts need no delay.
+const SECRET_BYTES: usize = 16;
+
+pub(super) struct Token {
+    pub(super) authority: [u8; 32],
+    pub(super) secret: [u8; SECRET_BYTES],
+    pub(super) addresses: Vec<String>,
+}
+
+/// The secret of the token. Of two, the greater one counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Secret {
+    generation: u64,
+    pub(super) bytes: [u8; SECRET_BYTES],
+}
+
+impl Token {
+    pub(super) fn text(&self) -> String {
+        let addresses = self.addresses.join(",");
+        let mut bytes = [&self.authority[..], &self.secret, addresses.as_bytes()].concat();
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, SetupError> {
+        // A terminal or a mail may have folded the line.
+        let text: String = text.split_whitespace().collect();
+        let (version, rest) = text.split_once('.').ok_or(SetupError::Garbled)?;
+        let number = version.strip_prefix(TOKEN_NAME).and_then(|it| it.parse::<u8>().ok());
+        if number.is_some_and(|it| it > 1) {
+            return Err(SetupError::Newer);
+        }
+        if !text.starts_with(PREFIX) {
+            return Err(SetupError::Garbled);
+        }
+        let read = || {
+            let bytes = URL_SAFE_NO_PAD.decode(rest).ok()?;
+            let (bytes, sum) = bytes.split_last_chunk()?;
+            let (authority, rest) = bytes.split_first_chunk()?;
+            let (secret, addresses) = rest.split_first_chunk()?;
+            let addresses = str::from_utf8(addresses).ok()?.split(',').map(str::to_owned).collect();
+            let token = Self { authority: *authority, secret: *secret, addresses };
+            (crc32c::crc32c(bytes).to_be_bytes() == *sum).then_some(token)
+        };
+        read().ok_or(SetupError::Garbled)
+    }
+}
+
+impl Secret {
+    /// Returns a random secret that outranks `old`.
+    pub(super) fn after(old: Option<Self>) -> Self {
+        let mut bytes = [0; SECRET_BYTES];
+        os::fill_random(&mut bytes);
+        Self { generation: old.map_or(1, |old| old.generation.saturating_add(1)), bytes }
+    }
+
+    pub(super) fn text(&self) -> String {
+        format!("{} {}\n", self.generation, hex::encode(&self.bytes))
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (generation, digits) = text.trim().split_once(' ')?;
+        let bytes = hex::decode(digits)?.try_into().ok()?;
+        Some(Self { generation: generation.parse().ok()?, bytes })
+    }
+}
+
+pub(super) fn digest(text: &str) -> [u8; 32] {
+    Sha256::digest(text).into()
+}
