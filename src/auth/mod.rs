@@ -7,10 +7,11 @@
 //! | file | purpose |
 //! |---|---|
 //! | `permission` | permissions and their rqlite names |
-//! | `roster` | parses and validates the users file |
+//! | `users_file` | parses and validates the users file |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
-//! | `turns` | limits concurrent password checks; delays responses to wrong passwords |
+//! | `limiter` | limits concurrent password checks |
+//! | `throttle` | delays responses to wrong passwords |
 //! | `users` | checks requests and reloads the file; caches verified passwords |
 //!
 //! Invariants:
@@ -32,6 +33,7 @@ pub(crate) mod fuzz;
 mod password;
 mod permission;
 mod roster;
+mod throttle;
 mod turns;
 mod users;
 

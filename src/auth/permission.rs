@@ -14,7 +14,7 @@ pub enum Permission {
     Execute,
     /// Read.
     Query,
-    /// Fetch copies of the database.
+    /// Fetch backups of the database.
     Backup,
     /// Replace the database.
     Load,

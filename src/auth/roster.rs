@@ -179,9 +179,9 @@ impl Roster {
         for user in self.users.values() {
             counts.entry(user.password.scheme()).or_insert((0, &user.password)).0 += 1;
         }
-        let decoy =
-            counts.into_iter().max_by_key(|(scheme, (count, _))| (scheme.is_some(), *count));
-        decoy.map(|(_, (_, stored))| stored.clone())
+        let plain = counts.remove(&None);
+        let hashed = counts.into_values().max_by_key(|(count, _)| *count);
+        hashed.or(plain).map(|(_, stored)| stored.clone())
     }
 
     /// Looks up a user. Never matches `*`.

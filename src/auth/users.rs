@@ -19,7 +19,8 @@ use super::credentials::Credentials;
 use super::password::{Key, Keyed, Stored};
 use super::permission::Needed;
 use super::roster::{Roster, User, read_file};
-use super::turns::{Throttle, Turn, Turns};
+use super::throttle::Throttle;
+use super::turns::{Turn, Turns};
 use crate::memory::{self, Short};
 use crate::os;
 
@@ -134,10 +135,12 @@ impl Users {
             Credentials::Basic { name, .. } => roster.find(name),
             Credentials::None | Credentials::Malformed => None,
         };
-        let found = match caller.token() {
-            _ if let Some((name, _)) = caller.voucher() => roster.find(name),
-            Some(it) => roster.owner_of(it).or_else(|| by_name(&Credentials::in_token(it))),
-            None => by_name(caller),
+        let found = if let Some((name, _)) = caller.voucher() {
+            roster.find(name)
+        } else if let Some(token) = caller.token() {
+            roster.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
+        } else {
+            by_name(caller)
         };
         found.map(|(name, _)| name.to_owned())
     }
@@ -227,7 +230,7 @@ impl Users {
     }
 
     fn compare(&self, stored: &Stored, password: &[u8], turn: &Turn<'_>) -> Compared {
-        let _place = stored.scheme().map(|_| turn.hash().ok_or(BUSY)).transpose()?;
+        let _permit = if stored.scheme().is_some() { Some(turn.hash().ok_or(BUSY)?) } else { None };
         let _memory = memory::reserve(stored.memory_bytes()).map_err(Short::sentence)?;
         let compared = stored.is(password, &self.key);
         compared.map_err(|_| "there is no memory to check a password: try again later")
