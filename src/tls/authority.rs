@@ -1,21 +1,12 @@
-//! Issues certificates and signs messages.
-//!
 //! Makes a cluster's certificate authority, and issues the certificates of its nodes.
 //!
-//! All certificates are valid from 1970 to 9999, because a board without a battery boots in 1970
-//! and nobody watches a date on it.
-//!
-//! Signs messages with an RSA key, using the code that TLS already brings along.
+//! All certificates are valid from 1970 to 9999. A machine without a clock battery boots in 1970,
+//! and nobody watches an expiry date on it.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use rustls::SignatureScheme;
-use rustls::crypto::ring::sign::any_supported_type;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::sign::Signer;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot make a certificate: {0}")]
@@ -53,25 +44,6 @@ fn lasting(common_name: &str, names: &[String]) -> Result<CertificateParams, Can
     params.not_before = date_time_ymd(1970, 1, 1);
     params.not_after = date_time_ymd(9999, 12, 31);
     Ok(params)
-}
-
-/// A private key that signs with RSASSA-PKCS1-v1_5 and SHA-256, which JWTs call RS256.
-pub(crate) struct RsaKey(Box<dyn Signer>);
-
-#[derive(Debug, thiserror::Error)]
-#[error("the private key cannot sign: {0}")]
-pub(crate) struct CannotSign(rustls::Error);
-
-impl RsaKey {
-    /// Returns `None` unless `pem` holds an RSA key of 2048 to 4096 bits.
-    pub(crate) fn parse(pem: &str) -> Option<Self> {
-        let key = any_supported_type(&PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?).ok()?;
-        key.choose_scheme(&[SignatureScheme::RSA_PKCS1_SHA256]).map(Self)
-    }
-
-    pub(crate) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, CannotSign> {
-        self.0.sign(message).map_err(CannotSign)
-    }
 }
 
 #[cfg(test)]

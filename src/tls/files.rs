@@ -1,15 +1,7 @@
 //! Loads certificates and keys from PEM files and checks that they match.
-//!
-//! A value built from files and rebuilt when they change.
-//!
-//! The files are checked on access, at most once a second, so no thread is needed. If rebuilding
-//! fails, the error is logged and the previous value stays in use.
 
 use std::fmt::Display;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::path::Path;
 use std::{fs, io};
 
 use rustls::RootCertStore;
@@ -19,9 +11,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::flaws;
-
-/// Minimum time between checks. Each check costs one system call per file.
-const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The error for an unreadable or invalid certificate or key file.
 #[derive(Debug, thiserror::Error)]
@@ -42,15 +31,6 @@ impl Unusable {
     pub(super) fn unread(what: impl Display, why: io::Error) -> Self {
         Self { what: format!("cannot read {what}"), why }
     }
-}
-
-/// Detects file changes by mtime, ctime, size, inode and device.
-type Stamp = ([i64; 4], [u64; 3]);
-
-fn stamp(path: &Path) -> Option<Stamp> {
-    let found = path.metadata().ok()?;
-    let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
-    Some((times, [found.len(), found.ino(), found.dev()]))
 }
 
 /// Builds a root store from `named`. `path` is used only in errors.
@@ -100,65 +80,6 @@ pub(super) fn identity(
         }
         error => Unusable::new(key, &error.to_string()),
     })
-}
-
-type Make<T> = Box<dyn Fn() -> Result<T, Unusable> + Send + Sync>;
-
-/// A value built from the files in `paths`.
-pub(super) struct Watched<T> {
-    paths: Vec<PathBuf>,
-    make: Make<T>,
-    state: Mutex<Loaded<T>>,
-}
-
-struct Loaded<T> {
-    looked: Instant,
-    stamps: Vec<Option<Stamp>>,
-    value: Arc<T>,
-}
-
-impl<T> Watched<T> {
-    pub(super) fn new(paths: Vec<PathBuf>, make: Make<T>) -> Result<Self, Unusable> {
-        // Take the stamps first, so that a change during the read triggers a reload.
-        let stamps = stamps(&paths);
-        let value = Arc::new(make()?);
-        let state = Mutex::new(Loaded { looked: Instant::now(), stamps, value });
-        Ok(Self { paths, make, state })
-    }
-
-    /// Returns the value, rebuilding it first if the files have changed.
-    pub(super) fn get(&self) -> Arc<T> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.looked.elapsed() >= POLL_EVERY {
-            state.looked = Instant::now();
-            if stamps(&self.paths) != state.stamps {
-                self.remake(&mut state);
-            }
-        }
-        Arc::clone(&state.value)
-    }
-
-    /// Rebuilds the value even if the files appear unchanged.
-    pub(super) fn renew(&self) {
-        self.remake(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-
-    fn remake(&self, state: &mut Loaded<T>) {
-        (state.looked, state.stamps) = (Instant::now(), stamps(&self.paths));
-        match (self.make)() {
-            Ok(value) => {
-                state.value = Arc::new(value);
-                if let Some(first) = self.paths.first() {
-                    log::info!("{} and its related files were read again", first.display());
-                }
-            }
-            Err(error) => log::warn!("{error}: the previous version stays in force"),
-        }
-    }
-}
-
-fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
-    paths.iter().map(|path| stamp(path)).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Files are reloaded when they change and on request. A client whose ALPN list lacks HTTP/1.x
 //! fails the handshake.
 //!
-//! Verifies client certificates: issuer, validity period and common name.
+//! A client certificate is checked for its issuer, validity period and common name.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -25,9 +25,10 @@ use rustls::{
 use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
-use super::files::{self, Unusable, Watched};
+use super::files::{self, Unusable};
 use super::flaws;
 use super::session::Session;
+use super::watched::Watched;
 
 /// The ALPN protocols offered.
 const PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
@@ -219,8 +220,7 @@ fn common_name(certificate: &[u8]) -> Option<String> {
         value.tag(),
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::TeletexString
     );
-    let text = is_text.then(|| value.value().to_vec())?;
-    String::from_utf8(text).ok()
+    if is_text { String::from_utf8(value.value().to_vec()).ok() } else { None }
 }
 
 #[cfg(test)]

@@ -2,23 +2,29 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `files` | loads PEM files and reloads them on change |
-//! | `authority` | issues the certificates of `init` and `join`; RSA signatures outside TLS |
-//! | `flaws` | explains unsupported certificates |
+//! | `files`, `watched` | loads PEM files; reloads them on change |
+//! | `authority` | issues the certificates of `init` and `join` |
+//! | `rsa` | RSA signatures outside TLS |
+//! | `unsupported` | explains unsupported certificates |
 //! | `incoming` | the server side and client verification |
-//! | `outgoing` | the client side and its ureq connector |
+//! | `outgoing`, `connector` | the client side; its ureq connector |
 //! | `session` | one TLS session, independent of its socket |
 
 mod authority;
+mod connector;
 mod files;
 mod flaws;
 mod incoming;
 mod outgoing;
+mod rsa;
 mod session;
+mod watched;
 
-pub(crate) use authority::{CannotIssue, CannotSign, RsaKey, issue, new_authority};
+pub(crate) use authority::{CannotIssue, issue, new_authority};
+pub use connector::{Encrypted, Layer};
 pub use files::Unusable;
 pub use incoming::{Demands, Doorkeeper};
 pub(crate) use outgoing::is_bad_certificate;
-pub use outgoing::{Caller, Encrypted, Layer, Trust};
+pub use outgoing::{Caller, Trust};
+pub(crate) use rsa::{CannotSign, RsaKey};
 pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_handshake, not_begun};

@@ -2,12 +2,6 @@
 //!
 //! Configured files are loaded at once and reloaded when they change. Without any, the
 //! configuration is built on first use, so plain HTTP costs nothing.
-//!
-//! A TLS connector for ureq.
-//!
-//! ureq's own connector panics if a key does not match its certificate, and rejects a self-signed
-//! server certificate even if it is in the CA file. Enabling it would also affect every other use
-//! of ureq.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -24,15 +18,11 @@ use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme,
     StreamOwned,
 };
-use ureq::Error;
-use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, Transport,
-    TransportAdapter,
-};
 
-use super::files::{self, Unusable, Watched};
+use super::files::{self, Unusable};
 use super::flaws;
-use super::session::{self, Session};
+use super::session::Session;
+use super::watched::Watched;
 
 /// TLS settings for outgoing connections.
 #[derive(Clone, Debug, Default)]
@@ -93,7 +83,11 @@ impl Caller {
         Ok(StreamOwned::new(self.offering(host, vec![b"h2".to_vec()])?, socket))
     }
 
-    fn offering(&self, host: &str, protocols: Vec<Vec<u8>>) -> io::Result<ClientConnection> {
+    pub(super) fn offering(
+        &self,
+        host: &str,
+        protocols: Vec<Vec<u8>>,
+    ) -> io::Result<ClientConnection> {
         let host = self.trust.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .map_err(|_| io::Error::other(format!("{host:?} is not a valid TLS server name")))?;
@@ -207,100 +201,5 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-/// A ureq connector that adds TLS for https URLs.
-pub struct Layer {
-    caller: Arc<Caller>,
-    /// The host name to verify, for URLs that hold only an IP address.
-    host: Option<String>,
-}
-
-impl Layer {
-    /// Loads the files in `trust`. Fails if one is unreadable or invalid, or the key does not
-    /// match.
-    pub fn new(trust: &Trust) -> Result<Layer, Unusable> {
-        let caller = Arc::new(Caller::new(trust.clone())?);
-        Ok(Layer { caller, host: None })
-    }
-
-    /// Creates a connector that verifies `host` instead of the URL's host. Its handshake errors are
-    /// recognized by [`super::is_not_begun`].
-    pub fn to(caller: Arc<Caller>, host: &str) -> Layer {
-        Layer { caller, host: Some(host.to_owned()) }
-    }
-}
-
-impl fmt::Debug for Layer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Layer")
-    }
-}
-
-impl<In: Transport> Connector<In> for Layer {
-    type Out = Either<In, Encrypted>;
-
-    fn connect(
-        &self,
-        details: &ConnectionDetails<'_>,
-        chained: Option<In>,
-    ) -> Result<Option<Self::Out>, Error> {
-        let Some(plain) = chained else { return Ok(None) };
-        if !details.needs_tls() {
-            return Ok(Some(Either::A(plain)));
-        }
-        let named = self.host.as_deref().or(details.uri.host()).unwrap_or_default();
-        let connection = self.caller.offering(named, Vec::new())?;
-        let mut adapter = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
-        adapter.set_timeout(details.timeout);
-        let mut stream = StreamOwned::new(connection, adapter);
-        let shaken = stream.conn.complete_io(&mut stream.sock);
-        shaken.map_err(|error| match self.host {
-            Some(_) => session::not_begun(&error),
-            None => error,
-        })?;
-        let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
-        let buffers = LazyBuffers::new(sizes.0, sizes.1);
-        Ok(Some(Either::B(Encrypted { buffers, stream })))
-    }
-}
-
-/// An encrypted connection.
-pub struct Encrypted {
-    buffers: LazyBuffers,
-    stream: StreamOwned<ClientConnection, TransportAdapter>,
-}
-
-impl fmt::Debug for Encrypted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Encrypted").field("below", &self.stream.sock.inner()).finish()
-    }
-}
-
-impl Transport for Encrypted {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        &mut self.buffers
-    }
-
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        self.stream.sock.set_timeout(timeout);
-        self.stream.write_all(&self.buffers.output()[..amount])?;
-        Ok(self.stream.flush()?)
-    }
-
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        self.stream.sock.set_timeout(timeout);
-        let amount = self.stream.read(self.buffers.input_append_buf())?;
-        self.buffers.input_appended(amount);
-        Ok(amount > 0)
-    }
-
-    fn is_open(&mut self) -> bool {
-        self.stream.sock.get_mut().is_open()
-    }
-
-    fn is_tls(&self) -> bool {
-        true
     }
 }

@@ -1,0 +1,115 @@
+//! A TLS connector for ureq.
+//!
+//! ureq's own connector panics if a key does not match its certificate. It rejects a self-signed
+//! server certificate even if that is in the CA file. Enabling it would also affect every other use
+//! of ureq.
+
+use std::fmt;
+use std::io::{Read as _, Write as _};
+use std::sync::Arc;
+
+use rustls::{ClientConnection, StreamOwned};
+use ureq::Error;
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, Transport,
+    TransportAdapter,
+};
+
+use super::files::Unusable;
+use super::outgoing::{Caller, Trust};
+use super::session;
+
+/// A ureq connector that adds TLS for https URLs.
+pub struct Layer {
+    caller: Arc<Caller>,
+    /// The host name to verify, for URLs that hold only an IP address.
+    host: Option<String>,
+}
+
+impl Layer {
+    /// Loads the files in `trust`. Fails if one is unreadable or invalid, or the key does not
+    /// match.
+    pub fn new(trust: &Trust) -> Result<Layer, Unusable> {
+        let caller = Arc::new(Caller::new(trust.clone())?);
+        Ok(Layer { caller, host: None })
+    }
+
+    /// Creates a connector that verifies `host` instead of the URL's host. Its handshake errors are
+    /// recognized by [`super::is_not_begun`].
+    pub fn to(caller: Arc<Caller>, host: &str) -> Layer {
+        Layer { caller, host: Some(host.to_owned()) }
+    }
+}
+
+impl fmt::Debug for Layer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Layer")
+    }
+}
+
+impl<In: Transport> Connector<In> for Layer {
+    type Out = Either<In, Encrypted>;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        chained: Option<In>,
+    ) -> Result<Option<Self::Out>, Error> {
+        let Some(plain) = chained else { return Ok(None) };
+        if !details.needs_tls() {
+            return Ok(Some(Either::A(plain)));
+        }
+        let named = self.host.as_deref().or(details.uri.host()).unwrap_or_default();
+        let connection = self.caller.offering(named, Vec::new())?;
+        let mut adapter = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
+        adapter.set_timeout(details.timeout);
+        let mut stream = StreamOwned::new(connection, adapter);
+        let shaken = stream.conn.complete_io(&mut stream.sock);
+        shaken.map_err(|error| match self.host {
+            Some(_) => session::not_begun(&error),
+            None => error,
+        })?;
+        let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
+        let buffers = LazyBuffers::new(sizes.0, sizes.1);
+        Ok(Some(Either::B(Encrypted { buffers, stream })))
+    }
+}
+
+/// An encrypted connection.
+pub struct Encrypted {
+    buffers: LazyBuffers,
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+}
+
+impl fmt::Debug for Encrypted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Encrypted").field("below", &self.stream.sock.inner()).finish()
+    }
+}
+
+impl Transport for Encrypted {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
+        self.stream.sock.set_timeout(timeout);
+        self.stream.write_all(&self.buffers.output()[..amount])?;
+        Ok(self.stream.flush()?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
+        self.stream.sock.set_timeout(timeout);
+        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(amount);
+        Ok(amount > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.stream.sock.get_mut().is_open()
+    }
+
+    fn is_tls(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,82 @@
+//! A value that is built from files, and rebuilt when they change.
+//!
+//! The files are checked on access, at most once a second, so no thread is needed. If rebuilding
+//! fails, the error is logged and the previous value stays in use.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::files::Unusable;
+
+/// Minimum time between checks. Each check costs one system call per file.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// Detects file changes by mtime, ctime, size, inode and device.
+type Stamp = ([i64; 4], [u64; 3]);
+
+type Make<T> = Box<dyn Fn() -> Result<T, Unusable> + Send + Sync>;
+
+/// A value built from the files in `paths`.
+pub(super) struct Watched<T> {
+    paths: Vec<PathBuf>,
+    make: Make<T>,
+    state: Mutex<Loaded<T>>,
+}
+
+struct Loaded<T> {
+    looked: Instant,
+    stamps: Vec<Option<Stamp>>,
+    value: Arc<T>,
+}
+
+impl<T> Watched<T> {
+    pub(super) fn new(paths: Vec<PathBuf>, make: Make<T>) -> Result<Self, Unusable> {
+        // Take the stamps first, so that a change during the read triggers a reload.
+        let stamps = stamps(&paths);
+        let value = Arc::new(make()?);
+        let state = Mutex::new(Loaded { looked: Instant::now(), stamps, value });
+        Ok(Self { paths, make, state })
+    }
+
+    /// Returns the value, rebuilding it first if the files have changed.
+    pub(super) fn get(&self) -> Arc<T> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.looked.elapsed() >= POLL_EVERY {
+            state.looked = Instant::now();
+            if stamps(&self.paths) != state.stamps {
+                self.remake(&mut state);
+            }
+        }
+        Arc::clone(&state.value)
+    }
+
+    /// Rebuilds the value even if the files appear unchanged.
+    pub(super) fn renew(&self) {
+        self.remake(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    fn remake(&self, state: &mut Loaded<T>) {
+        (state.looked, state.stamps) = (Instant::now(), stamps(&self.paths));
+        match (self.make)() {
+            Ok(value) => {
+                state.value = Arc::new(value);
+                if let Some(first) = self.paths.first() {
+                    log::info!("{} and its related files were read again", first.display());
+                }
+            }
+            Err(error) => log::warn!("{error}: the previous version stays in force"),
+        }
+    }
+}
+
+fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
+    paths.iter().map(|path| stamp(path)).collect()
+}
+
+fn stamp(path: &Path) -> Option<Stamp> {
+    let found = path.metadata().ok()?;
+    let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
+    Some((times, [found.len(), found.ino(), found.dev()]))
+}
