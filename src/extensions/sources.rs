@@ -2,11 +2,6 @@
 //!
 //! Folders and archives may hold other files too, such as a licence. Archives are unpacked flat,
 //! so no name in them can lead out of the folder.
-//!
-//! Checks a library's ELF header (elf(5)).
-//!
-//! The system's loader calls a library for another processor "not found", and crashes on a
-//! truncated one.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -18,18 +13,10 @@ use std::path::{Path, PathBuf};
 use flate2::read::{DeflateDecoder, GzDecoder};
 use rawzip::{CompressionMethod, ZipArchive};
 
+use super::elf::{HEADER_BYTES, MAGIC, check_elf};
+
 /// Size limit of an unpacked library. ICU with all its data has a sixth of it.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
-
-/// The first bytes of every library.
-const MAGIC: &[u8] = b"\x7fELF";
-
-/// The size of the header on 64 bits, which is the larger one.
-const HEADER_BYTES: u64 = 64;
-
-/// Values of `e_machine`, with Rust's names.
-const MACHINES: [(u64, &str); 5] =
-    [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
 
 const UNKNOWN_COMPRESSION: &str = "its compression is unknown: unpack it into a folder";
 
@@ -145,7 +132,10 @@ fn from_tar(file: File, folder: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn unpack(name: &Path, content: &mut dyn Read, folder: &Path) -> io::Result<Option<PathBuf>> {
     let start = header(&mut *content)?;
-    let Some(name) = name.file_name().filter(|_| is_library(name, &start)) else { return Ok(None) };
+    if !is_library(name, &start) {
+        return Ok(None);
+    }
+    let Some(name) = name.file_name() else { return Ok(None) };
     fs::create_dir_all(folder)?;
     let path = folder.join(name);
     let mut whole = start.chain(content).take(LIBRARY_BYTES_MAX + 1);
@@ -163,36 +153,4 @@ fn is_library(path: &Path, header: &[u8]) -> bool {
 
 fn header(content: impl Read) -> io::Result<Vec<u8>> {
     crate::streams::start(content, HEADER_BYTES)
-}
-
-/// Why a library cannot run here.
-#[derive(Debug, thiserror::Error)]
-enum BadLibrary {
-    #[error("it is no library for Linux: get the build for Linux")]
-    NotElf,
-    #[error("it is cut short: copy it again")]
-    CutShort,
-    #[error("it is built for the processor {other}: get the build for {own}")]
-    Processor { other: &'static str, own: &'static str },
-}
-
-/// Checks a library of `length` bytes for the processor `own`.
-fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result<(), BadLibrary> {
-    if !header.starts_with(MAGIC) {
-        return Err(BadLibrary::NotElf);
-    }
-    let number = |at: usize, bytes: usize| {
-        let mut digits = header.get(at..at + bytes).ok_or(BadLibrary::CutShort)?.to_vec();
-        if header.get(5) == Some(&1) {
-            digits.reverse();
-        }
-        Ok::<_, BadLibrary>(digits.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
-    };
-    let machine = number(18, 2)?;
-    if let Some((_, other)) = MACHINES.iter().find(|known| known.0 == machine && known.1 != own) {
-        return Err(BadLibrary::Processor { other, own });
-    }
-    // The section table is at the end of the file.
-    let sections = if number(4, 1)? == 1 { number(32, 4)? } else { number(40, 8)? };
-    if sections > length { Err(BadLibrary::CutShort) } else { Ok(()) }
 }

@@ -1,0 +1,63 @@
+//! Reports members that have other extensions than this node.
+//!
+//! Such a node replicates correctly, so its lack would show only when it serves a query or leads.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::db;
+use crate::node::Handle;
+use crate::os::{self, Worker};
+
+/// The pause between comparisons doubles up to this. Extensions change only at a restart.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The first pause, in which a starting node usually learns its members.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+
+/// The thread that compares. Dropping this ends it.
+pub(crate) struct Members {
+    /// The extensions of each member that differs, by id.
+    pub(crate) differing: Arc<Mutex<BTreeMap<String, Value>>>,
+    _worker: Worker,
+}
+
+impl Members {
+    /// `info` probes the node at a Raft address.
+    pub(crate) fn watch(
+        node: Handle,
+        info: impl Fn(&str) -> Option<Value> + Send + 'static,
+    ) -> io::Result<Self> {
+        let differing = Arc::<Mutex<BTreeMap<_, _>>>::default();
+        let (shared, mut rounds) = (Arc::clone(&differing), 0);
+        let worker = Worker::spawn("extensions", Duration::ZERO, move |sleeper| {
+            while sleeper.sleep(os::backoff(PAUSE_MIN, PAUSE_MAX, rounds)) {
+                rounds += 1;
+                let found = compare(&node, &info);
+                let mut known = os::lock(&shared);
+                for (id, names) in found.iter().filter(|(id, _)| !known.contains_key(*id)) {
+                    log::warn!(
+                        "node {id} has other extensions than this node, namely {names}: give all \
+                         nodes the same -extensions-path"
+                    );
+                }
+                *known = found;
+            }
+        })?;
+        Ok(Self { differing, _worker: worker })
+    }
+}
+
+fn compare(node: &Handle, info: &impl Fn(&str) -> Option<Value>) -> BTreeMap<String, Value> {
+    let (cluster, own) = (node.cluster(), json!(db::extensions::names()));
+    let others = cluster.members.into_values().filter(|member| member.id != cluster.id);
+    others
+        .filter_map(|member| {
+            let names = info(&member.raft_address)?.get("extensions").cloned().unwrap_or(json!([]));
+            (names != own).then_some((member.id, names))
+        })
+        .collect()
+}
