@@ -213,7 +213,6 @@ impl Config {
         let read = |path: PathBuf| Secret::read(&path, values.text("cluster-secret-also"));
         let cluster = cluster(values, values.optional("cluster-secret").map(read).transpose()?);
         let notices = notices(values, &addresses);
-        let usual_entries = || Values::default().count("raft-snap");
         let allowed_hosts = rules::join_list(values.text("http-allow-host"));
         Ok(Self {
             folder,
@@ -231,11 +230,7 @@ impl Config {
             auto_vacuum_interval: values.span("auto-vacuum-int").if_positive(),
             auto_optimize_interval: values.span("auto-optimize-int").if_positive(),
             raft_log_level: level(values.text("raft-log-level")),
-            checkpoint: CheckpointPolicy {
-                entries_max: values.limit("raft-snap").unwrap_or_else(usual_entries),
-                wal_bytes_max: values.limit("raft-snap-wal-size"),
-                interval: nonzero_time(values, "raft-snap-int"),
-            },
+            checkpoint: checkpoint_policy(values),
             raft: RaftTimes {
                 heartbeat: nonzero_time(values, "raft-heartbeat-timeout"),
                 election: nonzero_time(values, "raft-election-timeout"),
@@ -274,6 +269,15 @@ impl Config {
             auto_restore: values.optional("auto-restore"),
             notices,
         })
+    }
+}
+
+fn checkpoint_policy(values: &Values) -> CheckpointPolicy {
+    let usual_entries = || Values::default().count("raft-snap");
+    CheckpointPolicy {
+        entries_max: values.limit("raft-snap").unwrap_or_else(usual_entries),
+        wal_bytes_max: values.limit("raft-snap-wal-size"),
+        interval: nonzero_time(values, "raft-snap-int"),
     }
 }
 

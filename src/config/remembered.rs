@@ -73,7 +73,8 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let flags_end = all.len() + given.len() - 1;
     all.extend(given);
     let is_told = values.is_given("join") || !values.text("disco-mode").is_empty();
-    // Others may join before the founder has loaded its copy. It still needs `-auto-restore` then.
+    // Others may join before the founder has loaded its backup. It still needs `-auto-restore`
+    // then.
     let restores = ["identity", "restore"].iter().all(|name| folder.with_file_name(name).exists());
     if !others.is_empty() && !is_told && !restores {
         // A member gets its data from the others, and must not begin a cluster with a backup.

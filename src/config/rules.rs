@@ -214,7 +214,8 @@ fn is_url_without_port(text: &str) -> bool {
 
 /// Splits a comma-separated list. An empty string has no items.
 pub(super) fn join_list(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(move |_| !list.is_empty())
+    let items = if list.is_empty() { Vec::new() } else { list.split(',').collect() };
+    items.into_iter().map(str::trim)
 }
 
 fn check_otlp(values: &Values) -> Checked<()> {

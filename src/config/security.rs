@@ -6,6 +6,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::address::Address;
 use super::arguments::{Failure, Values, fatal};
 use super::rules::Addresses;
 
@@ -81,31 +82,35 @@ impl Tls {
 pub(super) fn gaps(values: &Values, addresses: &Addresses) -> Vec<String> {
     let Addresses { http, raft, .. } = addresses;
     let knows_nodes = values.has("cluster-secret") || values.switch("node-verify-client");
-    let open = values.has("auth") && !knows_nodes;
-    let open = open.then(|| {
-        format!(
+    let knows_clients = values.has("auth") || values.switch("http-verify-client");
+    let is_raft_open = !raft.is_loopback() && !knows_nodes;
+    let mut warnings = Vec::new();
+    if is_raft_open && values.has("auth") {
+        warnings.push(format!(
             "ANYBODY who reaches the Raft address {raft} can write without a password by posing \
              as a node: set -cluster-secret, or -node-verify-client with -node-cert"
-        )
-    });
-    let clear = values.has("http-cert") && !values.has("node-cert");
-    let clear = clear.then(|| {
-        format!(
+        ));
+    }
+    if !raft.is_loopback() && values.has("http-cert") && !values.has("node-cert") {
+        warnings.push(format!(
             "HTTPS requests, including passwords, are forwarded to other nodes IN CLEAR (Raft \
              address {raft}): set -node-cert and -node-key"
-        )
-    });
-    let knows_clients = values.has("auth") || values.switch("http-verify-client");
-    let guards_raft = values.has("auth") || knows_nodes;
-    let bare = [(http, !knows_clients, "-auth"), (raft, !guards_raft, "-cluster-secret")];
-    let bare = bare.into_iter().filter(|(address, is_bare, _)| *is_bare && !address.is_loopback());
-    let bare = bare.map(|(address, _, flag)| {
-        format!(
-            "ANYBODY who reaches {address} can read and change all data without a password: set \
-             {flag}, or see quorlited help three-boxes"
-        )
-    });
-    open.into_iter().chain(clear).filter(|_| !raft.is_loopback()).chain(bare).collect()
+        ));
+    }
+    if !http.is_loopback() && !knows_clients {
+        warnings.push(unprotected(http, "-auth"));
+    }
+    if is_raft_open && !values.has("auth") {
+        warnings.push(unprotected(raft, "-cluster-secret"));
+    }
+    warnings
+}
+
+fn unprotected(address: &Address, flag: &str) -> String {
+    format!(
+        "ANYBODY who reaches {address} can read and change all data without a password: set \
+         {flag}, or see quorlited help three-boxes"
+    )
 }
 
 /// The cluster's shared secret, plus an alternative accepted during rotation.
