@@ -76,7 +76,11 @@ impl Endpoint {
                     outbound::log_in(agent.post(url).content_type("application/json"), url);
                 let (head, body) = request.send(line)?.into_parts();
                 io::copy(&mut body.into_reader().take(RESPONSE_BYTES_MAX), &mut io::sink()).ok();
-                head.status.is_success().then_some(()).ok_or(Unconfirmed::Status(head.status))
+                if head.status.is_success() {
+                    Ok(())
+                } else {
+                    Err(Unconfirmed::Status(head.status))
+                }
             }
             Self::Stdout => Ok(print(line)?),
             Self::Exec { words, timeout } => Ok(command::feed(words, &mut line, *timeout, stop)?),

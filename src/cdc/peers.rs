@@ -1,8 +1,8 @@
 //! Both sides of `POST /node/cdc`.
 //!
 //! Every answer has the node's confirmed position. A question with `after` also gets the next batch
-//! or gap. A node that got a copy of the database lacks the events before it. If it leads, it takes
-//! them from the others.
+//! or gap. A node that got a snapshot of the database lacks the events before it. If it leads, it
+//! takes them from the others.
 
 use std::io;
 
@@ -32,7 +32,7 @@ pub(super) fn delivered(answer: &Value) -> Position {
     position(&answer["delivered"]).unwrap_or_default()
 }
 
-/// The way across a gap.
+/// How to get the events that this node's outbox lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// This node has the next groups.
@@ -43,7 +43,7 @@ pub(super) enum Verdict {
     Missing(Gap),
 }
 
-/// Judges the answers of the other voters, by id. It stops at the first useful one.
+/// Evaluates the answers of the other voters, by id. It stops at the first useful one.
 pub(super) fn judge(
     after: Position,
     mut gap: Gap,
@@ -67,7 +67,10 @@ pub(super) fn judge(
             }
         }
     }
-    awaited.filter(|_| is_loss).map_or(Verdict::Missing(gap), Verdict::Await)
+    match awaited {
+        Some(id) if is_loss => Verdict::Await(id),
+        Some(_) | None => Verdict::Missing(gap),
+    }
 }
 
 fn batch(answer: &Value) -> Option<Batch> {
