@@ -52,7 +52,8 @@ impl Etcd {
         let scheme = if has_tls { "https" } else { "http" };
         let tls = read_tls(fields)?;
         let dial = if fields.clone().count("dial-timeout") == Ok(Some(0)) {
-            fields.take("dial-timeout").and(None)
+            fields.take("dial-timeout");
+            None
         } else {
             fields.duration("dial-timeout")?
         };

@@ -1,9 +1,8 @@
 //! Lists the nodes on one network segment by multicast DNS (RFC 6762), over IPv4.
 //!
 //! A node asks only while it looks for its cluster, and the thread `lan` only answers. A healthy
-//! cluster therefore sends nothing. The secret keeps strangers out.
-//!
-//! The questions and answers of the mode `lan`, which only holders of the secret can make or read.
+//! cluster therefore sends nothing. Only holders of the cluster's secret can make or read the
+//! messages.
 //!
 //! A question asks for the TXT record of `<challenge>._quorlite._tcp.local`. The challenge is an
 //! empty sealed message in hexadecimal. The record is the node's Raft address, padded to a fixed
@@ -50,7 +49,8 @@ const SERVICE: &str = "._quorlite._tcp.local";
 /// With its seal and in base64, this fits the 255 bytes of a TXT string.
 const ADDRESS_BYTES_MAX: usize = 152;
 
-/// No name is asked twice, so caches should drop the record. 0 would mean a farewell.
+/// No name is asked twice, so caches should drop the record. 0 would mean that the record is
+/// withdrawn.
 const LIFETIME_SECONDS: u32 = 1;
 
 pub(super) struct Lan {

@@ -78,9 +78,10 @@ impl Endpoint {
         forbid(address.contains('@'), rule)?;
         let (scheme, rest) = address.split_once("://").unwrap_or((scheme, address));
         let url = format!("{scheme}://{}", rest.trim_end_matches('/'));
-        let uri = url.parse::<Uri>().ok().filter(|_| matches!(scheme, "http" | "https"));
-        let uri =
-            uri.ok_or_else(|| ConfigError::rule(format!("{url} is not an http or https address")))?;
+        let uri = match url.parse::<Uri>() {
+            Ok(uri) if matches!(scheme, "http" | "https") => uri,
+            _ => return Err(ConfigError::rule(format!("{url} is not an http or https address"))),
+        };
         let config = outbound::config()
             .proxy(proxy::find(&uri).map_err(ConfigError::rule)?)
             .timeout_global(Some(timeout))
