@@ -1,7 +1,7 @@
 //! Sends a request in the protocol that the endpoint speaks.
 //!
-//! `-otlp-endpoint` has no scheme and no path, so a push tries each protocol, beginning with the one
-//! that worked last. It never tries another port, and never gives up TLS.
+//! `-otlp-endpoint` has no scheme and no path, so a push tries each protocol, beginning with the
+//! one that worked last. It never tries another port, and never gives up TLS.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) struct Collector {
     /// TLS for gRPC; `None` sends in clear.
     caller: Option<Caller>,
     trusts_any: bool,
-    /// The place in [`PROTOCOLS`] of the one that worked last.
+    /// The index in [`PROTOCOLS`] of the one that worked last.
     first: usize,
 }
 

@@ -53,9 +53,11 @@ impl Pusher {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
             let result = collector.send(&request);
             let is_news = os::lock(&shared).note(result.clone());
+            if !is_news {
+                return;
+            }
             let endpoint = &collector.endpoint;
             match result {
-                _ if !is_news => {}
                 Ok(how) => log::info!("metrics reach {endpoint} ({how})"),
                 Err(why) => log::warn!("cannot push metrics to {endpoint}: {why}"),
             }
