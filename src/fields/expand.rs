@@ -3,7 +3,7 @@
 //! An unset `${NAME}` expands to nothing. An unset `$NAME` stays as it is, so that a secret may
 //! contain a dollar sign. Values are inserted literally, so quotes in them are safe.
 //!
-//! Commands are special, because some variables, such as the name of the copy, are set only when
+//! Commands are special, because some variables, such as the name of the backup, are set only when
 //! they run. A command string is left to the shell, which has the same environment. In a command
 //! array, unset variables stay as they are.
 
@@ -106,7 +106,8 @@ fn expand(text: &str, lookup: Lookup<'_>, unset: Unset) -> String {
             continue;
         }
         let (name, behind) = rest.split_at(name_length(rest));
-        match lookup(name).filter(|_| !name.is_empty()) {
+        let value = if name.is_empty() { None } else { lookup(name) };
+        match value {
             Some(held) => {
                 expanded.push_str(&held);
                 rest = behind;
