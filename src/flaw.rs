@@ -25,11 +25,11 @@ pub(crate) enum Flaw {
     SumsLostInCrash,
     /// A damaged page is replaced with the first bytes that arrive.
     HealsUnchecked,
-    /// A copy of a running member's disk starts.
+    /// A clone of a running member's disk starts.
     CopyStarts,
     /// A node that a takeover has left out goes on.
     IgnoresTakeover,
-    /// A lone node with data gives way to the cluster of its flags.
+    /// A single node with data gives way to the cluster of its flags.
     DataGivesWay,
     /// A node that has restored a backup by itself is not called back.
     BackupStays,

@@ -15,7 +15,7 @@ pub(crate) fn decode(digits: &str) -> Option<Vec<u8>> {
 /// Reads a SHA-256 that names a file. Only lower case counts, so that a file has one name.
 pub(crate) fn sha256(name: &str) -> Option<[u8; 32]> {
     let is_name = name.len() == 64 && !name.bytes().any(|byte| byte.is_ascii_uppercase());
-    is_name.then(|| decode(name)?.try_into().ok())?
+    if is_name { decode(name)?.try_into().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! What all HTTP clients share: their settings, and how they connect.
 //!
-//! A socket below ureq and TLS that sends the head and a small body of a request in one packet.
+//! [`Socket`] lies below ureq and TLS. It sends the head and a small body of a request in one
+//! packet.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};

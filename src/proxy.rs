@@ -50,9 +50,10 @@ impl<In: Transport> Connector<In> for Forwarding {
         if let Some(transport) = chained {
             return Ok(Some(Either::A(transport)));
         }
-        let Some(proxy) = details.config.proxy().filter(|_| !details.needs_tls()) else {
+        if details.needs_tls() {
             return Ok(None);
-        };
+        }
+        let Some(proxy) = details.config.proxy() else { return Ok(None) };
         let config = Agent::config_builder().proxy(None).build();
         let inner = (details.run_connector)(&ConnectionDetails {
             uri: proxy.uri(),
@@ -140,9 +141,14 @@ impl Transport for Forwarded {
 fn read(name: &str) -> Option<String> {
     // Web servers hand a request's header `Proxy` to CGI programs as HTTP_PROXY.
     let is_cgi = name == "HTTP_PROXY" && env::var_os("REQUEST_METHOD").is_some();
-    let names = [Some(name.to_owned()).filter(|_| !is_cgi), Some(name.to_ascii_lowercase())];
-    let mut values = names.into_iter().flatten().filter_map(|name| env::var(name).ok());
-    values.find(|value| !value.is_empty())
+    if !is_cgi && let Some(value) = non_empty_variable(name) {
+        return Some(value);
+    }
+    non_empty_variable(&name.to_ascii_lowercase())
+}
+
+fn non_empty_variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The URL's port, or the default of its scheme.

@@ -1,4 +1,4 @@
-//! What readers of all kinds need.
+//! Small helpers for [`Read`].
 
 use std::io::{self, Read};
 
@@ -29,7 +29,8 @@ pub(crate) fn from_fn(read: impl FnMut(&mut [u8]) -> io::Result<usize>) -> impl 
     Reader(read)
 }
 
-/// Saves a read error, which the reader's user would blur, and returns one of the same kind.
+/// Saves a read error, which the reader's user would wrap or discard, and returns one of the same
+/// kind.
 pub(crate) fn set_aside(error: io::Error, saved: &mut Option<io::Error>) -> io::Error {
     let kind = error.kind();
     if kind != io::ErrorKind::Interrupted {

@@ -42,7 +42,10 @@ pub(crate) struct Digest([u8; 32]);
 impl Digest {
     /// `None` unless it is a regular file that can be read.
     pub(crate) fn of(path: &Path) -> Option<Self> {
-        let bytes = path.is_file().then(|| std::fs::read(path))?.ok()?;
+        if !path.is_file() {
+            return None;
+        }
+        let bytes = std::fs::read(path).ok()?;
         Some(Self(Sha256::digest(bytes).into()))
     }
 }

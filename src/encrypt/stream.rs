@@ -183,7 +183,7 @@ impl<R: Read> Read for Opened<R> {
     }
 }
 
-/// Marks the errors of a source, so that a broken connection is not taken for damage.
+/// Tags the errors of a source, so that a broken connection is not taken for corruption.
 pub(crate) struct Marked<R>(R);
 
 #[derive(Debug, thiserror::Error)]

@@ -81,7 +81,7 @@ impl Archive {
 }
 
 impl Board {
-    /// The name of the timeline that this node writes, once it has a copy.
+    /// The name of the timeline that this node writes, once it has a backup.
     pub fn timeline(&self) -> Result<String, ArchiveError> {
         self.own_timeline().map_err(released)
     }

@@ -42,7 +42,7 @@ impl Handle {
 }
 
 impl Restore {
-    /// Fetches the copy if this data directory needs one. `file` is the configuration. A failure
+    /// Fetches the backup if this data directory needs one. `file` is the configuration. A failure
     /// leaves no data in the directory.
     pub fn begin(
         file: Option<&Path>,

@@ -34,10 +34,10 @@ pub trait Target: Send {
     /// The target's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
     fn describe(&self) -> String;
 
-    /// The name of copies, without the timestamp prefix.
+    /// The name of backups, without the timestamp prefix.
     fn name(&self) -> &str;
 
-    /// Whether it can remove copies.
+    /// Whether it can remove backups.
     fn can_remove(&self) -> bool {
         true
     }
@@ -60,23 +60,23 @@ pub trait Target: Send {
         Ok(())
     }
 
-    /// Looks up a copy by name.
+    /// Looks up a backup by name.
     fn find(&mut self, _name: &str) -> Result<Found, String> {
         Ok(Found::Unknown)
     }
 
-    /// Removes the leftovers of an interrupted upload of this name, but never a complete copy.
+    /// Removes the leftovers of an interrupted upload of this name, but never a complete backup.
     fn discard(&mut self, _name: &str) -> Result<(), String> {
         Ok(())
     }
 
-    /// Identifies the stored version of a copy, by modification time or ETag; `None` if
+    /// Identifies the stored version of a backup, by modification time or ETag; `None` if
     /// unavailable.
     fn mark(&mut self, _name: &str) -> Result<Option<String>, String> {
         Ok(None)
     }
 
-    /// Computes the SHA-256 of a stored copy; `None` if that would need a download.
+    /// Computes the SHA-256 of a stored backup; `None` if that would need a download.
     fn digest(&mut self, _name: &str) -> Result<Option<String>, String> {
         Ok(None)
     }
@@ -94,7 +94,7 @@ pub trait Target: Send {
         false
     }
 
-    /// Whether other clusters may keep their copies in the same catalogue.
+    /// Whether other clusters may keep their backups in the same catalogue.
     fn is_shared(&self) -> bool {
         true
     }
@@ -113,12 +113,12 @@ pub trait Target: Send {
         self.save_catalogue(catalogue)
     }
 
-    /// Stores a copy under its name. On success it is complete and as durable as the target allows.
-    /// A failure leaves no partial copy under that name.
+    /// Stores a backup under its name. On success it is complete and as durable as the target
+    /// allows. A failure leaves no partial backup under that name.
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String>;
 
     /// Like [`Self::put`], but fails if `may_replace` does. Calls it after reading all of `source`,
-    /// just before the copy takes its name.
+    /// just before the backup takes its name.
     fn put_if(
         &mut self,
         copy: &Copy,
@@ -140,7 +140,7 @@ pub trait Target: Send {
         self.put_if(copy, source, may_replace)
     }
 
-    /// Removes a copy. Succeeds if it is missing, and fails if a reader has locked it.
+    /// Removes a backup. Succeeds if it is missing, and fails if a reader has locked it.
     fn remove(&mut self, name: &str) -> Result<(), String>;
 }
 
@@ -149,7 +149,7 @@ pub trait Source {
     /// The source's name in the log.
     fn describe(&self) -> String;
 
-    /// Opens the chosen copy as stored, possibly compressed; `None` if it does not exist. The
+    /// Opens the chosen backup as stored, possibly compressed; `None` if it does not exist. The
     /// stream fails if the transfer is truncated.
     fn open(&mut self) -> Result<Option<Box<dyn Read + Send>>, String>;
 
@@ -158,7 +158,7 @@ pub trait Source {
         None
     }
 
-    /// Rejects the last copy, so that the next [`Self::open`] returns another. Returns false if
+    /// Rejects the last backup, so that the next [`Self::open`] returns another. Returns false if
     /// there is no other, or if a read error (`is_unreadable`) may be temporary.
     fn pass_over(&mut self, _is_unreadable: bool) -> bool {
         false
