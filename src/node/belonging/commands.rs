@@ -1,6 +1,6 @@
 //! `quorlite takeover` and `quorlite rejoin`: a survivor goes on alone, and the others come back.
 //!
-//! A takeover is the recovery of `peers_file` with one member. It also begins a new *history*,
+//! A takeover is the recovery of `peers_file` with one member. It also begins a new timeline,
 //! whose name replaces the cluster's in tags, backups and the archive. So the writes before and
 //! after it are never mixed, even if the old members go on behind a cut link.
 //!
@@ -26,7 +26,7 @@ pub(crate) enum Step {
     Rejoin,
 }
 
-/// A step that is allowed now.
+/// A command that is allowed now.
 pub(crate) struct Plan {
     /// What it does, and what may be lost.
     pub(crate) warning: String,
@@ -35,7 +35,7 @@ pub(crate) struct Plan {
     order: Order,
 }
 
-/// How far the last step has come.
+/// How far the last command has come.
 pub(crate) enum Progress {
     Running,
     Done,
@@ -43,12 +43,12 @@ pub(crate) enum Progress {
 }
 
 impl Desk {
-    /// Allows orders, and other restarts.
+    /// Lets this node restart its process, which a takeover, a rejoin and a reset need.
     pub(crate) fn take_orders(&self, process: Process) {
         self.process.get_or_init(|| process);
     }
 
-    /// Asks the other nodes, and returns what `step` would do. Changes nothing.
+    /// Asks the other nodes, and returns what `command` would do. Changes nothing.
     pub(crate) fn plan(&self, node: &Handle, step: Step) -> Result<Plan, Refusal> {
         if *lock(&self.is_ordered) {
             return Err(Refusal::UnderWay);
@@ -58,7 +58,10 @@ impl Desk {
             Step::Takeover => self.plan_takeover(node, &process.lacking_flags)?,
             Step::Rejoin => self.plan_rejoin()?,
         };
-        (process.obstacle)().map_or(Ok(plan), |why| Err(Refusal::NoRestart(why)))
+        if let Some(why) = (process.obstacle)() {
+            return Err(Refusal::NoRestart(why));
+        }
+        Ok(plan)
     }
 
     fn plan_takeover(&self, node: &Handle, lacking_flags: &[&str]) -> Result<Plan, Refusal> {
@@ -145,7 +148,10 @@ impl Desk {
             return Err(Refusal::Failed(why.to_string()));
         }
         let plan = self.plan_rejoin()?;
-        (process.obstacle)().map_or_else(|| self.order(&plan), |why| Err(Refusal::NoRestart(why)))
+        if let Some(why) = (process.obstacle)() {
+            return Err(Refusal::NoRestart(why));
+        }
+        self.order(&plan)
     }
 
     /// Says why this node follows no leader, if that lacks committed entries.
@@ -186,18 +192,18 @@ impl Desk {
         Some(if is_done { Progress::Done } else { Progress::Running })
     }
 
-    /// The name of the history that the last takeover began, if there was one.
+    /// The name of the timeline that the last takeover began, if there was one.
     pub(crate) fn history_since_takeover(&self) -> Option<String> {
         let consensus = &self.board.consensus;
         consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.history.clone()))
     }
 
-    /// The histories that takeovers have replaced by that of [`Handle::cluster_name`].
+    /// The timelines that takeovers have replaced by that of [`Handle::cluster_name`].
     pub(crate) fn replaced_histories(&self) -> Vec<String> {
         self.board.consensus.with_raft(|view| view.membership.replaced().to_vec())
     }
 
-    /// Where the last takeover began this history, if there was one.
+    /// Where the last takeover began this timeline, if there was one.
     pub(crate) fn fork(&self) -> Option<Fork> {
         let consensus = &self.board.consensus;
         consensus.with_raft(|view| Some(Fork::clone(&view.membership.takeover.as_ref()?.fork)))

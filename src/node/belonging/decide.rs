@@ -1,21 +1,21 @@
-//! Decides where a node belongs. The first row that fits counts.
+//! Decides which cluster a node is in. The functions are pure. The first row that fits counts.
 //!
 //! | the node | action |
 //! |---|---|
-//! | has no members, and is bound, called back or told of others | joins |
-//! | has no members | founds a cluster of one |
-//! | starts as a copy of a member that runs (see `twins`) | is refused |
-//! | was left out by a takeover | steps aside |
-//! | has no data, and its former cluster has called it back | begins anew |
-//! | is alone and empty, and its flags name another cluster or other nodes | begins anew |
-//! | is alone with data, and `-join` names another cluster or a copy of it | is refused |
-//! | leads, and a voter's address answers as a cluster without data | calls that node back |
-//! | does not lead, and sees the same | says that it may hold the last copy |
+//! | has no members, and is bound or recalled, or its flags name others | joins |
+//! | has no members | bootstraps a cluster of one |
+//! | starts as a clone of a running member (see `joining::clones`) | is refused |
+//! | was left out by a takeover | fences itself |
+//! | has no data, and its former cluster has recalled it | resets |
+//! | is alone and empty, and its flags name another cluster or other nodes | resets |
+//! | is alone with data, and `-join` names another cluster or a clone | is refused |
+//! | leads, and a voter's address answers as a cluster without data | recalls that node |
+//! | does not lead, and sees the same | warns that it may hold the last copy |
 //! | anything else | serves |
 //!
-//! A server without flags founds a cluster, and a package starts it that way. So does a founder
-//! with a new disk. A backup that it has restored by itself is no data here, because the cluster
-//! that calls it back has the writes since.
+//! A server without flags bootstraps a cluster, and a package starts it that way. So does the first
+//! node of a cluster after its disk was replaced. A backup from `-auto-restore` does not count as
+//! data, because the cluster that recalls the node has the later writes too.
 
 use super::files::Successor;
 use super::record::{Answers, Phase, Record, Stake};
@@ -39,8 +39,8 @@ pub(super) enum Action {
         /// The other node would do the same. One must go first, or they miss each other again.
         yields: bool,
     },
-    /// Call these nodes back. They rejoin as learners under new incarnations, so none votes on the
-    /// strength of promises that it has lost.
+    /// Recall these wiped voters. They rejoin as learners under new incarnations, so none votes on
+    /// the strength of promises that it has lost.
     Recall(Answers),
     /// Tell the operator that the voter with this id has lost its data.
     Warn(String),
@@ -75,97 +75,167 @@ pub(super) fn decide(record: &Record, flags: &ClusterSettings, answers: &Answers
     if record.membership.members.is_empty() {
         return for_newcomer(record, flags);
     }
-    // A cluster of one may be copied.
-    if matches!(record.phase, Phase::Start { .. }) && record.membership.members.len() > 1 {
-        let at = |address: &str| Some(answers.iter().find(|(at, _)| at == address)?.1.clone());
-        let checked = twins::check(&record.own, &record.membership, || Some(record.last), at);
-        if let Some(twin) = checked.err().filter(|_| !planted(Flaw::CopyStarts)) {
-            return Action::Refuse(Obstacle::Twin(twin));
-        }
+    if let Err(conflict) = check_not_clone(record, answers)
+        && !planted(Flaw::CopyStarts)
+    {
+        return Action::Refuse(Obstacle::Twin(conflict));
     }
-    let found = record.successor_in(answers).map(|(successor, _)| successor);
-    let successor = record.successor.clone().or(found);
-    if let Some(successor) = successor.filter(|_| !planted(Flaw::IgnoresTakeover)) {
+    if let Some(successor) = find_successor(record, answers)
+        && !planted(Flaw::IgnoresTakeover)
+    {
         return Action::StepAside(successor);
     }
-    if let Some(address) = record.recalled.as_ref().filter(|_| record.stake != Stake::Data) {
+    if let Some(address) = &record.recalled
+        && record.stake != Stake::Data
+    {
         let why = format!("the cluster at {address} has called it back");
         return Action::BeginAnew { why, yields: false };
     }
-    let action = record.is_alone().then(|| for_loner(record, flags, answers)).flatten();
-    action.or_else(|| recall(record, answers)).unwrap_or(Action::Serve)
+    if record.is_alone()
+        && let Some(action) = for_loner(record, flags, answers)
+    {
+        return action;
+    }
+    for_member(record, answers)
 }
 
+/// Decides for a node that knows no membership.
 fn for_newcomer(record: &Record, flags: &ClusterSettings) -> Action {
-    let ClusterSettings { join, bootstrap_expect, discovery, .. } = flags;
-    let names_others = join.iter().any(|address| *address != record.own.raft_address);
-    if !join.is_empty() && !names_others && *bootstrap_expect == 0 {
+    let has_join = !flags.join.is_empty();
+    let names_others = flags.join.iter().any(|address| *address != record.own.raft_address);
+    if has_join && !names_others && flags.bootstrap_expect == 0 {
         return Action::Refuse(Obstacle::JoinsItself);
     }
-    let is_promised = record.is_bound || record.recalled.is_some();
-    if is_promised || !join.is_empty() || *bootstrap_expect > 1 || discovery.is_some() {
+    if record.is_bound || record.recalled.is_some() || has_join || looks_for_peers(flags) {
         return Action::Join;
     }
     if flags.is_voter { Action::Found } else { Action::Refuse(Obstacle::LoneReplica) }
 }
 
-fn for_loner(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Option<Action> {
-    let Record { own, membership, stake, phase, .. } = record;
-    let anew = |why: String, yields| Some(Action::BeginAnew { why, yields });
-    let is_empty = *stake == Stake::Nothing || planted(Flaw::DataGivesWay);
-    // Every other way of founding names the cluster after an incarnation or has several members.
-    let began_alone =
-        membership.cluster != own.incarnation && *phase == Phase::Start { was_always_alone: true };
-    if is_empty && began_alone && (flags.bootstrap_expect > 1 || flags.discovery.is_some()) {
-        return anew("is now to find other nodes".to_owned(), false);
-    }
-    let others: Vec<_> = (answers.iter())
-        .filter(|(address, info)| flags.join.contains(address) && info.members > 0)
-        .filter(|(_, info)| name(&info.member) != name(own))
-        .collect();
-    // A copy of this directory has the same ids, and is another cluster all the same.
-    let is_kin = |info: &Info| {
-        info.cluster.as_ref() == Some(&membership.cluster)
-            && info.member.incarnation != own.incarnation
-    };
-    if others.iter().any(|(_, info)| is_kin(info)) {
-        return None;
-    }
-    let (address, other) = others.first()?;
-    if is_empty {
-        let yields = other.is_unused_loner() && name(&other.member) > name(own);
-        return anew(format!("-join names the cluster at {address}"), yields);
-    }
-    // The flags of a survivor name the nodes that it has left out, and those may have new disks.
-    let is_start = matches!(phase, Phase::Start { .. });
-    let all_return = others.iter().all(|(_, info)| info.unused || info.restored);
-    if membership.takeover.is_some() && (is_start || all_return) {
-        return None;
-    }
-    // An unused node joins this one when it restarts with the same flags.
-    let (address, _) =
-        others.iter().find(|(_, it)| !it.is_unused_loner() || flags.bootstrap_expect <= 1)?;
-    Some(Action::Refuse(Obstacle::HasData(address.clone())))
+fn looks_for_peers(flags: &ClusterSettings) -> bool {
+    flags.bootstrap_expect > 1 || flags.discovery.is_some()
 }
 
-/// Tells running nodes apart, also those on copies of one directory.
-fn name(node: &Member) -> (&str, &str) {
+/// Fails if this node is starting from a clone of a running member's data directory.
+fn check_not_clone(record: &Record, answers: &Answers) -> Result<(), Twin> {
+    // A single node may be cloned, because the clone shares a vote with nobody.
+    if !record.is_starting() || record.membership.members.len() == 1 {
+        return Ok(());
+    }
+    let info_at = |wanted: &str| {
+        let (_, info) = answers.iter().find(|(address, _)| address == wanted)?;
+        Some(info.clone())
+    };
+    twins::check(&record.own, &record.membership, || Some(record.last), info_at)
+}
+
+fn find_successor(record: &Record, answers: &Answers) -> Option<Successor> {
+    if let Some(known) = &record.successor {
+        return Some(known.clone());
+    }
+    record.successor_in(answers).map(|(successor, _)| successor)
+}
+
+/// Decides for the only member of a cluster. Returns `None` if its flags lead to no other cluster.
+fn for_loner(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Option<Action> {
+    let is_empty = record.stake == Stake::Nothing || planted(Flaw::DataGivesWay);
+    if is_empty && was_bootstrapped_without_flags(record) && looks_for_peers(flags) {
+        let why = "is now to find other nodes".to_owned();
+        return Some(Action::BeginAnew { why, yields: false });
+    }
+    let others = members_named_by_join(record, flags, answers);
+    if others.iter().any(|(_, info)| is_same_cluster(record, info)) {
+        return None;
+    }
+    if !is_empty {
+        return refuse_other_cluster(record, flags, &others);
+    }
+    let (address, other) = others.first()?;
+    let yields = other.is_unused_loner() && process_key(&other.member) > process_key(&record.own);
+    Some(Action::BeginAnew { why: format!("-join names the cluster at {address}"), yields })
+}
+
+/// Any other bootstrap names the cluster after an incarnation, or has several members.
+fn was_bootstrapped_without_flags(record: &Record) -> bool {
+    record.membership.cluster != record.own.incarnation
+        && record.phase == Phase::Start { was_always_alone: true }
+}
+
+/// The other nodes that `-join` names and that are members of some cluster.
+fn members_named_by_join(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Answers {
+    let mut named = answers.clone();
+    named.retain(|(address, info)| {
+        let is_itself = process_key(&info.member) == process_key(&record.own);
+        flags.join.contains(address) && info.members > 0 && !is_itself
+    });
+    named
+}
+
+/// A clone of a single node has the same ids, but is another cluster.
+fn is_same_cluster(record: &Record, info: &Info) -> bool {
+    info.cluster.as_ref() == Some(&record.membership.cluster)
+        && info.member.incarnation != record.own.incarnation
+}
+
+/// Refuses a single node with data, unless the `others` are expected to join it.
+fn refuse_other_cluster(
+    record: &Record,
+    flags: &ClusterSettings,
+    others: &Answers,
+) -> Option<Action> {
+    // After a takeover, `-join` still names the nodes that were left out. They may be wiped.
+    if record.membership.takeover.is_some() {
+        let are_all_wiped = others.iter().all(|(_, info)| info.unused || info.restored);
+        if record.is_starting() || are_all_wiped {
+            return None;
+        }
+    }
+    for (address, info) in others {
+        // An unused node joins this one when it restarts with the same flags.
+        let will_join = info.is_unused_loner() && flags.bootstrap_expect > 1;
+        if !will_join {
+            return Some(Action::Refuse(Obstacle::HasData(address.clone())));
+        }
+    }
+    None
+}
+
+/// Tells running nodes apart, even clones of one data directory.
+fn process_key(node: &Member) -> (&str, &str) {
     (&node.incarnation, &node.raft_address)
 }
 
-fn recall(record: &Record, answers: &Answers) -> Option<Action> {
-    let Phase::Running { recalls } = record.phase else { return None };
-    let has_data = recalls.unwrap_or(true);
-    let known = record.membership.members.values().chain(record.membership.left_out());
-    // A node without flags would come back as a voter.
-    let voters: Vec<_> = known.filter(|one| one.is_voter || one.is_joining).collect();
-    let is_missed = |(address, info): &&(String, Info)| {
-        let gives_way = info.unused || (info.restored && has_data && !planted(Flaw::BackupStays));
-        gives_way
-            && info.cluster.as_ref() != Some(&record.membership.cluster)
-            && voters.iter().any(|one| one.id == info.member.id && one.raft_address == *address)
-    };
-    let missed: Answers = answers.iter().filter(is_missed).cloned().collect();
-    let id = missed.first()?.1.member.id.clone();
-    Some(if recalls.is_some() { Action::Recall(missed) } else { Action::Warn(id) })
+/// Decides for a node that stays in its cluster.
+fn for_member(record: &Record, answers: &Answers) -> Action {
+    let mut wiped = answers.clone();
+    wiped.retain(|(address, info)| is_wiped_voter(record, address, info));
+    let Some((_, first)) = wiped.first() else { return Action::Serve };
+    match record.phase {
+        Phase::Start { .. } => Action::Serve,
+        Phase::NotLeading => Action::Warn(first.member.id.clone()),
+        Phase::Leading { .. } => Action::Recall(wiped),
+    }
+}
+
+/// Whether a voter now answers as another cluster, with no data that must be kept.
+fn is_wiped_voter(record: &Record, address: &str, info: &Info) -> bool {
+    let membership = &record.membership;
+    if info.cluster.as_ref() == Some(&membership.cluster) {
+        return false;
+    }
+    // A replica is not recalled, because without its flags it would return as a voter.
+    let is_voter = membership.members.values().chain(membership.left_out()).any(|member| {
+        (member.is_voter || member.is_joining)
+            && member.id == info.member.id
+            && member.raft_address == address
+    });
+    if !is_voter {
+        return false;
+    }
+    if info.unused {
+        return true;
+    }
+    // An empty database must not replace a restored backup.
+    let is_empty_leader = record.phase == Phase::Leading { has_data: false };
+    info.restored && !is_empty_leader && !planted(Flaw::BackupStays)
 }

@@ -1,11 +1,7 @@
-//! Acts on the decision while the node runs, and answers the calls that this makes.
+//! Keeps checking that a running node is in the right cluster.
 //!
-//! * `info` tells the called node what the caller takes it for. A node of another cluster that is
-//!   called by its own id has lost its disk. Without data it serves nobody from then on.
-//! * `info` also tells of a takeover. The survivor may have moved, or the old members may have
-//!   removed it. That only makes them ask at its address.
-//! * `recall` needs the permission of a voter's `join`. Whoever has that could also join this node
-//!   and lead it, so the call gives a stranger nothing new.
+//! This file gathers the facts, calls the peers and acts. The decisions are in `decide` for the
+//! node's own polls, and in `incoming` for the calls of other nodes.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -14,12 +10,12 @@ use serde_json::{Value, json};
 
 use super::decide::{Action, decide};
 use super::files;
+use super::incoming::{self, PeerNotice};
 use super::record::{Answers, Phase, Record, Stake};
 use crate::db::readers::Readers;
 use crate::node::board::Board;
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity::IdentityFile;
-use crate::node::cluster::membership::is_address;
 use crate::node::directory::StartError;
 use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::Complaints;
@@ -29,7 +25,7 @@ use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::os::{self, lock};
 use crate::transport::Own;
 
-/// Interval between questions to nodes that are no members. They may be gone for good.
+/// Interval between questions to nodes that are not members. They may be gone for good.
 const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);
 
 /// How long a claim from before the start counts. A claimant that still runs repeats it meanwhile.
@@ -49,13 +45,13 @@ pub(crate) struct Process {
     pub(crate) report: fn(&str),
     /// Says why such a start would fail.
     pub(crate) obstacle: fn() -> Option<String>,
-    /// Those flags for a leader's duties that it was started without.
+    /// The flags that a leader should have, and that this process lacks.
     pub(crate) lacking_flags: Vec<&'static str>,
     /// The outcome of the order that this start has carried out.
     pub(crate) outcome: Option<Outcome>,
 }
 
-/// What a running node knows of where it belongs.
+/// Checks the cluster identity of a running node, and accepts takeovers and rejoins.
 pub(crate) struct Desk {
     pub(super) board: Arc<Board>,
     readers: Arc<Readers>,
@@ -99,7 +95,7 @@ impl Desk {
         }
     }
 
-    /// Asks the other nodes if there is a reason to, and acts. A sound cluster makes no call.
+    /// Asks the other nodes if there is a reason to, and acts. A healthy cluster makes no call.
     pub(in crate::node) fn look(&self, lookout: &mut Lookout) {
         if let Err(why) = self.rejoin_if_diverged() {
             lookout.complaints.log(format!("this node cannot rejoin its cluster: {why}"));
@@ -107,23 +103,20 @@ impl Desk {
         let record = self.record();
         let flags = &self.settings.cluster;
         if !lookout.has_noted_claim
-            && let Some(caller) = self.own.missed_by().filter(|_| record.stake != Stake::Data)
+            && let Some(caller) = self.own.missed_by()
+            && record.stake != Stake::Data
         {
             files::note_claim(&self.settings.directory, caller);
             lookout.has_noted_claim = true;
         }
-        let is_out = record.successor.is_some();
-        let is_urgent = !is_out && (record.told.is_some() || self.misses_member());
-        let knows_others = is_out || record.is_alone() || record.membership.left_out().count() > 0;
-        let asks = is_urgent || (knows_others && is_due(&mut lookout.asked_at, ASK_OTHERS_EVERY));
-        if !asks || record.membership.members.is_empty() {
+        if !self.should_ask(&record, lookout) || record.membership.members.is_empty() {
             return;
         }
-        // A survivor says it again.
+        // Nothing is lost: the node that has taken over repeats its announcement.
         *lock(&self.told) = None;
         let has_yielded = std::mem::take(&mut lookout.has_yielded);
         match decide(&record, flags, &record.ask(&flags.join, &*self.caller)) {
-            Action::StepAside(successor) if !is_out => {
+            Action::StepAside(successor) if record.successor.is_none() => {
                 successor.write(&self.settings.directory);
                 let why = successor.to_string();
                 self.board.supersede(successor);
@@ -141,6 +134,16 @@ impl Desk {
             }
             _ => {}
         }
+    }
+
+    fn should_ask(&self, record: &Record, lookout: &mut Lookout) -> bool {
+        let is_superseded = record.successor.is_some();
+        if !is_superseded && (record.told.is_some() || self.misses_member()) {
+            return true;
+        }
+        let has_left_out = record.membership.left_out().count() > 0;
+        let may_know_non_members = is_superseded || record.is_alone() || has_left_out;
+        may_know_non_members && is_due(&mut lookout.asked_at, ASK_OTHERS_EVERY)
     }
 
     fn misses_member(&self) -> bool {
@@ -179,15 +182,12 @@ impl Desk {
         (process.restart)();
     }
 
-    /// Answers a leader that calls this node back.
+    /// Answers a leader that recalls this node.
     pub(in crate::node) fn answer_recall(&self, question: &Value) -> Result<Value, Refusal> {
-        let Request { member: leader, to, former, .. } = Request::from_json(question)?;
-        let own = self.doorstep.own();
-        let is_former = former.as_ref() == Some(&own.id) && self.stake() != Stake::Data;
-        let is_missed = is_former || self.astray().is_some();
-        // With discovery, the service decides which cluster a new node joins.
-        let is_free = self.settings.cluster.discovery.is_none() && is_address(&leader.raft_address);
-        if to.as_ref() != Some(&own.incarnation) || !is_missed || !is_free {
+        let request = Request::from_json(question)?;
+        let (leader, own) = (&request.member, self.doorstep.own());
+        let (flags, is_claimed) = (&self.settings.cluster, self.claimant().is_some());
+        if !incoming::accepts_recall(&request, own, flags, self.stake(), is_claimed) {
             return Err(Refusal::NotAstray);
         }
         // No write may arrive between this answer and the restart.
@@ -198,49 +198,32 @@ impl Desk {
         Ok(json!({}))
     }
 
-    /// Notes what the question of an `info` call says.
+    /// Records the takeover or the claim that an `info` call reveals.
     pub(in crate::node) fn hear(&self, question: &Value) {
-        let text = |name: &str| question[name].as_str();
-        let Some((cluster, address)) = text("cluster").zip(text("raft")) else { return };
         let membership = self.board.consensus.with_raft(|view| view.membership.clone());
-        if cluster == membership.cluster {
-            if text("history").is_some_and(|it| membership.is_foreign(it)) && is_address(address) {
-                *lock(&self.told) = Some(address.to_owned());
-            }
-        } else if let Some((from, to)) = text("from").zip(text("to"))
-            && !membership.members.is_empty()
-            // The caller knows of newer data than its own, and a backup may hold that.
-            && (question["superseded"] != true || self.stake() == Stake::Nothing)
-        {
-            self.own.complain_of_cluster(from, to);
+        match incoming::read_notice(question, &membership, self.stake()) {
+            Some(PeerNotice::Takeover { address }) => *lock(&self.told) = Some(address.to_owned()),
+            Some(PeerNotice::Claim { from, to }) => self.own.complain_of_cluster(from, to),
+            None => {}
         }
     }
 
-    /// Says why this node serves nobody, if it has lost its disk and founded a cluster by mistake.
+    /// The error for all clients, if this node is a wiped member of another cluster.
     pub(crate) fn astray(&self) -> Option<String> {
-        let before = self.claimed_before.as_ref();
-        let before = || before.filter(|(_, at)| os::since(*at) < CLAIM_KEPT).map(|(id, _)| &**id);
-        let caller = self.own.missed_by().or_else(before)?;
-        let (state, way_out) = match self.stake() {
-            Stake::Data => return None,
-            Stake::Nothing => ("is empty", "restart it with -join"),
-            Stake::Backup => (
-                "has only a restored backup, which is the newer data only if a takeover has left \
-                 the caller out before",
-                "run `quorlited forget DIR` here, and restart it with -join in place of \
-                 -auto-restore",
-            ),
-        };
-        Some(format!(
-            "this node {state}, and node {caller:?} of another cluster calls it as its member. A \
-             voter rejoins by itself when that cluster has a leader; if none can be elected, run \
-             `quorlite takeover` there. Otherwise {way_out} and the Raft address of that node. To \
-             keep it apart, stop that cluster or remove this node from it, and restart this node"
-        ))
+        let caller = self.claimant()?;
+        incoming::claimed_node_error(caller, self.stake())
     }
 
-    /// Records that the database is a backup, so that it may give way to a cluster with later
-    /// writes.
+    /// The id of the node of another cluster that calls this one as its member.
+    fn claimant(&self) -> Option<&str> {
+        if let Some(id) = self.own.missed_by() {
+            return Some(id);
+        }
+        let (id, started_at) = self.claimed_before.as_ref()?;
+        if os::since(*started_at) < CLAIM_KEPT { Some(id) } else { None }
+    }
+
+    /// Records that the database is a backup, which a cluster with later writes may replace.
     pub(crate) fn note_restored(&self) {
         let Self { board, own, .. } = self;
         let changed = board.writer.disk().changed;
@@ -281,7 +264,11 @@ impl Desk {
     pub(super) fn record(&self) -> Record {
         let board = &self.board;
         let raft = board.consensus.raft();
-        let recalls = board.consensus.is_leading().then(|| !self.holds_nothing());
+        let phase = if board.consensus.is_leading() {
+            Phase::Leading { has_data: !self.holds_nothing() }
+        } else {
+            Phase::NotLeading
+        };
         Record {
             own: self.doorstep.own().clone(),
             membership: raft.membership,
@@ -292,17 +279,17 @@ impl Desk {
             recalled: self.doorstep.recalled(),
             successor: board.successor.get().cloned(),
             told: lock(&self.told).clone(),
-            phase: Phase::Running { recalls },
+            phase,
         }
     }
 }
 
-/// What a running node keeps between two looks.
+/// What a running node keeps between two polls.
 #[derive(Default)]
 pub(in crate::node) struct Lookout {
     asked_at: Option<Instant>,
     reported_at: Option<Instant>,
-    /// The last look has let another node go first.
+    /// The last poll has let another node go first.
     has_yielded: bool,
     has_noted_claim: bool,
     complaints: Complaints,

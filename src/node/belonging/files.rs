@@ -1,4 +1,4 @@
-//! Three files of the data directory. The last two are JSON values that are replaced atomically.
+//! The files that keep decisions on cluster identity across restarts. The last two hold JSON.
 //!
 //! * `claimed` names a node of another cluster that has called this one as its member.
 //! * `order` holds a command from its acceptance until it is carried out.
@@ -15,7 +15,7 @@ use crate::raft::Term;
 use crate::storage::durable;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
-/// How the file begins that gets the data of a node which a takeover has left out.
+/// Name prefix of the file that gets the data of a node which a takeover has left out.
 pub(super) const BEFORE_REJOIN: &str = "before-rejoin-";
 /// The same for a node that has acknowledged writes which its cluster has lost.
 pub(super) const LOST_WRITES: &str = "lost-writes-";
@@ -50,16 +50,17 @@ pub(in crate::node) struct Successor {
     pub(super) node: String,
     /// The Raft address at which its cluster answered.
     pub(super) address: String,
-    /// The term at which its history begins.
+    /// The term at which its timeline begins.
     pub(super) since: Term,
-    /// Its history, and those that this has replaced.
+    /// Its timeline, and those that this has replaced.
     pub(super) histories: Vec<String>,
-    /// Both have taken over without knowing of each other. Only the operator knows whose data counts.
+    /// The timelines have diverged: both nodes took over. Only the operator knows whose data
+    /// counts.
     pub(super) is_rival: bool,
 }
 
 impl Successor {
-    /// The node then stays aside after a restart while its successor is off.
+    /// The node then stays fenced after a restart while its successor is off.
     pub(super) fn write(&self, directory: &Path) {
         let text = json!(self).to_string();
         if let Err(error) = durable::replace(&directory.join(SUPERSEDED), text.as_bytes()) {

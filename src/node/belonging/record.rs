@@ -1,4 +1,4 @@
-//! What a node knows of itself, and what it asks the others.
+//! The inputs of `decide`: what a node knows of itself, and the `info` answers of its peers.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -34,9 +34,9 @@ pub(in crate::node) struct Record {
     /// It may have lost entries, and so votes only after it has heard from all voters.
     pub(super) is_in_doubt: bool,
     pub(super) stake: Stake,
-    /// It has promised to belong to a cluster.
+    /// Its identity file names a cluster.
     pub(super) is_bound: bool,
-    /// The Raft address of a cluster that has called it back.
+    /// The Raft address of a cluster that has recalled it.
     pub(super) recalled: Option<String>,
     pub(super) successor: Option<Successor>,
     /// The Raft address of a node that says that it has taken over.
@@ -48,8 +48,10 @@ pub(in crate::node) struct Record {
 pub(super) enum Phase {
     /// The node serves nobody yet. The log may prove that its cluster never had a second member.
     Start { was_always_alone: bool },
-    /// `recalls` is set on a leader, and says whether its database holds anything.
-    Running { recalls: Option<bool> },
+    /// The node runs as a follower or a candidate.
+    NotLeading,
+    /// The node runs as the leader. `has_data` is false while its database is empty.
+    Leading { has_data: bool },
 }
 
 impl Record {
@@ -60,6 +62,10 @@ impl Record {
 
     pub(super) fn entry_of(&self, node: &Member) -> Option<&Member> {
         self.membership.members.get(&node.id).filter(|one| one.incarnation == node.incarnation)
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        matches!(self.phase, Phase::Start { .. })
     }
 
     pub(super) fn is_alone(&self) -> bool {
@@ -93,7 +99,7 @@ impl Record {
         ask_all(questions, caller)
     }
 
-    /// The answers of the other nodes of this node's cluster, whatever their history.
+    /// The answers of the other nodes of this node's cluster, whatever their timeline.
     pub(super) fn kin<'a>(&self, answers: &'a Answers) -> impl Iterator<Item = &'a Info> {
         answers.iter().map(|(_, info)| info).filter(|info| {
             info.cluster.as_ref() == Some(&self.membership.cluster)

@@ -1,4 +1,5 @@
-//! Pure functions that decide from the other nodes' answers whether a step is allowed.
+//! Pure functions that decide from the other nodes' answers whether to allow a takeover or a
+//! rejoin.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,7 +9,7 @@ use super::record::{Answers, Record};
 use crate::node::cluster::membership::{Member, Takeover};
 use crate::node::joining::info::Info;
 
-/// Why a step is not taken. Nothing was changed.
+/// Why a takeover or a rejoin is refused. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("this node is no member of a cluster, so it has nothing to take over")]
@@ -54,7 +55,7 @@ pub(crate) enum Refusal {
     NoRestart(String),
     #[error("node {0} does not answer as the leader: start the other voters")]
     NoLeader(String),
-    /// The words of an order that this start has dropped.
+    /// The error of an order that this start has dropped.
     #[error("{0}")]
     Failed(String),
     #[error("{0}")]
@@ -66,7 +67,7 @@ impl Record {
     fn foreign<'a>(&self, info: &'a Info) -> Option<&'a Takeover> {
         let own = &self.membership;
         let takeover = info.takeover.as_ref().filter(|it| own.is_foreign(&it.history))?;
-        // A later recovery by `peers.json` goes on with its history, and outranks the takeover.
+        // A later recovery by `peers.json` goes on with its timeline, and outranks the takeover.
         (takeover.since >= own.since || !self.is_replaced_by(takeover)).then_some(takeover)
     }
 
@@ -78,8 +79,7 @@ impl Record {
     pub(super) fn successor_in<'a>(&self, answers: &'a Answers) -> Option<(Successor, &'a Info)> {
         // A new member reads old memberships while it catches up. None of them lists it.
         self.listed()?;
-        let found = self.kin(answers).filter_map(|info| Some((self.foreign(info)?, info)));
-        let (takeover, info) = found.max_by_key(|(it, info)| (it.since, info.leader.is_some()))?;
+        let (takeover, info) = self.latest_foreign_takeover(answers)?;
         let successor = Successor {
             node: takeover.node.clone(),
             address: info.member.raft_address.clone(),
@@ -90,7 +90,20 @@ impl Record {
         Some((successor, info))
     }
 
-    /// The answers of members that share this node's history.
+    /// Of the nodes that report this takeover, prefers one that knows a leader. A rejoin needs it.
+    fn latest_foreign_takeover<'a>(
+        &self,
+        answers: &'a Answers,
+    ) -> Option<(&'a Takeover, &'a Info)> {
+        let mut reports: Vec<_> =
+            self.kin(answers).filter_map(|info| Some((self.foreign(info)?, info))).collect();
+        let latest = reports.iter().map(|(takeover, _)| takeover.since).max()?;
+        reports.retain(|(takeover, _)| takeover.since == latest);
+        let with_leader = reports.iter().rfind(|(_, info)| info.leader.is_some());
+        with_leader.or(reports.last()).copied()
+    }
+
+    /// The answers of members that share this node's timeline.
     fn fellows<'a>(&self, answers: &'a Answers) -> impl Iterator<Item = &'a Info> {
         self.kin(answers)
             .filter(|it| self.entry_of(&it.member).is_some() && self.foreign(it).is_none())
@@ -190,7 +203,8 @@ pub(super) fn check_rejoin(
 ) -> Result<(String, String), Refusal> {
     let (successor, leader) = match record.successor_in(answers) {
         Some((found, _)) if found.is_rival => return Err(Refusal::Rival(found.node)),
-        Some((found, info)) => (found, info.leader.clone().filter(|_| !info.superseded)),
+        Some((found, info)) if info.superseded => (found, None),
+        Some((found, info)) => (found, info.leader.clone()),
         None => (record.successor.clone().ok_or(Refusal::NoSuccessor)?, None),
     };
     let Successor { node, address, .. } = successor;

@@ -1,8 +1,8 @@
-//! Acts on the decision before the node runs. No write can arrive meanwhile, and two such nodes
-//! cannot give way to each other.
+//! Checks the cluster identity before the node runs. No write can arrive meanwhile, and two
+//! starting nodes cannot both reset to join each other.
 //!
-//! A recorded command is carried out then too. Every step of it can be repeated, so the start after
-//! a crash completes it.
+//! A recorded takeover or rejoin is carried out then too. Every step of it can be repeated, so the
+//! start after a crash completes it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -60,7 +60,7 @@ pub(in crate::node) fn open(
     Ok(directory)
 }
 
-/// Empties the directory if the node would begin anew, so that a restore finds it unused.
+/// Empties the directory if the node would reset, so that a restore finds it unused.
 pub(in crate::node) fn make_way(settings: &Settings) -> Result<(), StartError> {
     if !Directory::may_be_unwritten(&settings.directory) {
         return Ok(());
@@ -72,7 +72,7 @@ pub(in crate::node) fn make_way(settings: &Settings) -> Result<(), StartError> {
     }
 }
 
-/// A start waits for silent nodes. So it asks only if the node could do harm before its first look.
+/// A start waits for silent nodes. So it asks only if the node could do harm before its first poll.
 fn look(record: &Record, settings: &Settings, caller: &dyn Caller) -> Action {
     let needs_no_vote = record.membership.configuration().is_only_voter(&record.own.node_id());
     let has_moved = record.listed().is_some_and(|own| own.raft_address != settings.raft_address);
@@ -207,8 +207,13 @@ fn put_aside(folder: &Path, incarnation: &str, file: &Path) -> Result<Outcome, S
         return Ok(Ok(()));
     }
     // After a crash it is not known whether the file has everything.
-    let is_whole = match (!file.exists()).then(|| rescue::in_place(folder, file)).transpose() {
-        Ok(rescued) => rescued.is_some_and(|rescued| rescued.is_whole),
+    let saved = if file.exists() {
+        Ok(false)
+    } else {
+        rescue::in_place(folder, file).map(|rescued| rescued.is_whole)
+    };
+    let is_whole = match saved {
+        Ok(is_whole) => is_whole,
         Err(why) => {
             files::remove_order(folder).map_err(sentence)?;
             return Ok(Err(StartError(format!(

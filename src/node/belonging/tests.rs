@@ -3,9 +3,11 @@
 use serde_json::json;
 
 use super::decide::{Action, Obstacle, decide};
+use super::incoming::{PeerNotice, accepts_recall, read_notice};
 use super::record::{Answers, Phase, Record, Stake};
 use super::rules::{Refusal, check_takeover, cost};
 use crate::node::cluster::membership::{Member, Membership, Takeover};
+use crate::node::joining::calls::Request;
 use crate::node::joining::info::Info;
 use crate::node::settings::ClusterSettings;
 use crate::raft::{Index, Term};
@@ -24,7 +26,7 @@ fn member(id: &str) -> Member {
 fn view(ids: &[&str]) -> Record {
     let members = ids.iter().map(|id| ((*id).to_owned(), member(id))).collect();
     let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
-    let (own, phase) = (member(ids[0]), Phase::Running { recalls: None });
+    let (own, phase) = (member(ids[0]), Phase::NotLeading);
     let (recalled, successor, told, last, stake) = (None, None, None, (2, 10), Stake::Data);
     Record {
         own,
@@ -143,18 +145,21 @@ fn of_two_unused_nodes_that_name_each_other_one_goes_first() {
 
 #[test]
 fn only_the_leader_recalls_and_only_a_node_without_data_that_has_a_voters_id() {
-    let recalls = |recalls, other: Info| {
-        let record = Record { phase: Phase::Running { recalls }, ..view(&["a", "b", "replica"]) };
+    let recalls = |phase, other: Info| {
+        let record = Record { phase, ..view(&["a", "b", "replica"]) };
         matches!(decide(&record, &ClusterSettings::default(), &all(&[other])), Action::Recall(_))
     };
-    assert!(recalls(Some(false), loner("b", Stake::Nothing)));
-    assert!(recalls(Some(true), loner("b", Stake::Backup)));
-    assert!(!recalls(Some(false), loner("b", Stake::Backup)), "a backup is more than nothing");
-    assert!(!recalls(None, loner("b", Stake::Nothing)));
-    assert!(!recalls(Some(true), loner("b", Stake::Data)));
-    assert!(!recalls(Some(true), answer("b", (1, 1))));
+    assert!(recalls(Phase::Leading { has_data: false }, loner("b", Stake::Nothing)));
+    assert!(recalls(Phase::Leading { has_data: true }, loner("b", Stake::Backup)));
+    assert!(
+        !recalls(Phase::Leading { has_data: false }, loner("b", Stake::Backup)),
+        "a backup is more than nothing"
+    );
+    assert!(!recalls(Phase::NotLeading, loner("b", Stake::Nothing)));
+    assert!(!recalls(Phase::Leading { has_data: true }, loner("b", Stake::Data)));
+    assert!(!recalls(Phase::Leading { has_data: true }, answer("b", (1, 1))));
     for id in ["d", "replica"] {
-        assert!(!recalls(Some(true), loner(id, Stake::Nothing)), "{id}");
+        assert!(!recalls(Phase::Leading { has_data: true }, loner(id, Stake::Nothing)), "{id}");
     }
 }
 
@@ -179,4 +184,31 @@ fn a_copy_of_a_lone_node_is_another_cluster() {
     assert!(matches!(action(Stake::Data, &member.raft_address), Action::Serve), "it is itself");
     assert!(matches!(action(Stake::Data, "b"), Action::Refuse(Obstacle::HasData(_))));
     assert!(matches!(action(Stake::Nothing, "b"), Action::BeginAnew { .. }));
+}
+
+#[test]
+fn a_superseded_caller_claims_only_an_empty_node() {
+    let membership = view(&["a"]).membership;
+    let mut question = json!({ "cluster": "other", "raft": "b:2", "from": "b", "to": "a" });
+    let claim = Some(PeerNotice::Claim { from: "b", to: "a" });
+    assert_eq!(read_notice(&question, &membership, Stake::Backup), claim);
+    assert_eq!(read_notice(&question, &Membership::default(), Stake::Nothing), None);
+    question["superseded"] = json!(true);
+    assert_eq!(read_notice(&question, &membership, Stake::Backup), None);
+    assert_eq!(read_notice(&question, &membership, Stake::Nothing), claim);
+}
+
+#[test]
+fn a_recall_needs_the_right_incarnation_a_claim_and_no_data() {
+    let accepts = |to: &str, former: Option<&str>, stake, is_claimed| {
+        let leader = Member { raft_address: "b:2".to_owned(), ..member("b") };
+        let question = json!({ "member": leader, "to": to, "former": former });
+        let request = Request::from_json(&question).unwrap();
+        accepts_recall(&request, &member("a"), &ClusterSettings::default(), stake, is_claimed)
+    };
+    assert!(accepts("i", None, Stake::Nothing, true));
+    assert!(accepts("i", Some("a"), Stake::Backup, false));
+    assert!(!accepts("i", None, Stake::Nothing, false));
+    assert!(!accepts("j", Some("a"), Stake::Nothing, true));
+    assert!(!accepts("i", Some("a"), Stake::Data, true));
 }
