@@ -9,8 +9,9 @@ use super::cluster::changes::{self, Change, ChangeRequest};
 use super::cluster::identity::{self, IdentityFile};
 use super::cluster::membership::{Member, Membership, is_address};
 use super::cluster::peers_file;
-use super::joining::calls::{self, Door, Doorstep, Reach};
+use super::joining::calls::{self, Door, Doorstep};
 use super::joining::error::Setback;
+use super::joining::permissions::{self, Reach};
 use super::requests::MemberError;
 use crate::storage::fuzz::Scratch;
 
@@ -87,7 +88,7 @@ pub(crate) fn question(data: &[u8]) {
     else {
         return;
     };
-    let reach = calls::reach(name, &question, &known());
+    let reach = permissions::reach(name, &question, &known());
     let folder = Scratch::new();
     let identity = IdentityFile::create(folder.path(), "1".to_owned(), Some("i1".to_owned()));
     let doorstep = Doorstep::new(member("1", true), identity.expect("there is room for it"));

@@ -145,7 +145,7 @@ impl Nodes {
         }
         match self.answer_to(name, &question) {
             Ok(answer) => reply(200, "application/json", answer.to_string()),
-            Err(why) => text(409, &why.to_string()),
+            Err(why) => text(node::Neighbours::error_status(&*why), &why.to_string()),
         }
     }
 
@@ -155,7 +155,7 @@ impl Nodes {
             "cdc" => cdc::answer(self.outbox.as_deref(), question)?,
             "token" if let Some(desk) = &self.desk => desk.exchange(question)?,
             "overview" => api::own_report(&self.api),
-            _ => self.neighbours.answer(name, question)?,
+            _ => self.neighbours.dispatch(name, question)?,
         };
         if let (Some(all), "info") = (answer.as_object_mut(), name)
             && let Value::Object(more) = self.api.node_info()

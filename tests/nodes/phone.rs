@@ -20,14 +20,14 @@ use crate::transport::CallError;
 
 #[derive(Default)]
 pub(super) struct Exchange {
-    /// The place and the handle of each running node, by address.
+    /// The index and the handle of each running node, by address.
     pub(super) nodes: Mutex<BTreeMap<String, (usize, Handle)>>,
     pub(super) cut: Mutex<BTreeSet<(usize, usize)>>,
     /// Every refusal that a node has sent.
     pub(super) refusals: Mutex<Vec<String>>,
 }
 
-/// The phone of the node at one place.
+/// Makes the calls of the node with this index.
 pub(super) struct Phone(pub(super) Arc<Exchange>, pub(super) usize);
 
 impl Caller for Phone {
@@ -42,13 +42,14 @@ impl Caller for Phone {
         let door = Prompt::of(&handle);
         let answer = if name == "join" {
             let doorstep = &handle.inner.desk.doorstep;
-            calls::answer(name, question, doorstep, &door).map_err(|why| why.to_string())
+            calls::answer(name, question, doorstep, &door).map_err(Into::into)
         } else {
-            door.0.answer(name, question)
+            door.0.dispatch(name, question)
         };
-        answer.map_err(|text| {
+        answer.map_err(|error| {
+            let (status, text) = (Neighbours::error_status(&*error), error.to_string());
             lock(&self.0.refusals).push(text.clone());
-            CallError::Refused { status: 409, text }.into()
+            CallError::Refused { status, text }.into()
         })
     }
 }

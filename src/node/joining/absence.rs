@@ -45,7 +45,7 @@ impl Absence {
 
     /// Whether this node returns as a voter, if its flags do not decide that.
     pub(super) fn role(&self) -> Option<bool> {
-        self.role.filter(|_| self.is_returning())
+        if self.is_returning() { self.role } else { None }
     }
 
     pub(super) fn is_returning(&self) -> bool {

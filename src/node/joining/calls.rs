@@ -5,24 +5,17 @@
 //! | `join` | `{"member":{..},"cluster":"...","known":false,"left":false}` | `{"cluster":"..."}`, or `{"leader":"host:port"}` |
 //! | `notify` | as `join`; announces the caller | as `info` |
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
-//! | `recall` | as `claim`; takes back a member that has lost its disk (see `belonging`) | `{}` |
+//! | `recall` | as `claim`; takes back a member that has lost its disk (see `identity`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty, or what the caller knows (see `belonging`) | an [`Info`] |
+//! | `info` | empty, or what the caller knows (see `identity`) | an [`Info`] |
 //!
-//! Six more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
+//! More calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
-//! which lists the backups and the age of the latest. `neighbours` handles `greet` and `rank`.
+//! which lists the backups and the age of the latest. `neighbours` handles `greet`, and
+//! `priorities` handles `rank`.
 //!
 //! Absent values are omitted, and an error is a text message. The listener authorizes the caller,
 //! so this module trusts the request. The leader decides on membership (see `changes`).
-//!
-//! # Permissions
-//!
-//! If users are configured, every call in the table except `info` needs the permission that
-//! [`Reach`] selects. One permission covers joining, changing addresses (also a `join`), founding
-//! and leaving. A node that claims a voter's id or address would replace that voter, so it needs
-//! the permission for voters. The leader's check is the decisive one, because other nodes only
-//! return the leader's address.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -89,7 +82,7 @@ pub(in crate::node) trait Door {
         Stake::Data
     }
 
-    /// Says why this node serves nobody, if it is unused and another cluster calls it as a member.
+    /// The error for all clients, if this node is a wiped member of another cluster.
     fn astray(&self) -> Option<String> {
         None
     }
@@ -126,47 +119,6 @@ pub(in crate::node) trait Caller: Sync {
     }
 }
 
-/// The kind of member that a call affects, which determines the permission it needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// The call does not affect membership.
-    Nobody,
-    /// Members that do not vote.
-    Replicas,
-    /// Members that vote.
-    Voters,
-    /// A non-voter is leaving.
-    LeavingReplica,
-    /// A voter is leaving.
-    LeavingVoter,
-}
-
-/// Whether a call can lead to a membership change.
-pub(super) fn needs_rights(name: &str) -> bool {
-    matches!(name, "join" | "notify" | "claim" | "recall" | "leave")
-}
-
-/// Returns the kind of member that the call `name` affects.
-pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membership) -> Reach {
-    if !needs_rights(name) {
-        return Reach::Nobody;
-    }
-    // Founders are voters, and an unidentified caller could be one.
-    let concerns_voter = matches!(name, "claim" | "recall")
-        || Request::from_json(question).map_or(true, |Request { member, .. }| {
-            let members = membership.members.values();
-            let replaced = members
-                .filter(|known| known.id == member.id || known.raft_address == member.raft_address);
-            [&member].into_iter().chain(replaced).any(|one| one.is_voter || one.is_joining)
-        });
-    match (name, concerns_voter) {
-        ("leave", true) => Reach::LeavingVoter,
-        ("leave", false) => Reach::LeavingReplica,
-        (_, true) => Reach::Voters,
-        (_, false) => Reach::Replicas,
-    }
-}
-
 /// This node's binding to a cluster at one moment.
 pub(super) struct Promise {
     pub(super) cluster: String,
@@ -177,7 +129,7 @@ pub(super) struct Promise {
 pub(in crate::node) struct Doorstep {
     own: Member,
     identity: Mutex<IdentityFile>,
-    /// Counts the successful calls of `adopt`. It is used only under the lock of `identity`.
+    /// Counts the successful calls of `bind`. It is used only under the lock of `identity`.
     adoptions: AtomicU64,
     notices: Mutex<BTreeMap<String, Instant>>,
 }
@@ -193,7 +145,7 @@ impl Doorstep {
         &self.own
     }
 
-    /// Locks the identity, to read or record a fact. Only `adopt` and `take_back` may set the
+    /// Locks the identity, to read or record a fact. Only `bind` and `unbind` may set the
     /// cluster.
     pub(in crate::node) fn identity(&self) -> MutexGuard<'_, IdentityFile> {
         lock(&self.identity)
@@ -219,7 +171,7 @@ impl Doorstep {
         Ok(())
     }
 
-    /// Undoes `adopt`, unless the node has renewed its `promise`; see [`IdentityFile::take_back`].
+    /// Undoes `bind`, unless the node has renewed its `binding`; see [`IdentityFile::take_back`].
     pub(super) fn take_back(
         &self,
         promise: &Promise,
@@ -274,7 +226,7 @@ impl Doorstep {
     }
 }
 
-/// The request of every call that [`needs_rights`].
+/// The request of every call that can change the membership.
 #[derive(Deserialize)]
 pub(in crate::node) struct Request {
     pub(in crate::node) member: Member,
@@ -286,7 +238,7 @@ pub(in crate::node) struct Request {
     pub(in crate::node) to: Option<String>,
     /// The id of a node that a takeover has left out.
     pub(in crate::node) former: Option<String>,
-    /// The history in the log of a caller that has one.
+    /// The timeline in the log of a caller that has one.
     history: Option<String>,
 }
 
@@ -320,10 +272,10 @@ pub(in crate::node) fn answer(
     }
 }
 
-/// Records the address that a caller announces, unless the caller is a copy.
+/// Records the address that a caller announces, unless the caller is a clone.
 fn meet(member: &Member, own: &Member, door: &dyn Door) -> Result<(), Twin> {
     twins::check_caller(member, door)?;
-    // Only a leader can tell an old copy, and it passes a true move on through the log.
+    // Only a leader can tell a stale clone, and it passes a true move on through the log.
     if door.leader().is_none_or(|leader| leader == member.id || leader == own.id) {
         door.met(member);
     }
@@ -414,7 +366,7 @@ fn redirect(door: &dyn Door) -> Result<Value, Refusal> {
 }
 
 /// Handles a founder's claim. Accepting binds this node until that founder gives up, so two
-/// founders cannot both count on it; see `founding`.
+/// founders cannot both count on it; see `bootstrap`.
 fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
     let Request { member: founder, cluster, to, .. } = Request::from_json(question)?;
     let cluster = cluster.ok_or(Refusal::NamelessClaim)?;

@@ -1,4 +1,4 @@
-//! Why a node does not get into a cluster or out of it, sorted by what happens next.
+//! The errors of joining, bootstrapping and leaving, grouped by what happens next.
 
 use std::io;
 use std::time::Duration;
@@ -14,10 +14,10 @@ pub(in crate::node) enum Setback {
     Call(#[from] CallError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The words of `JoinAs`.
+    /// The error of `JoinAs`.
     #[error("{0}")]
     Credentials(String),
-    /// The words of a `List` or a `Register`.
+    /// The error of a `List` or a `Register`.
     #[error("{0}")]
     Service(String),
     #[error("the node is stopping")]
@@ -48,7 +48,7 @@ pub(in crate::node) enum Setback {
     )]
     SeveralClusters,
 
-    // Founding.
+    // Bootstrapping.
     #[error("{found} of {expected} nodes are here")]
     TooFew { found: usize, expected: usize },
     #[error(
@@ -100,10 +100,17 @@ pub(in crate::node) struct Seen {
     pub(super) address: String,
 }
 
-/// A copy recognises the leader's refusal by these words, so they must not change.
+/// The HTTP status of a refused call that has no code of its own.
+pub(super) const STATUS_REFUSED: u16 = 409;
+
+/// The HTTP status that tells a caller that it is a clone. Releases up to 0.4.0 treat it like any
+/// other refusal.
+pub(super) const STATUS_CLONE: u16 = 423;
+
+/// Releases up to 0.4.0 recognise the refusal of a clone by these words, so they must not change.
 pub(super) const TWIN_WORDS: &str = "two nodes run from copies of one data directory";
 
-/// See `twins`.
+/// Why a node counts as a clone; see `clones`.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum Twin {
     #[error(
@@ -133,7 +140,7 @@ pub(in crate::node) enum Fatal {
     Identity(#[from] IdentityError),
 }
 
-/// The answer to another node's call.
+/// Why another node's call is refused.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum Refusal {
     #[error("this version does not support the call {0}")]
@@ -160,7 +167,7 @@ pub(in crate::node) enum Refusal {
     OtherIncarnation(String),
     #[error("it is in use, has discovery, or was not called as a member of that cluster")]
     NotAstray,
-    /// The words of `Desk::astray`.
+    /// The text of `IdentityMonitor::wiped_member_error`.
     #[error("{0}")]
     Astray(String),
     #[error("node {0} has members already")]
@@ -173,6 +180,13 @@ pub(in crate::node) enum Refusal {
     Change(MemberError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+}
+
+impl Refusal {
+    /// The HTTP status, which is the error code for the caller.
+    pub(super) fn status(&self) -> u16 {
+        if matches!(self, Self::Twin(_)) { STATUS_CLONE } else { STATUS_REFUSED }
+    }
 }
 
 /// The node stops all the same, and may still be a member.

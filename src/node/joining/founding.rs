@@ -24,8 +24,8 @@
 //! # Unused clusters of one
 //!
 //! A node that is alone and was never written to gives up its cluster when it restarts with these
-//! flags (see `belonging`), so it does not count as seen. It is joined only if no other cluster answers
-//! and no node is missing, because the missing one may have the data.
+//! flags (see `identity`), so it does not count as seen. It is joined only if no other cluster
+//! answers and no node is missing, because the missing one may have the data.
 //!
 //! # Attempts that fail
 //!
@@ -38,7 +38,7 @@
 //! its binding if it has accepted a claim since its poll began.
 //!
 //! If a founder is lost permanently between steps 2 and 3, the other nodes stay bound to a cluster
-//! that never existed. They hold no data, and name the way out.
+//! that never existed. They hold no data, and log what the operator must do.
 //!
 //! # Discovered nodes
 //!
@@ -67,7 +67,7 @@ pub(super) enum Round {
     Waits(Setback),
 }
 
-/// A node that takes part in founding.
+/// A node that takes part in a bootstrap.
 #[derive(Clone, Copy)]
 pub(super) struct Founding<'a> {
     pub(super) doorstep: &'a Doorstep,
@@ -185,35 +185,50 @@ impl Poll {
 
     /// Claims the `voters` if there are any and no cluster exists. Otherwise joins or waits.
     fn act(&self, voters: Result<Vec<Member>, Setback>, node: Founding<'_>) -> Round {
+        self.try_act(voters, node).unwrap_or_else(Round::Waits)
+    }
+
+    fn try_act(
+        &self,
+        voters: Result<Vec<Member>, Setback>,
+        node: Founding<'_>,
+    ) -> Result<Round, Setback> {
         let Founding { doorstep, door, .. } = node;
         if !door.membership().members.is_empty() {
-            return Round::Done;
+            return Ok(Round::Done);
         }
-        let release = || match &self.promise {
-            Some(promise) if self.is_given_up(&promise.cluster, doorstep.own()) => {
-                doorstep.take_back(promise, door).map_err(Setback::from)
-            }
-            Some(_) | None => Ok(()),
-        };
         if let Some((_, address)) = self.living.first() {
-            let seen = doorstep.identity().see(address).map_err(Setback::from);
-            return seen
-                .and_then(|()| release())
-                .map_or_else(Round::Waits, |()| self.join(doorstep));
+            doorstep.identity().see(address)?;
+            self.unbind_if_given_up(node)?;
+            return Ok(self.join(doorstep));
         }
         if let Some(address) = self.unused.values().next() {
-            let free = release().and_then(|()| Ok(doorstep.check_unseen()?));
-            return match free {
-                Ok(()) if self.missing.is_empty() => Round::Join(vec![address.clone()]),
-                Ok(()) => Round::Waits(Setback::MayHaveData(self.missing.clone())),
-                Err(why) => Round::Waits(why),
-            };
+            self.unbind_if_given_up(node)?;
+            doorstep.check_unseen()?;
+            if !self.missing.is_empty() {
+                return Err(Setback::MayHaveData(self.missing.clone()));
+            }
+            return Ok(Round::Join(vec![address.clone()]));
         }
-        let round = match doorstep.check_unseen().map_err(Setback::from).and(voters) {
-            Ok(voters) => claim(&voters, node).map(|()| Round::Done),
-            Err(why) => release().and(Err(why)),
-        };
-        round.unwrap_or_else(Round::Waits)
+        match doorstep.check_unseen().map_err(Setback::from).and(voters) {
+            Ok(voters) => {
+                claim(&voters, node)?;
+                Ok(Round::Done)
+            }
+            Err(why) => {
+                self.unbind_if_given_up(node)?;
+                Err(why)
+            }
+        }
+    }
+
+    fn unbind_if_given_up(&self, node: Founding<'_>) -> Result<(), Setback> {
+        if let Some(promise) = &self.promise
+            && self.is_given_up(&promise.cluster, node.doorstep.own())
+        {
+            node.doorstep.take_back(promise, node.door)?;
+        }
+        Ok(())
     }
 
     /// Whether the founder of `cluster` has given up, in a round in which this node claims nobody.

@@ -35,7 +35,7 @@ pub(in crate::node) struct Info {
     /// It holds nothing but a backup that it has restored. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) restored: bool,
-    /// The takeover that began its history.
+    /// The takeover that began its timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
     /// Another node has taken over without it.

@@ -3,17 +3,17 @@
 //! | state of this node | action |
 //! |---|---|
 //! | no membership, `-join` | tries each address in turn, up to the attempt limit |
-//! | no membership, `-bootstrap-expect` | founds a cluster (see `founding`) or joins an existing one |
-//! | no membership, `-disco-mode` | the same through a service (see `finding`) |
+//! | no membership, `-bootstrap-expect` | founds a cluster (see `bootstrap`) or joins one |
+//! | no membership, `-disco-mode` | the same through a service (see `discovery`) |
 //! | listed with other addresses | announces its addresses until they are updated |
 //! | no leader for a while | announces its addresses, in case the peers use old ones |
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
-//! | left at its last stop | joins again (see `absence`) |
-//! | a copy of a member that runs | stops (see `twins`) |
+//! | left at its last stop | joins again (see `leave`) |
+//! | a clone of a member that runs | stops (see `clones`) |
 //! | left out by a takeover | none |
 //! | listed correctly | none |
 //!
-//! A member no longer needs `-join`, but can keep the same command line. `belonging` has the
+//! A member no longer needs `-join`, but can keep the same command line. `identity` has the
 //! exceptions, and runs on this thread too.
 //!
 //! All calls go through [`Caller`]. Joining is idempotent: an existing member gets a success
@@ -21,11 +21,14 @@
 
 pub(super) mod absence;
 pub(super) mod calls;
+mod clock_check;
 pub(super) mod error;
 pub(super) mod finding;
 mod founding;
 pub(super) mod info;
 pub(super) mod neighbours;
+pub(super) mod permissions;
+mod priorities;
 #[cfg(test)]
 mod tests;
 pub(super) mod twins;
@@ -110,7 +113,7 @@ pub(super) struct Watch {
     lost_since: Option<Instant>,
     /// Failures logged since a leader was last known.
     complaints: Complaints,
-    /// The leader has refused this node as a copy of a member.
+    /// The leader has refused this node as a clone of a member.
     twin: Option<Setback>,
 }
 
@@ -159,7 +162,7 @@ impl Watch {
 }
 
 impl Joining<'_> {
-    /// Runs until the node stops. Fails if [`Joining::arrive`] does, or if this node is a copy.
+    /// Runs until the node stops. Fails if [`Joining::arrive`] does, or if this node is a clone.
     pub(super) fn run(&self, look: &mut dyn FnMut()) -> Result<(), Fatal> {
         let is_new = !self.has_members();
         self.arrive()?;

@@ -1,41 +1,32 @@
-//! Connects the logic in `calls`, `joining` and `founding` to the network and the running node.
+//! Connects the logic in `calls`, `joining` and `bootstrap` to the network and the running node.
 //!
 //! The call `greet`: the join of a member that restarts with `-join` and has not changed.
 //!
 //! rqlite counts such a restart as a join request that the leader ignores, and tools watch these
 //! counters. A real `join` could undo a removal that is under way, so this call changes nothing.
 //! Its request is that of `join`. Its response is `{}` or `{"leader":"host:port"}`.
-//!
-//! The call `rank`, with which a leader asks a voter whether it should lead; see `ranking`.
-//!
-//! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
-//! response is a `Report`. The call changes nothing.
-//!
-//! A member that starts sends `{"started":"2/9a3e..."}` to the others. The leader then asks anew.
 
 use std::error::Error;
+use std::io;
 use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, thread};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::{Value, json};
 
 use super::absence::Absence;
-use super::calls::{self, Door, Doorstep, Reach};
-use super::error::{LeaveError, Setback};
+use super::calls::{self, Door, Doorstep};
+use super::error::{LeaveError, Refusal, STATUS_REFUSED, Setback};
 use super::finding::{self, Discovery};
 use super::info::{Info, Last};
+use super::permissions::{self, Reach};
 use super::{Caller, Joining, Known};
 use crate::node::belonging::desk::Lookout;
 use crate::node::belonging::files;
-use crate::node::belonging::record::{Answers, Stake, ask_all};
-use crate::node::board::Inquiry;
-use crate::node::clocks::{self, Reading};
+use crate::node::belonging::record::Stake;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
-use crate::node::cluster::ranking::Report;
 use crate::node::handle::Handle;
 use crate::node::messages::{Event, ask};
 use crate::node::requests::MemberError;
@@ -44,7 +35,7 @@ use crate::node::settings::ClusterSettings;
 use crate::os;
 use crate::raft::Index;
 use crate::stats::{self, Stat};
-use crate::transport::{self, CallError, Way};
+use crate::transport::{self, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -56,12 +47,9 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 /// waits for that if the machine is off, so it takes well below `POLL_SILENCE_MAX`.
 const OLD_ADDRESS_TRIES: usize = 2;
 
-/// The status with which a release refuses a call that it does not know.
-const UNKNOWN_CALL: u16 = 409;
-
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
-    handle: Handle,
+    pub(super) handle: Handle,
     absence: Absence,
     digests: Arc<Digests>,
 }
@@ -72,7 +60,7 @@ impl Neighbours {
         Self { handle, absence, digests: Arc::default() }
     }
 
-    fn doorstep(&self) -> &Doorstep {
+    pub(super) fn doorstep(&self) -> &Doorstep {
         &self.handle.inner.desk.doorstep
     }
 
@@ -86,7 +74,13 @@ impl Neighbours {
         self.dispatch(name, question).map_err(|why| why.to_string())
     }
 
-    fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
+    /// The HTTP status that reports `error` to the calling node.
+    pub(crate) fn error_status(error: &(dyn Error + 'static)) -> u16 {
+        error.downcast_ref::<Refusal>().map_or(STATUS_REFUSED, Refusal::status)
+    }
+
+    /// Like [`Self::answer`], but keeps the type of the error for [`Self::error_status`].
+    pub(crate) fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         if name == "info" {
             self.handle.desk().hear(question);
         }
@@ -105,7 +99,7 @@ impl Neighbours {
 
     /// Returns the kind of member that a call affects, for the permission check.
     pub fn reach(&self, name: &str, question: &Value) -> Reach {
-        calls::reach(name, question, &self.membership())
+        permissions::reach(name, question, &self.membership())
     }
 
     /// Checks the header that carries the cluster secret.
@@ -169,50 +163,6 @@ impl Neighbours {
         files::remove_order(self.handle.folder()).unwrap_or_else(|error| log::warn!("{error}"));
     }
 
-    /// Compares the local clock with the peers' clocks until the node stops.
-    fn compare_clocks(&self, stop: &Receiver<()>) {
-        let mut is_told = false;
-        let mut last: Option<(Reading, Vec<String>)> = None;
-        let mut wait = Duration::ZERO;
-        while stop.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
-            let mut peers = self.membership().members;
-            peers.remove(&self.doorstep().own().id);
-            if last.as_ref().is_some_and(|(reading, ids)| reading.stands() && peers.keys().eq(ids))
-            {
-                continue;
-            }
-            last = None;
-            // The round trip is negligible compared with the allowed skew.
-            let questions = peers.values().map(|one| (one.raft_address.as_str(), Value::Null));
-            let answers = ask_all(questions.collect(), &*self.handle.inner.desk.caller);
-            let is_compared = !answers.is_empty();
-            // The only voter keeps leading without its peers, so it accepts its own clock unless
-            // they found it wrong.
-            let is_only_voter = !peers.values().any(|peer| peer.is_voter || peer.is_joining);
-            let is_wrong = !peers.is_empty() && self.handle.inner.board.is_clock_wrong();
-            if is_compared || (is_only_voter && !is_wrong) {
-                let reading = self.read_clocks(&answers);
-                let fault = reading.fault();
-                if let Some(fault) = fault.as_ref().filter(|_| !is_told) {
-                    log::error!("{fault}: correct the clock; this node avoids leading until then");
-                }
-                is_told = fault.is_some();
-                self.handle.inner.board.clock.set(Some(reading));
-                let is_complete = is_compared && answers.len() == peers.len();
-                last = is_complete.then(|| (reading, peers.into_keys().collect()));
-            }
-            // A single node checks often, because that is free and peers may join.
-            wait = if is_compared { clocks::COMPARE_EVERY } else { clocks::FIRST_COMPARE_EVERY };
-        }
-    }
-
-    fn read_clocks(&self, answers: &Answers) -> Reading {
-        // Older versions omit the time.
-        let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
-        let stamped = self.handle.inner.board.writer.disk().applied_unix_milliseconds;
-        Reading::of(clocks::own(), &times, stamped)
-    }
-
     /// Greets the leader once, on a thread of its own, because a dead address must delay nothing.
     fn greet(self: &Arc<Self>, addresses: &[String]) -> io::Result<()> {
         if addresses.is_empty()
@@ -234,9 +184,10 @@ impl Neighbours {
     fn answer_greet(&self, question: &Value) -> Value {
         let membership = self.membership();
         let is_listed = membership.members.keys().any(|id| question["member"]["id"] == *id);
-        let leader =
-            self.leader().filter(|_| is_listed && question["cluster"] == membership.cluster);
-        match leader.and_then(|id| membership.members.get(&id)) {
+        if !is_listed || question["cluster"] != membership.cluster {
+            return json!({});
+        }
+        match self.leader().and_then(|id| membership.members.get(&id)) {
             Some(leader) if leader.id == self.doorstep().own().id => {
                 stats::add(Stat::IgnoredJoins, 1);
             }
@@ -244,58 +195,6 @@ impl Neighbours {
             None => {}
         }
         json!({})
-    }
-
-    /// Tells all other members at once that this node has started.
-    fn announce(&self) {
-        let own = self.doorstep().own();
-        let (question, members) = (json!({ "started": own.node_id() }), self.membership().members);
-        thread::scope(|scope| {
-            for member in members.values().filter(|member| member.id != own.id) {
-                // A leader that misses the call also misses a reply to its heartbeats.
-                scope.spawn(|| self.call(&member.raft_address, "rank", &question).ok());
-            }
-        });
-    }
-
-    /// Makes the calls that the consensus thread wants, until the node stops.
-    fn keep_asking(&self, stop: &Receiver<()>) {
-        loop {
-            let inquiry = select! {
-                recv(self.handle.inner.board.inquiries.1) -> inquiry => inquiry.ok(),
-                recv(stop) -> _ => None,
-            };
-            let Some(Inquiry { id, address, reached }) = inquiry else { return };
-            let report = match self.call(&address, "rank", &json!({ "reached": reached })) {
-                Ok(answer) => serde_json::from_value(answer).ok(),
-                Err(Setback::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
-                    Some(Report::OF_OLDER_RELEASE)
-                }
-                Err(_) => None,
-            };
-            drop(self.handle.inner.events.send(Event::Reported { from: id, report }));
-        }
-    }
-
-    fn answer_rank(&self, question: &Value) -> Result<Value, Setback> {
-        if let Some(id) = question["started"].as_str() {
-            let event = Event::Restarted { id: id.to_owned() };
-            self.handle.inner.events.send(event).map_err(|_| Setback::Stopping)?;
-            return Ok(json!({}));
-        }
-        let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let members = self.membership().members;
-        let answers = |member: &Member| {
-            self.info_at(&member.raft_address).is_some_and(|there| there.member.id == member.id)
-        };
-        let reaches_all = thread::scope(|scope| {
-            let named = members.values().filter(|member| ids.iter().any(|id| *id == member.id));
-            let asked: Vec<_> = named.map(|member| scope.spawn(move || answers(member))).collect();
-            asked.into_iter().all(|asked| asked.join().unwrap_or(false))
-        });
-        let event = |reply| Event::Report { reply };
-        let report = ask(&self.handle.inner.events, event).ok_or(Setback::Stopping)?;
-        Ok(json!(Report { reaches_all, ..report }))
     }
 }
 
@@ -385,7 +284,7 @@ impl Caller for Neighbours {
 impl Caller for ClusterSettings {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         // Send credentials only with calls that need them.
-        let join_as = self.join_as.as_ref().filter(|_| calls::needs_rights(name));
+        let join_as = if permissions::needs_rights(name) { self.join_as.as_ref() } else { None };
         let user =
             join_as.map(|join_as| (join_as.0)()).transpose().map_err(Setback::Credentials)?;
         let way =

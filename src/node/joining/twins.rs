@@ -1,4 +1,4 @@
-//! Tells a member that has moved from a copy of its data directory, such as a cloned card.
+//! Tells a member that has moved from a clone: a node that runs on a copy of its data directory.
 //!
 //! Both show a known incarnation at a new address. Two nodes must not vote as one, so one stops:
 //!
@@ -9,16 +9,16 @@
 //! | the same incarnation | is newer (Raft paper, 5.4.1) | the new one |
 //! | nobody, or another node | anything else | the new one |
 //!
-//! Only the leader knows what a member has confirmed, and only since its election. A copy that a
+//! Only the leader knows what a member has confirmed, and only since its election. A clone that a
 //! later leader admits gets all committed entries from it, like any member that lags.
 
 use super::calls::Door;
-use super::error::{Setback, TWIN_WORDS, Twin};
+use super::error::{STATUS_CLONE, STATUS_REFUSED, Setback, TWIN_WORDS, Twin};
 use super::info::{Info, Last};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::transport::CallError;
 
-/// Fails if the calling `member` is a copy that must not take the place of the listed one.
+/// Fails if the calling `member` is a clone that must not take the place of the listed one.
 pub(super) fn check_caller(member: &Member, door: &dyn Door) -> Result<(), Twin> {
     let membership = door.membership();
     let Some(listed) = listed_elsewhere(member, &membership) else { return Ok(()) };
@@ -26,7 +26,7 @@ pub(super) fn check_caller(member: &Member, door: &dyn Door) -> Result<(), Twin>
     let confirmed = door.confirmed(&member.id);
     let last = || {
         let info = door.info_at(&member.raft_address)?;
-        info.last.filter(|_| info.member == *member)
+        if info.member == *member { info.last } else { None }
     };
     if confirmed > 0 && last().is_some_and(|(_, index)| index < confirmed) {
         let (listed, other) = (listed.raft_address.clone(), member.raft_address.clone());
@@ -55,9 +55,15 @@ pub(in crate::node) fn check(
     Err(Twin::Running { id, listed, other: member.raft_address.clone() })
 }
 
-/// Whether the leader has refused this node as a copy.
+/// Whether the leader has refused this node as a clone.
 pub(super) fn is_refusal(why: &Setback) -> bool {
-    matches!(why, Setback::Call(CallError::Refused { text, .. }) if text.starts_with(TWIN_WORDS))
+    let Setback::Call(CallError::Refused { status, text }) = why else { return false };
+    match *status {
+        STATUS_CLONE => true,
+        // Releases up to 0.4.0 send this status for a clone too.
+        STATUS_REFUSED => text.starts_with(TWIN_WORDS),
+        _ => false,
+    }
 }
 
 fn listed_elsewhere<'a>(member: &Member, membership: &'a Membership) -> Option<&'a Member> {

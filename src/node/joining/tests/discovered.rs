@@ -21,7 +21,7 @@ impl Register for Key {
 
     fn read(&self) -> Result<Option<(u64, Vec<u8>)>, String> {
         let is_early = std::mem::take(&mut *lock(&self.is_early));
-        Ok(lock(&self.content).clone().filter(|_| !is_early))
+        Ok(if is_early { None } else { lock(&self.content).clone() })
     }
 
     fn swap(&self, revision: u64, value: &[u8]) -> Result<(), String> {

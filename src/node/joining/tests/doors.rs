@@ -127,6 +127,8 @@ impl Caller for At<'_> {
         let there =
             there.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
         let at = At(self.0, Arc::clone(there));
-        calls::answer(name, question, &at.1.doorstep, &at).map_err(|why| refused(&why.to_string()))
+        calls::answer(name, question, &at.1.doorstep, &at).map_err(|why| {
+            CallError::Refused { status: why.status(), text: why.to_string() }.into()
+        })
     }
 }

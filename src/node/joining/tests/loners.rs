@@ -1,6 +1,7 @@
 //! Clusters of one become one cluster, and the data decides which.
 
 use super::*;
+use crate::node::joining::permissions::{Reach, reach};
 
 const ALL: [&str; 3] = ["a:2", "b:2", "c:2"];
 
@@ -65,7 +66,7 @@ fn nobody_joins_an_empty_node_that_its_former_cluster_calls() {
     world.start("e");
     assert!(world.joined("e", &settings(&["c:2"], 0)).is_err());
     let question = world.at("a").1.doorstep.introduction();
-    assert_eq!(calls::reach("recall", &question, &Membership::default()), calls::Reach::Voters);
+    assert_eq!(reach("recall", &question, &Membership::default()), Reach::Voters);
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Reused addresses, cloned directories and empty disks cost no member and make no second cluster.
 
 use super::*;
+use crate::node::joining::error::{Refusal, Twin};
+use crate::node::joining::neighbours::Neighbours;
 use crate::node::joining::twins;
 
 impl World {
@@ -50,6 +52,20 @@ fn a_copy_is_refused_while_its_original_answers() {
     world.restart("c", false);
     world.announce_copy("c").expect("it looks like a move");
     assert_eq!(world.listed()["c"].raft_address, "copy:2");
+}
+
+#[test]
+fn a_clone_knows_its_refusal_by_the_status_or_by_the_words_of_an_older_leader() {
+    let is_clone = |status, text: &str| {
+        twins::is_refusal(&CallError::Refused { status, text: text.to_owned() }.into())
+    };
+    let (id, listed, other) = Default::default();
+    let refusal = Refusal::Twin(Twin::Running { id, listed, other });
+    assert!(is_clone(Neighbours::error_status(&refusal), "any words"));
+    assert!(!is_clone(Neighbours::error_status(&Refusal::NoLeader), "any words"));
+    let released = "two nodes run from copies of one data directory";
+    assert!(is_clone(409, released), "from an older leader");
+    assert!(refusal.to_string().starts_with(released), "for an older clone");
 }
 
 /// Starts a copy of the directory of `c` at `copy:2`, and returns its introduction.
