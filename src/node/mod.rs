@@ -19,7 +19,7 @@
 //! | `compaction` | obsolete segments of the log, to remove them; the syncs of the watermark | | |
 //! | `joining` | the join state | | this node's addresses to peers |
 //! | `discovery` | | | the addresses of the voters to Consul or etcd |
-//! | `clocks` | | the peers' times | the clock skew to the board |
+//! | `clocks` | | the peers' times | the clock skew to the shared state |
 //! | `ranking` | | the voters to ask for their priority | their reports to the consensus state |
 //! | `maintenance` | its schedule | | proposals of VACUUM and PRAGMA optimize |
 //! | `scrub` | its schedule, running repairs | scrub and repair tasks | pin and hold orders to the writer; calls to peers |
@@ -32,14 +32,14 @@
 //! |---|---|
 //! | `requests`, `status`, `settings` | plain types for callers; read these first |
 //! | `messages`, `proposals` | the messages between the threads; a write on its way to the log |
-//! | `board` | state published by the consensus and writer threads |
+//! | `shared` | state published by the consensus and writer threads |
 //! | `handle/` | the interface for callers: writes, reads, backups, digests, status, liveness |
 //! | `consensus/` | the consensus thread and its private state |
 //! | `writer/` | the writer thread and its private state |
 //! | `sessions/` | transactions and other state that span requests |
-//! | `cluster/` | the membership, the rules for changing it, priorities, identity and `peers.json` |
+//! | `cluster/` | the membership, its rules, priorities, the identity file and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
-//! | `belonging/` | which cluster this node is in; takeovers and rejoins |
+//! | `identity/` | which cluster this node is in; takeovers and rejoins |
 //! | `scrub/` | finding and repairing corruption |
 //! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue` | exporting a stopped node's data as one SQLite file |
@@ -48,7 +48,7 @@
 //! | `page_source` | asking the peers for a damaged page |
 //! | `peer_requests` | turning peers' requests into events |
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
-//! | `copying` | database transfers and the log entries they need |
+//! | `snapshot_transfers` | database transfers and the log entries they need |
 //! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
 //! | `legacy` | logging SQL for members of release 0.1.0, and the switch to pages |
 //!
@@ -119,13 +119,13 @@ pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
 pub(crate) use handle::backups::names_bytes;
-pub(crate) use handle::entries::Steps;
-pub use handle::report::{Dead, Pulse};
+pub use handle::liveness::{Dead, Pulse};
+pub(crate) use handle::mirror::Steps;
 pub use handle::writes::Restored;
-pub use handle::{reads::Reading, report::Digest};
-pub use joining::calls::Reach;
+pub use handle::{digest::Digest, reads::Reading};
 pub use joining::finding::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
+pub use joining::permissions::Reach;
 pub(crate) use proposals::Terms;
 pub use replay::{BodyOf, Replay, Unapplied};
 pub use requests::{

@@ -144,7 +144,7 @@ impl Handle {
         Ok(content(self, snapshot))
     }
 
-    /// The tag that a copy taken now would have.
+    /// The tag that a backup taken now would have.
     pub fn content_tag(&self) -> String {
         // A pin would write to disk, because readers record their position in the WAL index.
         let disk = self.inner.board.writer.disk();

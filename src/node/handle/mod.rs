@@ -3,10 +3,15 @@
 //! A handle either sends a message to the thread that owns the state and waits for the reply, or
 //! reads on the caller's thread. Reads do not queue behind the writer.
 
+mod admin;
 pub(super) mod backups;
-pub(super) mod entries;
+pub(super) mod digest;
+mod entries;
+pub(super) mod liveness;
+pub(super) mod mirror;
 pub(super) mod reads;
-pub(super) mod report;
+mod repair;
+mod report;
 mod sessions;
 pub(super) mod writes;
 
@@ -88,7 +93,7 @@ impl Inner {
 }
 
 impl Handle {
-    /// Where this node belongs, and the orders that change it.
+    /// This node's cluster identity, and the commands that change it.
     pub(crate) fn desk(&self) -> &Desk {
         &self.inner.desk
     }

@@ -123,7 +123,7 @@ impl Handle {
     }
 
     /// Like `absent_data`, for data that is on its way. A survivor may wait for ever, so it still
-    /// gives an incomplete copy, and answers a query that reads no table.
+    /// gives an incomplete backup, and answers a query that reads no table.
     pub(super) fn awaited_data(&self) -> Option<String> {
         let Inner { board, desk, own, .. } = &*self.inner;
         let is_alone = || board.consensus.with_raft(|view| view.membership.is_only(own.id()));
@@ -131,15 +131,19 @@ impl Handle {
             0 => !is_alone(),
             _ => is_alone() || board.consensus.has_leader(),
         };
-        desk.astray().or_else(|| {
-            let text = match (board.is_restoring(), board.is_caught_up()) {
-                _ if planted(Flaw::ReadsWithoutData) => return None,
-                (true, _) => RESTORING,
-                (_, false) if desk.holds_nothing() && expects_data() => NOT_RECEIVED,
-                _ => return None,
-            };
-            Some(text.to_owned())
-        })
+        if let Some(why) = desk.astray() {
+            return Some(why);
+        }
+        if planted(Flaw::ReadsWithoutData) {
+            return None;
+        }
+        if board.is_restoring() {
+            return Some(RESTORING.to_owned());
+        }
+        if !board.is_caught_up() && desk.holds_nothing() && expects_data() {
+            return Some(NOT_RECEIVED.to_owned());
+        }
+        None
     }
 
     /// A read that a follower passes on to its leader needs no data here.
@@ -149,9 +153,13 @@ impl Handle {
         reads_table: impl Fn() -> bool,
     ) -> Result<(), ReadError> {
         let is_local = level == Level::None || self.inner.board.consensus.is_leading();
-        let why = is_local.then(|| self.absent_data()).flatten();
-        let why = why.filter(|_| self.awaited_data().is_some() || reads_table());
-        why.map_or(Ok(()), |why| Err(ReadError::Unavailable(why)))
+        if is_local
+            && let Some(why) = self.absent_data()
+            && (self.awaited_data().is_some() || reads_table())
+        {
+            return Err(ReadError::Unavailable(why));
+        }
+        Ok(())
     }
 
     /// Waits until this leader may read at level weak, or else at level linearizable.
@@ -298,14 +306,17 @@ impl Handle {
         Ok(self.standing() != seen)
     }
 
-    /// How long ago a load or a copy has replaced the database, if one has. Across a restart, only
-    /// the wall clock can tell.
+    /// How long ago a load or a snapshot has replaced the database, if one has. Across a restart,
+    /// only the wall clock can tell.
     pub(crate) fn replaced_ago(&self) -> Option<Duration> {
         let readers = &self.inner.readers;
         readers.replaced_at().map(os::since).or_else(|| {
             let path = readers.path();
             let first = crate::db::recovery::next_name("");
-            let made = path.metadata().ok().filter(|_| !path.ends_with(first))?.created().ok()?;
+            if path.ends_with(first) {
+                return None;
+            }
+            let made = path.metadata().ok()?.created().ok()?;
             Some(os::wall_clock().saturating_sub(made.duration_since(UNIX_EPOCH).ok()?))
         })
     }
@@ -328,7 +339,7 @@ fn not_applied(error: NotApplied) -> ReadError {
 pub struct Reading {
     /// Index of the log entry made for this read, or 0 if there is none.
     pub index: Index,
-    /// `None` for a copy, whose faults say nothing about the node.
+    /// `None` for another database, whose faults say nothing about the node.
     pub(super) board: Option<Arc<Board>>,
     pub(super) reading: readers::Reading,
     pub(super) options: QueryOptions,

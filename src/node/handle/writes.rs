@@ -16,7 +16,8 @@ use crate::command::{Batch, Statement, Value, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
-use crate::memory::{self, Short};
+use crate::error_code::ErrorCode;
+use crate::memory;
 use crate::node::board::Board;
 use crate::node::loads::{HAND_OVER_STILL_MAX, Replaces, Staged, stalled};
 use crate::node::messages::{Event, Order, ask};
@@ -69,7 +70,7 @@ impl Handle {
         self.execute_by(batch, payload, wait_max, Allowance::Usual, &Terms::default())
     }
 
-    /// Like `execute`. A write that `terms` drop fails with `NotReady`.
+    /// Like `execute`. A write that `options` drop fails with `NotReady`.
     pub(crate) fn execute_by(
         &self,
         batch: Batch,
@@ -97,7 +98,7 @@ impl Handle {
         wait_max: Duration,
         (allowance, staged, terms): (Allowance, Option<&Arc<Staged>>, &Terms),
     ) -> Result<Answer, ProposeError> {
-        // A staged file belongs to a load, which has a pass already.
+        // A staged file belongs to a load, which has a permit already.
         let _pass = staged.is_none().then(|| self.inner.board.turnstile.enter());
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
@@ -157,7 +158,7 @@ impl Handle {
         }
         let staged = Arc::new(staged);
         let terms = (Allowance::Usual, Some(&staged), &Terms::default());
-        let mut origin = origin.filter(|_| matches!(work, Work::Load { .. })).cloned();
+        let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
         if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
             unknown.forebears.extend(staged.as_forebear().ok());
         }
@@ -167,7 +168,7 @@ impl Handle {
         answer.map_err(LoadError::Propose)
     }
 
-    /// Refuses writes until the initial restore is done, and on a node that is astray.
+    /// Refuses writes until the initial restore is done, and on a wiped member.
     pub(super) fn check_ready(&self) -> Result<(), ProposeError> {
         if let Some(why) = self.desk().astray() {
             return Err(ProposeError::NotReady(why));
@@ -181,7 +182,8 @@ impl Handle {
         Err(ProposeError::NotReady(RESTORING.to_owned()))
     }
 
-    /// Refuses a write while entries cannot be applied. One that `replaces` the file mends damage.
+    /// Refuses a write while entries cannot be applied. One that `replaces` the file repairs
+    /// damage.
     pub(super) fn check_fault(&self, replaces: bool) -> Result<(), ProposeError> {
         let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
         let Some(fault) = self.inner.board.writer.fault.get().filter(prevents) else {
@@ -194,7 +196,7 @@ impl Handle {
         })
     }
 
-    /// Loads `copy`, which descends from `origin`, if this node leads and the database is empty.
+    /// Loads a backup, which descends from `origin`, if this node leads and the database is empty.
     /// Safe to retry after any error.
     pub(crate) fn restore_from(
         &self,
@@ -278,7 +280,7 @@ fn with_memory(
 
 /// Whether the write has failed for lack of memory that others held.
 pub(super) fn is_short_now(answer: &Result<Answer, ProposeError>) -> bool {
-    matches!(answer, Err(ProposeError::Refused(why)) if Short::named_in(why) == Some(Short::Now))
+    matches!(answer, Err(error) if error.code() == Some(ErrorCode::MemoryBusy))
 }
 
 /// The result of a restore.

@@ -18,7 +18,7 @@ use crate::db::dump::TEXT_VERSION;
 use crate::node::board::Board;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::handle::report::Digest;
+use crate::node::handle::digest::Digest;
 use crate::node::requests::DigestError;
 use crate::node::status::Comparison;
 use crate::os::{self, lock};

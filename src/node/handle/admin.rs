@@ -1,0 +1,65 @@
+//! Passes an operator's commands to the consensus thread: membership, leadership and SQL time.
+
+use crossbeam_channel::Sender;
+
+use super::Handle;
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::messages::{Event, ask};
+use crate::node::requests::MemberError;
+
+impl Handle {
+    /// Removes a member and waits for the commit. Succeeds for an unknown id.
+    pub fn remove(&self, id: &str) -> Result<(), MemberError> {
+        self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false })
+    }
+
+    /// Removes a member even if most of the remaining voters are unreachable. The cluster is then
+    /// unavailable until they return.
+    pub fn force_out(&self, id: &str) -> Result<(), MemberError> {
+        self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: true })
+    }
+
+    /// Resets SQL time to the present after a leader with a wrong clock has advanced it.
+    pub fn set_clock_back(&self) -> Result<(), MemberError> {
+        self.ask_member(|reply| Event::SetClockBack { reply })
+    }
+
+    /// Changes the membership and waits for the commit.
+    pub(in crate::node) fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
+        self.ask_member(|reply| Event::Change { request, reply })
+    }
+
+    /// Transfers leadership to `target` or the most suitable voter, and waits for the result.
+    pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
+        let to = target.map(str::to_owned);
+        self.ask_member(|reply| Event::StepDown { to, reply })
+    }
+
+    fn ask_member(
+        &self,
+        event: impl FnOnce(Sender<Result<(), MemberError>>) -> Event,
+    ) -> Result<(), MemberError> {
+        let stopping = || MemberError::Refused("the node is stopping".to_owned());
+        ask(&self.inner.events, event).ok_or_else(stopping)?
+    }
+
+    /// Makes a member a voter or a read replica, and waits for the commit.
+    pub(crate) fn assign(&self, id: &str, is_voter: bool) -> Result<(), MemberError> {
+        self.change(ChangeRequest::Assign { id: id.to_owned(), is_voter })
+    }
+
+    /// Sets `-raft-priority`. Only the first call counts.
+    pub(crate) fn set_priority(&self, priority: u32) {
+        self.inner.board.set_priority(priority);
+    }
+
+    pub(crate) fn priority(&self) -> u32 {
+        self.inner.board.priority()
+    }
+
+    /// Waits while an orderly change of the leader is under way. That takes milliseconds, and a few
+    /// election timeouts at most.
+    pub(crate) fn await_hand_over(&self) {
+        drop(self.inner.board.turnstile.enter());
+    }
+}

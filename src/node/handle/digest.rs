@@ -1,0 +1,84 @@
+//! Computes a digest of the database, with which nodes compare their data.
+//!
+//! The digest is the SHA-256 of an SQL dump of a pinned snapshot, and needs as much memory as a
+//! dump. It covers every row, name and setting. It does not depend on page layout, free pages
+//! or checkpoints, which may differ between nodes. It does depend on [`dump::TEXT_VERSION`].
+
+use std::io::{self, Read as _};
+use std::time::{Duration, Instant};
+
+use sha2::{Digest as _, Sha256};
+
+use super::backups::{self, PinError};
+use super::{Handle, Inner};
+use crate::db::dump::{self, Selection};
+use crate::db::snapshot::Snapshot;
+use crate::hex;
+use crate::node::board::NotApplied;
+use crate::node::messages::{Order, PinAt};
+use crate::node::requests::{BackupError, DigestError};
+use crate::raft::{EntryId, Index};
+
+const PIECE_BYTES: usize = 64 << 10;
+
+impl Handle {
+    /// Waits up to `wait_max` for `index` to be applied, then digests the current database.
+    pub fn digest(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
+        let board = &self.inner.board;
+        board.wait_applied(index, wait_max).map_err(|error| match error {
+            NotApplied::TimedOut => DigestError::TooEarly { applied: board.writer.applied() },
+            NotApplied::Stopping => DigestError::Stopped,
+        })?;
+        Digest::of(&self.inner, &|| backups::pin(&self.inner))
+    }
+}
+
+/// A digest of the database as of one entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Digest {
+    /// The last applied entry.
+    pub id: EntryId,
+    /// The last entry up to `id` that changed data. Equal values mean equal content.
+    pub changed: EntryId,
+    /// SHA-256 of the database as SQL text, in hexadecimal digits.
+    pub sha256: String,
+    /// Size of the SQL text.
+    pub bytes: u64,
+}
+
+impl Digest {
+    /// Digests the database at exactly `index`, even if it is known to be damaged. Uses the current
+    /// state if `index` has already passed or is not reached in time.
+    pub(in crate::node) fn at(
+        node: &Inner,
+        index: Index,
+        wait_max: Duration,
+    ) -> Result<Self, DigestError> {
+        let until = Instant::now() + wait_max;
+        let order = |connection, reply| Order::PinAt(PinAt { index, until, connection, reply });
+        Self::of(node, &|| backups::pin_by(&node.readers, &node.orders, order))
+    }
+
+    fn of(node: &Inner, pin: &dyn Fn() -> Result<Snapshot, PinError>) -> Result<Self, DigestError> {
+        let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
+        let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
+        let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));
+        let (id, changed) = (pinned.at(), pinned.standing().changed);
+        let mut source = dump::dump(pinned, Selection::All).map_err(failed)?;
+        let mut hash = Sha256::new();
+        let mut piece = vec![0; PIECE_BYTES];
+        let mut bytes = 0;
+        loop {
+            if node.board.is_stopping() {
+                return Err(DigestError::Stopped);
+            }
+            let count = source.read(&mut piece).map_err(failed)?;
+            if count == 0 {
+                break;
+            }
+            hash.update(&piece[..count]);
+            bytes += count as u64;
+        }
+        Ok(Self { id, changed, sha256: hex::encode(&hash.finalize()), bytes })
+    }
+}

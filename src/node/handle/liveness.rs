@@ -1,0 +1,116 @@
+//! Checks that the consensus thread and the writer thread are alive.
+//!
+//! The consensus thread never blocks, so it must respond in time. The writer may spend minutes in a
+//! statement or on disk I/O, so its OS thread state decides when it does not respond. It counts as
+//! dead only if it is blocked on a lock or channel and has not run between two checks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+use super::{Handle, Inner};
+use crate::node::board::Board;
+use crate::node::messages::{Event, Order};
+use crate::os::Activity;
+
+/// The thread that failed a liveness check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dead {
+    /// The consensus thread has not answered in time.
+    Consensus,
+    /// The writer thread is blocked and does not respond.
+    Writer,
+}
+
+/// Runs repeated liveness checks.
+pub struct Pulse {
+    events: Sender<Event>,
+    orders: Sender<Order>,
+    board: Arc<Board>,
+    /// The reply channel of the writer's unanswered ping.
+    asked: Option<Receiver<()>>,
+    /// The writer's activity when it last failed to respond.
+    seen: Option<Activity>,
+}
+
+impl Pulse {
+    /// Creates a checker for `node`.
+    pub fn of(node: &Handle) -> Self {
+        let Inner { events, orders, board, .. } = &*node.inner;
+        let (events, orders, board) = (events.clone(), orders.clone(), Arc::clone(board));
+        Self { events, orders, board, asked: None, seen: None }
+    }
+
+    /// Checks both threads, waiting up to `wait_max` for each. A stopping node counts as alive.
+    pub fn feel(&mut self, wait_max: Duration) -> Result<(), Dead> {
+        let (reply, answer) = bounded(1);
+        let asked = self.events.send_timeout(Event::Pulse { reply }, wait_max);
+        if matches!(asked, Err(error) if error.is_timeout())
+            || answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout)
+        {
+            return Err(Dead::Consensus);
+        }
+        if self.writer_answers(wait_max) || !self.writer_stands_still() {
+            return Ok(());
+        }
+        Err(Dead::Writer)
+    }
+
+    /// Pings the writer. Only one ping is outstanding, so they do not pile up while it is busy.
+    fn writer_answers(&mut self, wait_max: Duration) -> bool {
+        let answer = self.asked.take().unwrap_or_else(|| {
+            let (reply, answer) = bounded(1);
+            // If the writer has exited, `reply` is dropped, which counts as a response.
+            drop(self.orders.send(Order::Pulse { reply }));
+            answer
+        });
+        if answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout) {
+            self.asked = Some(answer);
+            return false;
+        }
+        self.seen = None;
+        true
+    }
+
+    /// Whether the writer is blocked on another thread and has not run since the last check. False
+    /// if the OS gives no information.
+    fn writer_stands_still(&mut self) -> bool {
+        let now = Activity::of(self.board.writer.thread.get());
+        let before = std::mem::replace(&mut self.seen, now);
+        now.is_some_and(|now| now.waits_for_thread && before == Some(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::unbounded;
+
+    use super::*;
+    use crate::os;
+
+    #[test]
+    fn one_that_stands_still_is_dead_at_the_second_look() {
+        let ((events, event_queue), (orders, order_queue)) = (unbounded(), unbounded());
+        let board = Arc::new(Board::default());
+        let mut pulse = Pulse { events, orders, board, asked: None, seen: None };
+        let wait = Duration::from_secs(1);
+        assert_eq!(pulse.feel(wait), Err(Dead::Consensus), "nobody answers");
+        let consensus = os::spawn("consensus", move || event_queue.iter().for_each(drop)).unwrap();
+        assert_eq!(pulse.feel(wait), Ok(()), "who the writer is is not known");
+        let (go_on, held_up) = bounded::<()>(0);
+        let board = Arc::clone(&pulse.board);
+        let writer = os::spawn("writer", move || {
+            board.writer.thread.set(os::thread_id());
+            held_up.recv().ok();
+            order_queue.iter().for_each(drop);
+        });
+        while pulse.feel(wait) == Ok(()) {}
+        assert_eq!(pulse.feel(wait), Err(Dead::Writer));
+        drop(go_on);
+        while pulse.feel(wait) == Err(Dead::Writer) {}
+        drop(pulse);
+        consensus.join().unwrap();
+        writer.unwrap().join().unwrap();
+    }
+}

@@ -1,0 +1,101 @@
+//! Starts scrubs and repairs, and reports corruption with advice for the operator.
+
+use std::time::Instant;
+
+use crossbeam_channel::bounded;
+
+use super::Handle;
+use crate::node::messages::{Task, TaskReply};
+use crate::node::status::ScrubStatus;
+use crate::os::lock;
+
+/// Advice for the operator of a single node.
+const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \
+     damaged pages and keeps all writes; if no backup has them, stop the node and keep a copy of its \
+     data directory (quorlited rescue or sqlite3's .recover may save what a backup lacks), then \
+     restore a backup with quorlite restore";
+
+/// The same if no checksum names the page.
+const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and keep a copy of its data \
+     directory (sqlite3's .recover may save what a backup lacks), then restore a backup with \
+     quorlite restore";
+
+/// The same for a page in the WAL.
+const REMEDY_WAL: &str = "restart the node, which builds its WAL anew from the log";
+
+/// Advice for the operator of a cluster.
+const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the others are right; \
+     POST /repair to this node, or quorlite repair, takes the leader's database in any case; if \
+     all nodes are damaged, quorlite repair --from BACKUP brings the pages";
+
+impl Handle {
+    /// Starts a scrub, and waits for it if `waits`. The findings are in [`Self::scrub_status`].
+    pub fn scrub(&self, waits: bool) -> Result<(), String> {
+        self.tell_scrub(waits, Task::Scrub)
+    }
+
+    /// Replaces the database with the leader's, and waits for that if `waits`. After an error the
+    /// old database remains, unless the message says otherwise.
+    pub fn repair(&self, waits: bool) -> Result<(), String> {
+        if self.cluster().members.len() < 2 {
+            let why = REMEDY_ALONE;
+            return Err(format!("this node is alone and cannot be repaired from others; {why}"));
+        }
+        // A polling client must not think that the repair is done before it has begun.
+        self.tell_scrub(waits, Task::Repair)
+    }
+
+    fn tell_scrub<E: ToString>(
+        &self,
+        waits: bool,
+        task: fn(Option<TaskReply<E>>) -> Task,
+    ) -> Result<(), String> {
+        let (reply, result) = bounded(1);
+        let task = task(waits.then_some(reply));
+        let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
+        let is_repair = matches!(task, Task::Repair(_));
+        // The lock keeps a quick repair from clearing the flag before it is set.
+        let mut shown = lock(&self.inner.scrub);
+        self.inner.tasks.try_send(task).map_err(busy)?;
+        shown.status.is_repairing |= is_repair;
+        drop(shown);
+        if !waits {
+            return Ok(());
+        }
+        result.recv().map_err(|_| "the node is stopping")?.map_err(|error| error.to_string())
+    }
+
+    /// Returns the status of scrubs and repairs.
+    pub fn scrub_status(&self) -> ScrubStatus {
+        let state = lock(&self.inner.scrub);
+        let next = state.due.map(|due| due.saturating_duration_since(Instant::now()));
+        let damage = self.inner.board.damage();
+        ScrubStatus { next, damage, ..state.status.clone() }
+    }
+
+    /// The damaged pages that were replaced with good ones since the start.
+    pub(crate) fn pages_healed(&self) -> u64 {
+        self.inner.readers.healer().healed()
+    }
+
+    /// The numbers of the damaged pages that no peer has supplied.
+    pub(crate) fn unhealed_pages(&self) -> Vec<u32> {
+        self.inner.readers.unhealed().into_iter().map(|id| id.page).collect()
+    }
+
+    /// Describes any known damage to the database and how to fix it.
+    pub fn damage(&self) -> Option<String> {
+        let damage = self.inner.board.damage()?;
+        let readers = &self.inner.readers;
+        let remedy = if self.cluster().members.len() > 1 {
+            REMEDY_WITH_OTHERS
+        } else if readers.is_unproven() {
+            REMEDY_UNPROVEN
+        } else if readers.has_bad_frame() {
+            REMEDY_WAL
+        } else {
+            REMEDY_ALONE
+        };
+        Some(format!("the database of this node is damaged ({damage}); {remedy}"))
+    }
+}
