@@ -21,15 +21,8 @@
 //!
 //! A responsive member is never replaced by a node that claims its id or address. The operator must
 //! resolve that conflict.
-//!
-//! Puts a change of membership into words, for the log of every node.
-//!
-//! The leader adds its reason to the entry, as `"why"`. Releases that do not know the field ignore
-//! it.
 
 use std::time::Duration;
-
-use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, is_address};
 use crate::transport::NAME_BYTES_MAX;
@@ -177,7 +170,7 @@ fn join(
                 holder.raft_address, holder.id, member.id
             )));
         }
-        // Only a stranger can be meant as the holder's replacement, and no replica as a voter's.
+        // Only an unknown node may replace the holder. A replica never replaces a voter.
         let is_equal = member.is_voter || !(holder.is_voter || holder.is_joining);
         if known.is_none() && may_replace && is_equal {
             return remove(membership, &holder.id);
@@ -275,72 +268,6 @@ fn with(membership: &Membership, member: Member) -> Change {
 /// Uses rqlite's wording, because clients match on it.
 fn needs_voter() -> Refused {
     Refused("need at least one voter in configuration: {[]}".to_owned())
-}
-
-/// The body of a membership entry with its reason.
-pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {
-    let mut value = json!(members);
-    value["why"] = json!(why);
-    value.to_string().into_bytes()
-}
-
-/// The reason in the body of an entry.
-pub(in crate::node) fn why(members: &[u8]) -> String {
-    let value: Value = serde_json::from_slice(members).unwrap_or_default();
-    value["why"].as_str().unwrap_or("the entry gives no reason").to_owned()
-}
-
-/// Why `request` leads to the step `after`. `is_asked` is false if the leader itself wants it.
-pub(in crate::node) fn reason(
-    request: &ChangeRequest,
-    after: &Membership,
-    is_asked: bool,
-) -> String {
-    match request {
-        ChangeRequest::Join { member, .. } if !after.members.contains_key(&member.id) => {
-            format!("it does not answer, and the new node {} has its Raft address", member.id)
-        }
-        ChangeRequest::Join { .. } => "the node asked for it".to_owned(),
-        ChangeRequest::Remove { is_forced: true, .. } => "the removal was forced".to_owned(),
-        ChangeRequest::Remove { .. } if is_asked => "its removal was requested".to_owned(),
-        ChangeRequest::Remove { .. } => "it has not answered for too long".to_owned(),
-        ChangeRequest::Promote { .. } => "it has caught up".to_owned(),
-        ChangeRequest::Assign { is_voter: true, .. } => "its promotion was requested".to_owned(),
-        ChangeRequest::Assign { is_voter: false, .. } => "its demotion was requested".to_owned(),
-    }
-}
-
-/// One phrase for each member that differs.
-pub(in crate::node) fn differences(before: &Membership, after: &Membership) -> Vec<String> {
-    let gone = before.members.values().filter(|old| !after.members.contains_key(&old.id));
-    let gone = gone.map(|old| format!("node {} at {} is removed", old.id, old.raft_address));
-    let others = after.members.values().filter_map(|new| {
-        let what = match before.members.get(&new.id) {
-            None => format!("is added as {}", role(new)),
-            Some(old) if old == new => return None,
-            Some(old) if old.incarnation != new.incarnation => {
-                format!("has a new data directory and is {}", role(new))
-            }
-            Some(old) if role(old) != role(new) => format!("is now {}", role(new)),
-            Some(old) if old.raft_address != new.raft_address => {
-                format!("has moved from {}", old.raft_address)
-            }
-            Some(old) if old.http_address != new.http_address => {
-                format!("has the HTTP address {}", new.http_address)
-            }
-            Some(_) => "has another release or other settings".to_owned(),
-        };
-        Some(format!("node {} at {} {what}", new.id, new.raft_address))
-    });
-    gone.chain(others).collect()
-}
-
-fn role(member: &Member) -> &'static str {
-    match (member.is_voter, member.is_joining) {
-        (true, _) => "a voter",
-        (false, true) => "a learner that will vote",
-        (false, false) => "a read replica",
-    }
 }
 
 #[cfg(test)]
@@ -560,29 +487,5 @@ mod tests {
         assert_eq!(reaped(Some(5 * second), None), "b");
         assert_eq!(reaped(Some(6 * second), Some(5 * second)), "r");
         assert_eq!(reaped(Some(6 * second), Some(6 * second)), "None");
-    }
-
-    #[test]
-    fn each_difference_has_words_and_the_reason_travels_with_the_entry() {
-        let text = r#"{"id":"1","incarnation":"i","raft":"a:2","http":"a:1","voter":true}"#;
-        let before = Membership::alone("c".to_owned(), serde_json::from_str(text).unwrap());
-        let after = |from, to| {
-            let member = serde_json::from_str(&text.replace(from, to)).unwrap();
-            differences(&before, &Membership::alone("c".to_owned(), member)).join("; ")
-        };
-        assert_eq!(after("a:2", "a:2"), "");
-        assert_eq!(after("a:2", "b:2"), "node 1 at b:2 has moved from a:2");
-        assert_eq!(after("a:1", "b:1"), "node 1 at a:2 has the HTTP address b:1");
-        assert_eq!(after("true", "false"), "node 1 at a:2 is now a read replica");
-        assert_eq!(
-            after("\"i\"", "\"j\""),
-            "node 1 at a:2 has a new data directory and is a voter"
-        );
-        assert_eq!(
-            after("\"1\"", "\"2\""),
-            "node 1 at a:2 is removed; node 2 at a:2 is added as a voter"
-        );
-        let body = body(&before, "so");
-        assert_eq!((why(&body).as_str(), Membership::decode(&body)), ("so", Some(before)));
     }
 }

@@ -8,10 +8,10 @@
 //! * `id` is the node id that users see. It never changes.
 //! * `incarnation` is chosen at random when the directory is created. Votes are tied to it.
 //! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
-//!   clusters. It is cleared only if the cluster was never founded (see `founding`).
+//!   clusters. It is cleared only if the cluster was never founded (see `bootstrap`).
 //! * `seen` is the address at which a new node has found a cluster. It then founds no other.
-//! * `recalled` is the address of a cluster that this node is to rejoin (see `belonging`).
-//! * `restored` is the entry that has loaded the copy of `-auto-restore`.
+//! * `recalled` is the address of a cluster that this node is to rejoin (see `identity`).
+//! * `restored` is the entry that has loaded the backup of `-auto-restore`.
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
@@ -91,12 +91,13 @@ impl IdentityFile {
         let (path, copy) =
             (directory.join(NAME), Self::read_at(directory.join(COPY)).ok().flatten());
         let copy = copy.map(|copy| Self { path: path.clone(), ..copy });
-        let (identity, bad) = match (Self::read(directory), copy) {
-            (Ok(Some(read)), copy) if copy.as_ref() != Some(&read) => (read, directory.join(COPY)),
-            (read @ (Ok(Some(_)) | Err(IdentityError::Damaged(_, OTHER_VERSION))), _)
-            | (read, None) => return read,
-            (Ok(None), Some(_)) if !has_log => return Ok(None),
-            (Ok(None) | Err(_), Some(copy)) => {
+        let (identity, bad) = match Self::read(directory) {
+            Ok(Some(read)) if copy.as_ref() == Some(&read) => return Ok(Some(read)),
+            Ok(Some(read)) => (read, directory.join(COPY)),
+            Ok(None) if !has_log => return Ok(None),
+            Err(error @ IdentityError::Damaged(_, OTHER_VERSION)) => return Err(error),
+            unusable @ (Ok(None) | Err(_)) => {
+                let Some(copy) = copy else { return unusable };
                 let file = path.display();
                 log::warn!("{file} is damaged or missing, and is restored from its copy");
                 (copy, path)

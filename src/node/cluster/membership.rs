@@ -10,7 +10,7 @@
 //!
 //! `"joining":true` marks a learner that becomes a voter once it has caught up. `"pages":true`
 //! marks a node that supports page entries. `"since"` appears in a forced membership and in its
-//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `changes`.
+//! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `describe`.
 
 use std::collections::BTreeMap;
 
@@ -41,16 +41,16 @@ pub(in crate::node) struct Membership {
     pub(in crate::node) takeover: Option<Takeover>,
 }
 
-/// A manual recovery that has begun a new history; see `takeover`.
+/// A manual recovery that has begun a new timeline; see `identity::commands`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct Takeover {
     /// The id of the node that went on alone.
     pub(in crate::node) node: String,
     /// The term at which it began.
     pub(in crate::node) since: Term,
-    /// The random name of its history.
+    /// The random name of its timeline.
     pub(in crate::node) history: String,
-    /// The histories that it continues, or that it was ordered in place of.
+    /// The timelines that it continues, or that it was ordered in place of.
     pub(in crate::node) replaces: Vec<String>,
     /// The members that it left out.
     pub(in crate::node) former: Vec<Member>,
@@ -58,10 +58,10 @@ pub(in crate::node) struct Takeover {
     pub(in crate::node) fork: Box<Fork>,
 }
 
-/// Where a takeover has left the history that its node had.
+/// Where a takeover has branched off the timeline that its node had.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fork {
-    /// The name of that history.
+    /// The name of that timeline.
     pub(crate) history: String,
     /// The term and index of the last entry that the node had of it.
     pub(crate) last: (Term, u64),
@@ -75,17 +75,17 @@ impl Membership {
         Self { cluster, members: BTreeMap::from([(member.id.clone(), member)]), ..Self::default() }
     }
 
-    /// The name of this sequence of writes: the cluster's id, until a takeover.
+    /// The name of this timeline: the cluster's id, until a takeover.
     pub(in crate::node) fn history(&self) -> &str {
         self.takeover.as_ref().map_or(&self.cluster, |takeover| &takeover.history)
     }
 
-    /// The histories that takeovers have replaced by this one.
+    /// The timelines that takeovers have replaced by this one.
     pub(in crate::node) fn replaced(&self) -> &[String] {
         self.takeover.as_ref().map_or(&[], |takeover| &takeover.replaces)
     }
 
-    /// Whether `history` is neither this one, nor one that it has replaced.
+    /// Whether the named timeline is neither this one, nor one that it has replaced.
     pub(in crate::node) fn is_foreign(&self, history: &str) -> bool {
         history != self.history() && !self.replaced().iter().any(|one| one == history)
     }

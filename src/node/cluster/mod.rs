@@ -1,6 +1,7 @@
-//! The members of the cluster: who they are, which changes are allowed, and the files that name them.
+//! The members of the cluster: who they are, which changes are allowed, and where they are stored.
 
 pub(super) mod changes;
+pub(super) mod describe;
 pub(super) mod identity;
 pub(super) mod membership;
 pub(super) mod peers_file;

@@ -242,7 +242,7 @@ pub(in crate::node) fn living(
 fn leader_beside(info: Info, forced: &Membership) -> Option<String> {
     let is_beside = info.cluster.as_ref() == Some(&forced.cluster)
         && info.since.is_some_and(|since| since < forced.since);
-    info.leader.filter(|_| is_beside)
+    if is_beside { info.leader } else { None }
 }
 
 #[cfg(test)]

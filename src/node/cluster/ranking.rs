@@ -1,7 +1,7 @@
 //! Decides when a leader hands over to a voter with a higher `-raft-priority`. Pure.
 //!
 //! The priority is not in the log. The leader asks each voter for a [`Report`] once a term, and
-//! again after a restart. It keeps asking only those that outrank it or have a trouble.
+//! again after a restart. It keeps asking only those that outrank it or cannot lead yet.
 //!
 //! A voter must be able to lead for a while without a break. That time doubles whenever the voter
 //! loses or misses the leadership again, so one that crashes in a loop does little harm.
@@ -26,13 +26,13 @@ const STEADY: u64 = 10 * TIMEOUT;
 /// The same if the leader has priority 0. It leaves time for the reports of all voters.
 const STEADY_FOR_LAST_RESORT: u64 = 2 * TIMEOUT;
 
-/// How often repeated falls double the wait. By default the longest is about ten minutes.
+/// How often repeated failures double the wait. By default the longest is about ten minutes.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// Falls are forgotten after this time without another. It is well above the longest wait.
+/// Failures are forgotten after this time without another. It is well above the longest wait.
 const FALLS_KEPT: u64 = 1800 * TIMEOUT;
 
-/// How long the result of a `stepdown` stands. It leaves time to stop the node for maintenance.
+/// How long the result of a `stepdown` holds. It leaves time to stop the node for maintenance.
 const STEPDOWN_STANDS: u64 = 600 * TIMEOUT;
 
 /// An older report does not justify a hand-over. Two questions fit into this time.
@@ -81,9 +81,9 @@ struct Rival {
     is_asked: bool,
     /// The tick from which it may be asked again.
     ask_at: u64,
-    /// The tick since which nothing has hindered it.
+    /// The tick since which it has been eligible.
     able_since: Option<u64>,
-    /// A hindrance has been logged.
+    /// Why it is ineligible has been logged.
     is_told: bool,
 }
 
@@ -120,7 +120,11 @@ impl Ranking {
         if let Some(former) = self.leader.replace(id.clone()) {
             self.note_fall(&former);
         }
-        self.stepdown.take_if(|stepdown| std::mem::replace(&mut stepdown.has_successor, true));
+        // A stepdown holds for one successor only.
+        match &mut self.stepdown {
+            Some(stepdown) if !stepdown.has_successor => stepdown.has_successor = true,
+            Some(_) | None => self.stepdown = None,
+        }
     }
 
     /// Notes that a node has lost the leadership, or has not taken it. Its wait begins anew.
@@ -153,21 +157,23 @@ impl Ranking {
                 self.rivals.insert((*id).clone(), Rival::default());
             }
         }
-        let due = self.rivals.iter_mut().filter_map(|(id, rival)| {
+        let mut due = Vec::new();
+        for (id, rival) in &mut self.rivals {
             let report = rival.report.as_ref().map(|(report, _)| report);
             let outranks = report.map_or(PRIORITY_DEFAULT, |report| report.priority) > own;
             let may_change = report.is_none_or(|it| !it.is_fit || it.has_stepped_down);
             let is_due = (outranks || may_change) && !rival.is_asked && self.now >= rival.ask_at;
-            is_due.then(|| {
-                (rival.is_asked, rival.ask_at) = (true, self.now + TIMEOUT);
-                (id.clone(), outranks)
-            })
-        });
-        due.collect()
+            if is_due {
+                rival.is_asked = true;
+                rival.ask_at = self.now + TIMEOUT;
+                due.push((id.clone(), outranks));
+            }
+        }
+        due
     }
 
     /// Takes a voter's report, or `None` if the call failed. The voter is behind unless it has
-    /// applied the entry `level`. Returns the first lasting hindrance of a preferred voter.
+    /// applied the entry `level`. If a preferred voter stays ineligible, returns the reason once.
     pub(in crate::node) fn note_report(
         &mut self,
         own: u32,
@@ -190,7 +196,11 @@ impl Ranking {
         let is_lasting = rival.report.is_some() && able_since.is_none();
         let is_news = is_lasting && report.priority > own;
         rival.report = Some((report, self.now));
-        hindrance.filter(|_| is_news && !std::mem::replace(&mut rival.is_told, true))
+        if hindrance.is_none() || !is_news || rival.is_told {
+            return None;
+        }
+        rival.is_told = true;
+        hindrance
     }
 
     /// The voter that should lead instead of this node now.
@@ -202,7 +212,7 @@ impl Ranking {
         let steady = if own == 0 { STEADY_FOR_LAST_RESORT } else { STEADY };
         let able = self.rivals.iter().filter_map(|(id, rival)| {
             let (report, at) = rival.report.as_ref()?;
-            // One fall is usual: a restart.
+            // One failure is usual: a restart.
             let doublings = self.falls.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
             let due = rival.able_since? + (steady << doublings);
             let is_fresh = self.now - at <= REPORT_AGE_MAX;

@@ -1,10 +1,6 @@
 //! Carries out membership changes, one committed change at a time.
 //!
 //! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
-//!
-//! A member may announce an address that is not in the log yet. A node uses an announced address at
-//! once. Otherwise a majority that moved together could never elect a leader to record the new
-//! addresses. Nothing is persisted, because members keep announcing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -13,7 +9,9 @@ use std::time::Instant;
 use crossbeam_channel::Sender;
 
 use super::Consensus;
+use super::addresses::Moves;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, ReapAfter};
+use crate::node::cluster::describe;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::absence;
 use crate::node::joining::error::Setback;
@@ -125,7 +123,7 @@ impl Consensus {
                 Ok(Change::Propose(members)) => {
                     let displaces =
                         is_join(&request) && displaces(self.memberships.latest(), &members);
-                    let why = changes::reason(&request, &members, reply.is_some());
+                    let why = describe::reason(&request, &members, reply.is_some());
                     if self.propose_members(members, &why) {
                         stats::add(Stat::RemovedBeforeJoins, displaces.into());
                         let index = self.core.last().index;
@@ -181,7 +179,8 @@ impl Consensus {
         Ok(change)
     }
 
-    /// The end of the log an election timeout ago. Who holds it has caught up (thesis, 4.2.1).
+    /// The end of the log an election timeout ago. A member that holds it has caught up (thesis,
+    /// 4.2.1).
     pub(super) fn level(&self) -> Index {
         self.changes.ends.front().copied().unwrap_or(Index::MAX)
     }
@@ -235,7 +234,7 @@ impl Consensus {
     }
 
     fn place_members(&mut self, id: EntryId, members: Membership, why: &str) {
-        self.place(id, changes::body(&members, why), None);
+        self.place(id, describe::body(&members, why), None);
         self.memberships.push(id, members, why);
         self.members_changed();
     }
@@ -252,7 +251,7 @@ impl Consensus {
                 && !new.is_own
                 && let Some(members) = Membership::decode(&new.entry.body)
             {
-                self.memberships.push(new.entry.id, members, &changes::why(&new.entry.body));
+                self.memberships.push(new.entry.id, members, &describe::why(&new.entry.body));
             }
         }
         if self.memberships.index() != before {
@@ -390,36 +389,6 @@ fn is_known(silent: u32, waited: u32) -> bool {
     silent >= TICKS_PER_ELECTION || silent + IN_FLIGHT_TICKS <= waited
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Moves(BTreeMap<NodeId, Move>);
-
-/// An address override. It is valid only while the membership still lists `from`.
-#[derive(Debug, PartialEq, Eq)]
-struct Move {
-    from: String,
-    to: String,
-}
-
-impl Moves {
-    /// Records a member's address, and returns whether it changed.
-    pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
-        self.0.retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
-        let Some(member) = members.find(id) else { return false };
-        if self.address_of(member) == address {
-            return false;
-        }
-        let (from, to) = (member.raft_address.clone(), address.to_owned());
-        self.0.insert(id.clone(), Move { from, to });
-        true
-    }
-
-    /// Returns the address at which to contact `member`.
-    pub(super) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
-        let known = self.0.get(&member.node_id()).filter(|one| one.from == member.raft_address);
-        known.map_or(&member.raft_address, |known| &known.to)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -430,30 +399,5 @@ mod tests {
         let known_after = (0..).find(|silent| is_known(*silent, silent + 1));
         assert_eq!(known_after, Some(TICKS_PER_ELECTION));
         assert!(is_known(1, IN_FLIGHT_TICKS + 1), "a voter that keeps responding is alive");
-    }
-
-    #[test]
-    fn a_member_is_called_where_it_says_until_the_members_say_something_newer() {
-        let member = |address: &str| Member {
-            id: "b".to_owned(),
-            incarnation: "i".to_owned(),
-            raft_address: address.to_owned(),
-            http_address: "b:1".to_owned(),
-            is_voter: true,
-            is_joining: false,
-            writes_pages: true,
-        };
-        let members = |address| Membership::alone("c".to_owned(), member(address));
-        let mut moves = Moves::default();
-        assert_eq!(moves.address_of(&member("old:2")), "old:2");
-        assert!(!moves.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
-        let id = member("old:2").node_id();
-        assert!(!moves.note(&members("old:2"), &id, "old:2"), "it is there");
-        assert!(moves.note(&members("old:2"), &id, "new:2"));
-        assert!(!moves.note(&members("old:2"), &id, "new:2"), "again");
-        assert_eq!(moves.address_of(&member("old:2")), "new:2");
-        assert_eq!(moves.address_of(&member("newer:2")), "newer:2", "an entry is newer");
-        assert!(moves.note(&members("old:2"), &id, "old:2"), "it has gone back");
-        assert_eq!(moves.address_of(&member("old:2")), "old:2");
     }
 }

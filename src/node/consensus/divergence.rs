@@ -2,7 +2,7 @@
 //!
 //! Such a leader is elected only if disks have lost synced data without a trace, as when one is put
 //! back from an image. This node may then have the last copy of acknowledged writes. It ignores
-//! that leader. If the leader keeps a majority all the same, `belonging` saves this node's data in
+//! that leader. If the leader keeps a majority all the same, `identity` saves this node's data in
 //! a file and rejoins.
 
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl LeaderCheck {
         Self { board, tick, changed_before_start, ignored: None }
     }
 
-    /// Whether to drop `message`. `copy` is the state of the database that comes with it.
+    /// Whether to drop `message`. `snapshot` is the state of the database that comes with it.
     pub(super) fn ignores(
         &mut self,
         core: &Core,
@@ -80,7 +80,7 @@ impl LeaderCheck {
     }
 }
 
-/// Whether a database has passed over the last change that this node has applied, in this run or
+/// Whether a database lacks the last change that this node has applied, in this run or
 /// before it. The leader's log no longer reaches back that far, so only the lineage tells.
 fn lacks_change(copy: &Standing, board: &Board, before_start: EntryId) -> bool {
     let disk = board.writer.disk();

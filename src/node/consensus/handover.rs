@@ -2,9 +2,9 @@
 //!
 //! A hand-over to a voter with a higher priority fails no request.
 //!
-//! `ranking` chooses the voter. The leader first outwaits its long requests and open transactions,
-//! while new ones go on. Then it closes the turnstile, waits for the rest, and transfers. A node
-//! that learns of a transfer closes its turnstile too, until it knows the new leader.
+//! `ranking` chooses the voter. The leader first waits for its long requests and open transactions,
+//! while new ones go on. Then it closes the request gate, waits for the rest, and transfers. A node
+//! that learns of a transfer closes its request gate too, until it knows the new leader.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -19,9 +19,9 @@ use crate::node::cluster::ranking::{Ranking, Report};
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os;
-use crate::raft::{NodeId, Refusal};
+use crate::raft::{Index, NodeId, Refusal};
 
-/// How long new requests wait for the running ones. Then a hand-over is put off, and a demotion
+/// How long new requests wait for the running ones. Then a hand-over is postponed, and a demotion
 /// goes ahead.
 const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
@@ -50,7 +50,7 @@ pub(super) struct Yielding {
     tried: Vec<NodeId>,
     /// How far a hand-over by priority has come.
     phase: Phase,
-    /// This node has closed its turnstile.
+    /// This node has closed its request gate.
     is_closed: bool,
     /// Ticks since it was closed for this leader's demotion.
     demotion_ticks: Option<u32>,
@@ -66,9 +66,18 @@ enum Phase {
     Idle,
     /// The requests that were running at the start must end first.
     Marked,
-    /// The turnstile has been closed for this many ticks.
+    /// The request gate has been closed for this many ticks.
     Draining(u32),
     Transferring(NodeId),
+}
+
+/// Orders the candidates for a transfer. The greatest is best, and an earlier field counts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    /// `None` for a voter that has not caught up.
+    priority: Option<u32>,
+    matched: Index,
+    silent_ticks: Reverse<u32>,
 }
 
 impl Consensus {
@@ -167,8 +176,10 @@ impl Consensus {
         if !self.is_demoting_itself() {
             self.yielding.demotion_ticks = None;
         }
-        let can_serve = self.core.is_established() || !self.core.is_leader();
-        let Some(leader) = self.core.leader().filter(|_| can_serve) else { return };
+        if self.core.is_leader() && !self.core.is_established() {
+            return;
+        }
+        let Some(leader) = self.core.leader() else { return };
         self.yielding.ranking.note_leader(leader);
         if matches!(self.yielding.phase, Phase::Idle | Phase::Marked)
             && self.yielding.demotion_ticks.is_none()
@@ -254,12 +265,14 @@ impl Consensus {
         }
         let own = self.own.node_id();
         let voters = members.values().filter(|member| member.is_voter);
-        let others = voters.map(Member::node_id).filter(|id| *id != own);
-        // Prefer responsive voters, then the priority, the longest log and the latest response.
-        let best = others.max_by_key(|id| {
-            let silent = self.core.silent_ticks(id).unwrap_or(u32::MAX);
-            let rank = self.is_level(id).then(|| self.yielding.ranking.rank(id));
-            (self.responds(id), rank, self.core.matched(id).unwrap_or(0), Reverse(silent))
+        let mut candidates: Vec<_> = voters.map(Member::node_id).filter(|id| *id != own).collect();
+        if candidates.iter().any(|id| self.responds(id)) {
+            candidates.retain(|id| self.responds(id));
+        }
+        let best = candidates.into_iter().max_by_key(|id| SuccessorRank {
+            priority: self.is_level(id).then(|| self.yielding.ranking.rank(id)),
+            matched: self.core.matched(id).unwrap_or(0),
+            silent_ticks: Reverse(self.core.silent_ticks(id).unwrap_or(u32::MAX)),
         });
         best.ok_or_else(|| refused("cannot find peer"))
     }

@@ -2,9 +2,10 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `changing` (membership), `handover` (leadership), `divergence` (a leader that lacks
-//! committed entries) and `turns` (when ticks run).
+//! nodes), `reconfiguration` (membership), `handover` (leadership), `divergence` (a leader that
+//! lacks committed entries) and `driver` (when ticks run).
 
+mod addresses;
 mod changing;
 mod divergence;
 mod handover;
@@ -76,9 +77,9 @@ struct BetweenTurns {
     /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
     /// order.
     placed: VecDeque<Placed>,
-    /// Index of the last entry that `introduce` proposed.
+    /// Index of the last entry that `propose_flags` proposed.
     introduced_at: Option<Index>,
-    /// Receives the outcome of the request that `introduce` submitted.
+    /// Receives the outcome of the request that `propose_flags` submitted.
     introduction: Option<AnswerReceiver>,
     /// When to fail the waiting callers after leadership was lost.
     gives_up_at: Option<Instant>,
@@ -86,7 +87,7 @@ struct BetweenTurns {
     said: (Index, Index, u64),
     /// This node was the leader at the last `Ready`.
     has_led: bool,
-    /// `Event::Stop` was received.
+    /// `ConsensusEvent::Stop` was received.
     is_over: bool,
     /// The consensus thread has started the links.
     is_running: bool,
@@ -107,7 +108,7 @@ struct Ticks {
     quiet: u32,
 }
 
-/// The values last published on the board.
+/// The values last published in the shared state.
 #[derive(Clone, PartialEq, Eq)]
 struct Published {
     term: Term,
@@ -194,7 +195,7 @@ impl Consensus {
             Event::Message(arrival) => self.receive(arrival),
             Event::Copy { from, term, copy, reply } => {
                 self.receive_copy(&from, term, copy, reply);
-                // There is one slot for a copy, and the next event may bring another.
+                // There is one slot for a snapshot, and the next event may bring another.
                 self.process_ready();
             }
             Event::AppendEnded { to } => self.core.not_delivered(&to),
@@ -275,7 +276,8 @@ impl Consensus {
             self.links.suspend();
             // The callers see their channels close.
             self.peers.handing.clear();
-            // An uncommitted introduction may be lost, so repeat it when this node next leads.
+            // An uncommitted entry for the flags may be lost, so repeat it when this node next
+            // leads.
             self.state.introduced_at.take_if(|index| *index > self.core.commit());
         }
         self.state.has_led = self.core.is_leader();
@@ -336,14 +338,14 @@ impl Consensus {
             stats::add(Stat::LeaderChanges, 1);
         }
         let was_in_doubt = self.state.published.as_ref().is_some_and(|last| last.is_in_doubt);
-        match (was_in_doubt, seen.is_in_doubt) {
-            (false, true) => log::warn!(
+        if seen.is_in_doubt && !was_in_doubt {
+            log::warn!(
                 "this node may have lost entries or a vote: it votes again once it has caught up \
                  with a leader, or has heard from all other voters; if one of them is gone for \
                  good and no leader is elected, run quorlite takeover on the node with most data"
-            ),
-            (true, false) => log::info!("this node lacks no entry any more, and votes again"),
-            (true, true) | (false, false) => {}
+            );
+        } else if was_in_doubt && !seen.is_in_doubt {
+            log::info!("this node lacks no entry any more, and votes again");
         }
         if seen.is_leading != was_leading {
             let role = if seen.is_leading { "now" } else { "no longer" };
@@ -358,7 +360,7 @@ impl Consensus {
         }
     }
 
-    /// Publishes the role, the last entry and the membership on the board.
+    /// Publishes the role, the last entry and the membership in the shared state.
     fn publish_state(&self, is_leading: bool) {
         let role = match self.core.role() {
             Role::Follower { .. } => "Follower",
@@ -370,7 +372,7 @@ impl Consensus {
         }
         let latest = self.memberships.latest();
         // Do not report this node as leader until it knows the commit index.
-        let leader = self.core.leader().filter(|_| is_leading || !self.core.is_leader());
+        let leader = if self.core.is_leader() && !is_leading { None } else { self.core.leader() };
         let leader = leader.map(|node| id_of(node).to_owned());
         self.board.consensus.update_raft(is_leading, |view| {
             view.role = role;

@@ -36,7 +36,7 @@ const PROBE_TICKS: u32 = 3;
 /// Ticks of silence (some seconds) after which log compaction treats a member as down.
 const LIVE_TICKS: u32 = 200;
 
-/// Link silence after which a member that is receiving a copy counts as down.
+/// Link silence after which a member that is receiving a snapshot counts as down.
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 
 /// Interval between log lines about impossible messages, so that a bad peer cannot fill the disk.
@@ -81,7 +81,7 @@ impl Peers {
         self.arrived.remove(&id).unwrap_or_else(|| Arc::from([]))
     }
 
-    /// Drops the received entries that the core did not take, and returns any unused copy.
+    /// Drops the received entries that the core did not take, and returns any unused snapshot.
     pub(super) fn forget_arrivals(&mut self) -> Option<Copy> {
         self.arrived.clear();
         self.copy.take()
@@ -164,7 +164,7 @@ impl Consensus {
         }
     }
 
-    /// Passes a leader's database copy to the core as a snapshot message.
+    /// Passes a leader's snapshot to the core.
     pub(super) fn receive_copy(
         &mut self,
         from: &NodeId,
@@ -224,12 +224,12 @@ impl Consensus {
         }
         self.board.consensus.note_leader_heard();
         // The heartbeat of an older release may name less than is committed.
-        if let Some(commit) = commit.filter(|_| is_append) {
+        if is_append && let Some(commit) = commit {
             self.board.set_catch_up_to(commit);
         }
     }
 
-    /// Prepares the installation of the database copy that the core has accepted.
+    /// Prepares the installation of the snapshot that the core has accepted.
     pub(super) fn install(&mut self, last: EntryId) -> Copy {
         let copy = self.peers.copy.take().expect("the core takes what has just arrived");
         let Copy { file, mut standing } = copy;
@@ -291,9 +291,10 @@ impl Consensus {
     /// Logs a member that lost acknowledged entries.
     fn note_forgetful(&mut self) {
         let mut members = self.core.configuration().members();
-        let forgetful = members.find(|id| self.core.is_forgetful(id));
-        let is_news = |_: &_| is_due(&mut self.peers.forgetful_at, FORGETFUL_AGAIN_AFTER);
-        let Some(id) = forgetful.filter(is_news) else { return };
+        let Some(id) = members.find(|id| self.core.is_forgetful(id)) else { return };
+        if !is_due(&mut self.peers.forgetful_at, FORGETFUL_AGAIN_AFTER) {
+            return;
+        }
         log::warn!(
             "node {} lacks entries that it had confirmed, and gets them again: its disk has lost \
              them, or an old copy of its data directory was put back; if this recurs, replace the \
@@ -316,11 +317,13 @@ impl Consensus {
 
     fn seen(&self, id: &NodeId) -> Seen {
         let is_member = self.core.configuration().members().any(|member| member == id);
-        // On a slow link heartbeats may be late because of the copy itself.
+        // On a slow link heartbeats may be late because of the snapshot itself.
         let is_answering = self.links.silent_for(id).is_some_and(|time| time < ANSWERS_MAX);
         let is_heard = self.has_heard(id, LIVE_TICKS);
+        if !is_member {
+            return Seen::Gone;
+        }
         match self.core.matched(id) {
-            _ if !is_member => Seen::Gone,
             Some(matched) if is_heard || is_answering => Seen::Holding(matched),
             Some(_) | None => Seen::Silent,
         }

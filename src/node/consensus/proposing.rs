@@ -160,7 +160,7 @@ impl Consensus {
         drop(reply.try_send(result));
     }
 
-    /// Checks the request that `introduce` submitted, and schedules a retry if it failed.
+    /// Checks the request that `propose_flags` submitted, and schedules a retry if it failed.
     pub(super) fn poll_introduction(&mut self) {
         let Some(answer) = &self.state.introduction else { return };
         match answer.try_recv() {

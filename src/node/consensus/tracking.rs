@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use crate::node::cluster::changes;
+use crate::node::cluster::describe;
 use crate::node::cluster::membership::Membership;
 use crate::raft::{EntryId, Index};
 
@@ -58,7 +58,7 @@ impl Memberships {
         }
     }
 
-    /// Restarts the list with the membership from a leader's database copy.
+    /// Restarts the list with the membership from a leader's snapshot.
     pub(super) fn reset(&mut self, index: Index, membership: Membership) {
         tell(self.latest(), &membership, index, "the leader's copy of the database says so");
         self.0 = vec![(index, membership)];
@@ -72,7 +72,7 @@ impl Memberships {
 }
 
 fn tell(before: &Membership, after: &Membership, index: Index, why: &str) {
-    for what in changes::differences(before, after) {
+    for what in describe::differences(before, after) {
         log::info!("membership: {what}: {why} (entry {index})");
     }
 }

@@ -1,4 +1,4 @@
-//! Shares the consensus state between threads. A turn is one hold of its lock.
+//! Runs the consensus state: its thread, its ticks and its lock. A turn is one hold of that lock.
 //!
 //! The writer proposes its entries directly. The writer and the network threads also handle their
 //! own events if the lock is free. Otherwise each small write would wake the consensus thread

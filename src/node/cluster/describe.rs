@@ -1,0 +1,106 @@
+//! Puts a change of membership into words, for the log output of every node.
+//!
+//! The leader adds its reason to the entry, as `"why"`. Releases that do not know the field ignore
+//! it.
+
+use serde_json::{Value, json};
+
+use super::changes::ChangeRequest;
+use super::membership::{Member, Membership};
+
+/// The body of a membership entry with its reason.
+pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {
+    let mut value = json!(members);
+    value["why"] = json!(why);
+    value.to_string().into_bytes()
+}
+
+/// The reason in the body of an entry.
+pub(in crate::node) fn why(members: &[u8]) -> String {
+    let value: Value = serde_json::from_slice(members).unwrap_or_default();
+    value["why"].as_str().unwrap_or("the entry gives no reason").to_owned()
+}
+
+/// Why `request` leads to the step `after`. `is_asked` is false if the leader itself wants it.
+pub(in crate::node) fn reason(
+    request: &ChangeRequest,
+    after: &Membership,
+    is_asked: bool,
+) -> String {
+    match request {
+        ChangeRequest::Join { member, .. } if !after.members.contains_key(&member.id) => {
+            format!("it does not answer, and the new node {} has its Raft address", member.id)
+        }
+        ChangeRequest::Join { .. } => "the node asked for it".to_owned(),
+        ChangeRequest::Remove { is_forced: true, .. } => "the removal was forced".to_owned(),
+        ChangeRequest::Remove { .. } if is_asked => "its removal was requested".to_owned(),
+        ChangeRequest::Remove { .. } => "it has not answered for too long".to_owned(),
+        ChangeRequest::Promote { .. } => "it has caught up".to_owned(),
+        ChangeRequest::Assign { is_voter: true, .. } => "its promotion was requested".to_owned(),
+        ChangeRequest::Assign { is_voter: false, .. } => "its demotion was requested".to_owned(),
+    }
+}
+
+/// One phrase for each member that differs.
+pub(in crate::node) fn differences(before: &Membership, after: &Membership) -> Vec<String> {
+    let gone = before.members.values().filter(|old| !after.members.contains_key(&old.id));
+    let gone = gone.map(|old| format!("node {} at {} is removed", old.id, old.raft_address));
+    let others = after.members.values().filter_map(|new| {
+        let what = match before.members.get(&new.id) {
+            None => format!("is added as {}", role(new)),
+            Some(old) if old == new => return None,
+            Some(old) if old.incarnation != new.incarnation => {
+                format!("has a new data directory and is {}", role(new))
+            }
+            Some(old) if role(old) != role(new) => format!("is now {}", role(new)),
+            Some(old) if old.raft_address != new.raft_address => {
+                format!("has moved from {}", old.raft_address)
+            }
+            Some(old) if old.http_address != new.http_address => {
+                format!("has the HTTP address {}", new.http_address)
+            }
+            Some(_) => "has another release or other settings".to_owned(),
+        };
+        Some(format!("node {} at {} {what}", new.id, new.raft_address))
+    });
+    gone.chain(others).collect()
+}
+
+fn role(member: &Member) -> &'static str {
+    if member.is_voter {
+        "a voter"
+    } else if member.is_joining {
+        "a learner that will vote"
+    } else {
+        "a read replica"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_difference_has_words_and_the_reason_travels_with_the_entry() {
+        let text = r#"{"id":"1","incarnation":"i","raft":"a:2","http":"a:1","voter":true}"#;
+        let before = Membership::alone("c".to_owned(), serde_json::from_str(text).unwrap());
+        let after = |from, to| {
+            let member = serde_json::from_str(&text.replace(from, to)).unwrap();
+            differences(&before, &Membership::alone("c".to_owned(), member)).join("; ")
+        };
+        assert_eq!(after("a:2", "a:2"), "");
+        assert_eq!(after("a:2", "b:2"), "node 1 at b:2 has moved from a:2");
+        assert_eq!(after("a:1", "b:1"), "node 1 at a:2 has the HTTP address b:1");
+        assert_eq!(after("true", "false"), "node 1 at a:2 is now a read replica");
+        assert_eq!(
+            after("\"i\"", "\"j\""),
+            "node 1 at a:2 has a new data directory and is a voter"
+        );
+        assert_eq!(
+            after("\"1\"", "\"2\""),
+            "node 1 at a:2 is removed; node 2 at a:2 is added as a voter"
+        );
+        let body = body(&before, "so");
+        assert_eq!((why(&body).as_str(), Membership::decode(&body)), ("so", Some(before)));
+    }
+}

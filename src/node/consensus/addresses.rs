@@ -1,0 +1,70 @@
+//! Remembers addresses that members have announced and that are not in the log yet.
+//!
+//! A node uses an announced address at once. Otherwise a majority that moved together could never
+//! elect a leader to record the new addresses. Nothing is persisted, because members keep
+//! announcing.
+
+use std::collections::BTreeMap;
+
+use crate::node::cluster::membership::{Member, Membership};
+use crate::raft::NodeId;
+
+#[derive(Debug, Default)]
+pub(super) struct Moves(BTreeMap<NodeId, Move>);
+
+/// An address override. It is valid only while the membership still lists `from`.
+#[derive(Debug, PartialEq, Eq)]
+struct Move {
+    from: String,
+    to: String,
+}
+
+impl Moves {
+    /// Records a member's address, and returns whether it changed.
+    pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
+        self.0.retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
+        let Some(member) = members.find(id) else { return false };
+        if self.address_of(member) == address {
+            return false;
+        }
+        let (from, to) = (member.raft_address.clone(), address.to_owned());
+        self.0.insert(id.clone(), Move { from, to });
+        true
+    }
+
+    /// Returns the address at which to contact `member`.
+    pub(super) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
+        let known = self.0.get(&member.node_id()).filter(|one| one.from == member.raft_address);
+        known.map_or(&member.raft_address, |known| &known.to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_called_where_it_says_until_the_members_say_something_newer() {
+        let member = |address: &str| Member {
+            id: "b".to_owned(),
+            incarnation: "i".to_owned(),
+            raft_address: address.to_owned(),
+            http_address: "b:1".to_owned(),
+            is_voter: true,
+            is_joining: false,
+            writes_pages: true,
+        };
+        let members = |address| Membership::alone("c".to_owned(), member(address));
+        let mut moves = Moves::default();
+        assert_eq!(moves.address_of(&member("old:2")), "old:2");
+        assert!(!moves.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
+        let id = member("old:2").node_id();
+        assert!(!moves.note(&members("old:2"), &id, "old:2"), "it is there");
+        assert!(moves.note(&members("old:2"), &id, "new:2"));
+        assert!(!moves.note(&members("old:2"), &id, "new:2"), "again");
+        assert_eq!(moves.address_of(&member("old:2")), "new:2");
+        assert_eq!(moves.address_of(&member("newer:2")), "newer:2", "an entry is newer");
+        assert!(moves.note(&members("old:2"), &id, "old:2"), "it has gone back");
+        assert_eq!(moves.address_of(&member("old:2")), "old:2");
+    }
+}
