@@ -97,11 +97,15 @@ impl Directory {
     pub(in crate::node) fn stake(&self) -> Result<Stake, StartError> {
         let file = fs::metadata(self.machine.readers().path()).map_err(sentence)?;
         let (changed, restored) = (self.machine.standing().changed.index, self.identity.restored());
-        let mut stake = match (changed, file.len()) {
-            _ if self.membership().is_none() => return Ok(Stake::Data),
-            (0, ..=EMPTY_BYTES_MAX) => Stake::Nothing,
-            _ if Some(changed) == restored => Stake::Backup,
-            _ => return Ok(Stake::Data),
+        if self.membership().is_none() {
+            return Ok(Stake::Data);
+        }
+        let mut stake = if changed == 0 && file.len() <= EMPTY_BYTES_MAX {
+            Stake::Nothing
+        } else if Some(changed) == restored {
+            Stake::Backup
+        } else {
+            return Ok(Stake::Data);
         };
         let mut next = self.machine.applied().index + 1;
         while next <= self.log.last().index {

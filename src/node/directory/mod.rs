@@ -6,6 +6,7 @@
 pub(super) mod forget;
 mod opening;
 pub(super) mod refill;
+mod scan;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
@@ -16,25 +17,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 use self::refill::Archives;
+use self::scan::scan_and_compact;
 use super::belonging::files::SUPERSEDED;
 use super::bodies::Claims;
 use super::cluster::identity::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::settings::Settings;
-use crate::command::Command;
 use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};
+use crate::os;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
-use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::Outbox;
 use crate::storage::reserve::Reserve;
 use crate::storage::watermark::Stored;
 use crate::storage::{Entry, Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
-use crate::{memory, os};
 
 /// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;
@@ -121,13 +121,7 @@ impl Directory {
         }
         join_log_and_database(&mut log, &mut machine)?;
         let folder = directory.join("bodies");
-        let mut content = scan_log(&log)?;
-        let bodies = Bodies::open(&folder).map_err(sentence)?;
-        let gone = content.last_without_body(&bodies, machine.applied().index);
-        if let Some((index, term)) = gone.and_then(|index| Some((index, log.term_at(index)?))) {
-            log.compact(EntryId { term, index }).map_err(sentence)?;
-            content = scan_log(&log)?;
-        }
+        let mut content = scan_and_compact(&mut log, &folder, machine.applied().index)?;
         content.memberships.splice(..0, membership_of_mark(&log, &machine)?);
         let last = content.memberships.last().map(|(_, membership)| membership);
         let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
@@ -191,7 +185,8 @@ impl Directory {
         self.identity.adopt(&cluster).map_err(sentence)
     }
 
-    /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut off.
+    /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut
+    /// off.
     fn doubt_if_garbled(&mut self, settings: &Settings) -> Result<(), StartError> {
         let members = self.membership().map(|(_, members)| members);
         if self.log.was_garbled() && opening::has_peers(settings, &self.identity, members) {
@@ -287,18 +282,6 @@ impl Directory {
     }
 }
 
-/// The result of scanning the whole log.
-#[derive(Default)]
-struct LogContent {
-    terms: Vec<Term>,
-    memberships: Vec<(Index, Membership)>,
-    bodies: Vec<(Index, String)>,
-    /// Entries whose body replaces the database.
-    loads: Vec<Index>,
-    /// The last stamp.
-    clock: i64,
-}
-
 /// Opens the disk reserve, and releases it if the disk is too full for the writes at startup.
 fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
     let directory = &settings.directory;
@@ -351,55 +334,6 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
     }
     machine.note_log_begun();
     Ok(())
-}
-
-fn scan_log(log: &Log) -> Result<LogContent, StartError> {
-    let mut content = LogContent::default();
-    let mut next = log.start().index + 1;
-    while next <= log.last().index {
-        for entry in log.entries(next, memory::scaled(SCAN_BYTES)).map_err(sentence)? {
-            next = entry.id.index + 1;
-            content.terms.push(entry.id.term);
-            content.take(&entry)?;
-        }
-    }
-    Ok(content)
-}
-
-impl LogContent {
-    /// Finds the last entry up to `applied` that cannot be replicated because its body is gone. The
-    /// body of a load counts as gone, because it has become the database.
-    fn last_without_body(&self, bodies: &Bodies, applied: Index) -> Option<Index> {
-        let is_gone = |(index, sha256): &&(Index, String)| {
-            *index <= applied && (self.loads.contains(index) || bodies.path_of(sha256).is_none())
-        };
-        self.bodies.iter().rfind(is_gone).map(|(index, _)| *index)
-    }
-
-    fn take(&mut self, entry: &Entry) -> Result<(), StartError> {
-        match entry.kind {
-            EntryKind::Noop => {}
-            EntryKind::Membership => {
-                let membership = Membership::decode(&entry.body).ok_or_else(|| {
-                    StartError(format!(
-                        "entry {} names no members: it was written by another version",
-                        entry.id.index
-                    ))
-                })?;
-                self.memberships.push((entry.id.index, membership));
-            }
-            EntryKind::Command => {
-                let outline = Command::outline(&entry.body).map_err(sentence)?;
-                self.clock = outline.stamp.unix_milliseconds;
-                if outline.kind == "load" {
-                    self.loads.push(entry.id.index);
-                }
-                let body = Command::body_named_by(&entry.body).map_err(sentence)?;
-                self.bodies.extend(body.map(|sha256| (entry.id.index, sha256)));
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Reads the membership from the database's mark. It can serve as the membership at the log's

@@ -10,7 +10,7 @@
 //! | other entries after the checkpoint | goes on in doubt | takes them from an archive, or stops |
 //!
 //! A node in doubt fetches what it lacks before it votes as usual; see `raft::doubt`. A sole
-//! voter never goes on with less than an archive is seen to have; see `refill`.
+//! voter never goes on with less than an archive is seen to have; see `archive_recovery`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

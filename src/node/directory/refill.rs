@@ -1,8 +1,8 @@
 //! Compares the log of a sole voter with its archives, and takes from them what it has lost.
 //!
-//! An archive holds only committed entries. So a log that it continues has lost acknowledged writes,
-//! unless the data directory was put back on purpose. Each start begins a term, so the archive then
-//! ends in a term that this log has never seen.
+//! An archive holds only committed entries. So a log that it continues has lost acknowledged
+//! writes, unless the data directory was put back on purpose. Each start begins a term, so the
+//! archive then ends in a term that this log has never seen.
 
 use std::fs::File;
 use std::io;
@@ -32,7 +32,8 @@ const SCRATCH: &str = "refill";
 
 /// The archives of `-auto-backup`.
 pub(crate) trait Archives {
-    /// Returns the newest timeline of `history` at each target, or why it cannot be read.
+    /// Returns the newest timeline under this cluster name at each target, or why it cannot be
+    /// read.
     fn timelines(&self, history: &str, wait_max: Duration) -> Vec<io::Result<Box<dyn Timeline>>>;
 }
 
@@ -41,16 +42,16 @@ pub(crate) type TakeEntries<'a> = &'a mut dyn FnMut(&[Entry], Option<&Path>) -> 
 
 /// One timeline at one target. Only `read` needs a key.
 pub(crate) trait Timeline: Send {
-    /// The last entry that its log or a copy has.
+    /// The last entry that its log or a backup has.
     fn last(&self) -> EntryId;
 
-    /// It may lack the latest stretch, and its last stretch may go further than it says.
+    /// It may lack the latest term range, and its last range may go further than it says.
     fn lineage(&self) -> &Lineage;
 
     /// The command that writes its newest state to `file`.
     fn restore_command(&self, file: &str) -> String;
 
-    /// Gives `take` all entries behind `after`, or fails. It works in the folder `scratch`.
+    /// Gives `take` all entries that follow `after`, or fails. It works in the folder `scratch`.
     fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()>;
 }
 
@@ -62,7 +63,7 @@ pub(super) enum End {
     Damaged,
 }
 
-/// What the archives have had to say.
+/// The result of the comparison with the archives.
 #[derive(Default)]
 pub(super) struct Refill {
     /// The timeline that goes furthest beyond the log as it was.
@@ -166,7 +167,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Whether an archive has the same changes as a log that ends at `last`, as far as both lineages go.
+/// Whether an archive has the same changes as a log that ends at `last`, as far as both lineages
+/// go.
 fn continues(archived: &[Stretch], own: &[Stretch], last: EntryId) -> bool {
     let (Some(oldest), Some(newest)) = (archived.first(), archived.last()) else { return true };
     let open = Stretch { last: Index::MAX, ..*newest };
