@@ -1,7 +1,7 @@
-//! Reference counts (claims) for detached bodies, the files that log entries refer to by hash.
+//! Reference counts for detached bodies, the files that log entries refer to by hash.
 //!
-//! Two uploads of the same file share one body, which is deleted with its last claim. An upload
-//! holds a claim until its entry is appended or rejected. An entry holds one until a checkpoint
+//! Two uploads of the same file share one body, which is deleted with its last reference. An upload
+//! holds a reference until its entry is appended or rejected. An entry holds one until a checkpoint
 //! covers it, because a restart would apply it again.
 //!
 //! A body that becomes the database gets modified, so it must be transferred anew if needed again.
@@ -26,14 +26,14 @@ const VISIT_MAX: Duration = Duration::from_mins(10);
 pub(super) struct Claims {
     pub(super) bodies: Bodies,
     known: Mutex<Known>,
-    /// Signalled when a claim is released.
+    /// Signalled when a reference is released.
     free: Condvar,
 }
 
 #[derive(Default)]
 struct Known {
     counts: BTreeMap<String, usize>,
-    /// Bodies received from a peer, with the time it last asked about them. Each holds a claim.
+    /// Bodies received from a peer, with the time it last asked about them. Each holds a reference.
     visitors: VecDeque<(Instant, String)>,
     /// Bodies hashed since startup, on arrival or first use, with the file metadata at that time.
     checked: BTreeMap<String, Stamp>,
@@ -44,13 +44,13 @@ impl Known {
         *self.counts.entry(sha256.to_owned()).or_default() += 1;
     }
 
-    /// Whether the body has a claim other than a peer's.
+    /// Whether the body has a reference other than a peer's.
     fn is_claimed_here(&self, sha256: &str) -> bool {
         let visits = usize::from(self.visitors.iter().any(|(_, known)| known == sha256));
         self.counts.get(sha256).is_some_and(|count| *count > visits)
     }
 
-    /// Removes a body from `visitors` but keeps its count. Returns false if it was not there.
+    /// Removes a body from `peer_refs` but keeps its count. Returns false if it was not there.
     fn end_visit(&mut self, sha256: &str) -> bool {
         let place = self.visitors.iter().position(|(_, known)| known == sha256);
         place.and_then(|place| self.visitors.remove(place)).is_some()
@@ -58,7 +58,8 @@ impl Known {
 }
 
 impl Claims {
-    /// Claims the bodies that log entries refer to, and deletes the rest as crash leftovers.
+    /// Counts references to the bodies that log entries name, and deletes the rest as crash
+    /// leftovers.
     pub(super) fn open(folder: &Path, named: impl IntoIterator<Item = String>) -> io::Result<Self> {
         let bodies = Bodies::open(folder)?;
         let mut known = Known::default();
@@ -74,7 +75,7 @@ impl Claims {
         self.bodies.stage()
     }
 
-    /// Names a complete body after its hash and claims it.
+    /// Names a complete body after its hash and takes a reference.
     pub(super) fn finish(&self, staging: Staging) -> io::Result<Body> {
         // Sync before locking, because the writer needs the lock too.
         staging.sync()?;
@@ -82,7 +83,7 @@ impl Claims {
     }
 
     /// Like `finish`, for a body that will become the database. Loading consumes the file, so this
-    /// waits until other local claims are released. Returns `None` on timeout.
+    /// waits until other local references are released. Returns `None` on timeout.
     pub(super) fn finish_alone(
         &self,
         staging: Staging,
@@ -103,23 +104,23 @@ impl Claims {
         os::lock(&self.known)
     }
 
-    /// Adds a claim. Returns false if the body is missing.
+    /// Adds a reference. Returns false if the body is missing.
     pub(super) fn claim(&self, sha256: &str) -> bool {
         let mut known = self.lock();
         let is_held = self.path_of(sha256).is_some();
-        // The entry takes over the peer's claim, so the body is deleted with the entry.
+        // The entry takes over the peer's reference, so the body is deleted with the entry.
         if is_held && !known.end_visit(sha256) {
             known.claim(sha256);
         }
         is_held
     }
 
-    /// Releases a claim, and deletes the body if that was the last one.
+    /// Releases a reference, and deletes the body if that was the last one.
     pub(super) fn release(&self, sha256: &str) {
         self.release_by(&mut self.lock(), sha256);
     }
 
-    /// Releases under the lock, so that no new claim can race with the deletion.
+    /// Releases under the lock, so that no new reference can race with the deletion.
     fn release_by(&self, known: &mut Known, sha256: &str) {
         let left = known.counts.get_mut(sha256).map_or(0, |count| {
             *count -= 1;
@@ -143,8 +144,8 @@ impl Claims {
         Ok(())
     }
 
-    /// Returns whether a body that a peer asks about exists. If so, keeps it until its entry claims
-    /// it or `VISIT_MAX` passes.
+    /// Returns whether a body that a peer asks about exists. If so, keeps it until its entry refers
+    /// to it or `PEER_REF_LIFETIME` passes.
     pub(super) fn visit(&self, sha256: &str) -> bool {
         let mut known = self.lock();
         if self.path_of(sha256).is_none() {
@@ -157,7 +158,7 @@ impl Claims {
         true
     }
 
-    /// Releases peers' claims that have expired.
+    /// Releases peers' references that have expired.
     pub(super) fn end_visits(&self) {
         let mut known = self.lock();
         while let Some((_, sha256)) =
@@ -167,8 +168,8 @@ impl Claims {
         }
     }
 
-    /// Verifies a claimed body and returns its path, or `None` if it is missing or corrupt. Deletes
-    /// a corrupt body so that a peer can send it again.
+    /// Verifies a referenced body and returns its path, or `None` if it is missing or corrupt.
+    /// Deletes a corrupt body so that a peer can send it again.
     pub(super) fn path_to_use(&self, sha256: &str) -> io::Result<Option<PathBuf>> {
         let Some(path) = self.path_of(sha256) else { return Ok(None) };
         let stamp = Stamp::of(&path)?;
@@ -201,7 +202,8 @@ impl Claims {
     }
 }
 
-/// Names and claims a body under the lock, so that a concurrent release cannot delete it.
+/// Names a body and takes a reference under the lock, so that a concurrent release cannot delete
+/// it.
 fn name(known: &mut Known, staging: Staging) -> io::Result<Body> {
     let body = staging.finish()?;
     known.checked.insert(body.sha256.clone(), Stamp::of(&body.path)?);

@@ -11,17 +11,17 @@ use crate::os;
 const FAR: i64 = 60_000;
 
 /// The start of 2026 in Unix milliseconds. This program is younger, so an earlier clock was never
-/// set. Boards begin in 1970, in 2000, or on the day on which their system was built.
+/// set. Small computers boot in 1970, in 2000, or on the day on which their system was built.
 const SET_SINCE: i64 = 1_767_225_600_000;
 
-/// Milliseconds between SQL's time and the machine's that `/status` passes over. The two are read
+/// Milliseconds between SQL's time and the machine's that `/status` ignores. The two are read
 /// one after the other, and synchronized clocks differ by less.
 const UNNOTICED: i64 = 1000;
 
 /// Interval between comparisons. The monotonic clock reveals jumps in between.
 pub(super) const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
-/// How long a comparison stands if this clock was right and does not jump. Each one costs a
+/// How long a comparison is valid if this clock was right and does not jump. Each one costs a
 /// connection to every peer.
 const AGREEMENT_STANDS: Duration = Duration::from_mins(1);
 
@@ -74,7 +74,9 @@ pub(super) struct SqlTime {
 impl SqlTime {
     /// Returns the time for what `clock` shows at the instant `at`.
     pub(super) fn next(&mut self, clock: i64, at: Instant) -> i64 {
-        if let Some((time, since)) = self.known.filter(|_| clock < self.last.min(SET_SINCE)) {
+        if let Some((time, since)) = self.known
+            && clock < self.last.min(SET_SINCE)
+        {
             if !std::mem::replace(&mut self.has_told_unset, true) {
                 log::warn!("the clock was never set: time in SQL goes on from the last entry");
             }

@@ -1,8 +1,9 @@
-//! Tracks transfers of the whole database, both outgoing and incoming.
+//! Tracks outgoing and incoming Raft snapshots, which are transfers of the whole database.
 //!
 //! A transfer can take hours. The entries written meanwhile must stay in the log, or the member
-//! would need one copy after another. So the log is kept from the copy's entry on, without a size
-//! limit, until the member has caught up. The writer overrides this when the disk is nearly full.
+//! would need one snapshot after another. So the log is kept from the snapshot's entry on, without
+//! a size limit, until the member has caught up. The writer overrides this when the disk is nearly
+//! full.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +14,14 @@ use super::cluster::membership::id_of;
 use crate::os::{self, lock};
 use crate::raft::{Index, NodeId};
 
-/// How long the log is kept for a silent member, like the transport's timeout for a stalled copy. A
-/// member that is silent for longer rarely returns.
+/// How long the log is kept for a silent member, like the transport's timeout for a stalled
+/// snapshot. A member that is silent for longer rarely returns.
 const SILENCE_MAX: Duration = Duration::from_mins(5);
 
 /// The lag at which a member counts as caught up. A distant member never has the newest entries.
 const BEHIND_MAX: Duration = Duration::from_secs(2);
 
-/// How long a stalled incoming copy is still reported. The sender gives up after the same time.
+/// How long a stalled incoming snapshot is still reported. The sender gives up after the same time.
 const INCOMING_SHOWN: Duration = SILENCE_MAX;
 
 /// How long a refused transfer is reported. A leader that still needs it asks again sooner.
@@ -32,11 +33,11 @@ const REFUSAL_SHOWN: Duration = Duration::from_secs(5);
 pub(super) struct Copying {
     needs: Mutex<BTreeMap<NodeId, Need>>,
     incoming: Mutex<Option<(Instant, IncomingCopy)>>,
-    /// When and why the disk last had no room for a body or a copy.
+    /// When and why the disk last had no space for a body or a snapshot.
     refusal: Mutex<Option<(Instant, String)>>,
 }
 
-/// Progress of a database copy that this node is receiving.
+/// Progress of a snapshot that this node is receiving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncomingCopy {
     /// The id of the node that sends it.
@@ -56,14 +57,14 @@ impl fmt::Display for IncomingCopy {
 
 #[derive(Clone, Copy, Debug)]
 struct Need {
-    /// The last index that the member holds, or will hold once it has the copy.
+    /// The last index that the member holds, or will hold once it has the snapshot.
     from: Index,
     heard_at: Instant,
     /// A recent last log index for the member to reach, and when it was sampled.
     goal: Option<(Index, Instant)>,
 }
 
-/// The state of a member that is receiving a copy or catching up after one.
+/// The state of a member that is receiving a snapshot or catching up after one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
     /// It responded recently and holds the log up to this index.
@@ -75,7 +76,7 @@ pub(super) enum Seen {
 }
 
 impl Copying {
-    /// Registers a copy that is about to be pinned at `from` or later.
+    /// Registers a snapshot that is about to be pinned at `from` or later.
     pub(super) fn begin(&self, to: &NodeId, from: Index) {
         let need = Need { from, heard_at: os::now(), goal: None };
         lock(&self.needs).insert(to.clone(), need);
@@ -107,7 +108,7 @@ impl Copying {
         *lock(&self.incoming) = Some((os::now(), copy));
     }
 
-    /// Clears the incoming copy once it is installed or abandoned.
+    /// Clears the incoming snapshot once it is installed or abandoned.
     pub(super) fn end_incoming(&self) {
         *lock(&self.incoming) = None;
     }
@@ -155,7 +156,7 @@ mod tests {
         copying.begin(&quick, 20);
         assert_eq!(copying.kept_from(), Some(10));
 
-        // Neither holds anything at first. Then one gets its copy and catches up.
+        // Neither holds anything at first. Then one gets its snapshot and catches up.
         copying.review(100, |_| Seen::Holding(0));
         copying.review(110, |id| Seen::Holding(if *id == quick { 100 } else { 0 }));
         assert!(copying.has(&slow) && !copying.has(&quick));

@@ -23,7 +23,7 @@ use crate::{os, streams};
 /// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// The bytes of a SHA-256 that name a loaded file among the copies of a target.
+/// The bytes of a SHA-256 that name a loaded file among the backups of a target.
 const NAME_BYTES: usize = 8;
 
 const COPY_BYTES: usize = 256 << 10;
@@ -40,7 +40,7 @@ pub(super) struct Loads {
     pub(super) folder: PathBuf,
 }
 
-/// A complete, synced and validated upload. Dropping it releases its claim on the body.
+/// A complete, synced and validated upload. Dropping it releases its reference to the body.
 pub(super) struct Staged {
     claims: Arc<Claims>,
     body: Body,

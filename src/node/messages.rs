@@ -32,7 +32,7 @@ pub(super) enum Event {
     Place(Proposal),
     /// Send a read index to `reply`, or drop `reply` if this node does not lead.
     Read { reply: Sender<Index> },
-    /// The writer published sync progress on the board that the core needs now.
+    /// The writer published sync progress in the shared state that the core needs now.
     Saved,
     /// The writer could not append the entries after `last`.
     AppendFailed { last: EntryId },
@@ -46,7 +46,7 @@ pub(super) enum Event {
     Copy { from: NodeId, term: Term, copy: Copy, reply: Sender<Message> },
     /// An append request ended without a response.
     AppendEnded { to: NodeId },
-    /// A database transfer ended. `sent` is the copy's last entry, or `None` on failure.
+    /// A database transfer ended. `sent` is the snapshot's last entry, or `None` on failure.
     CopyEnded { to: NodeId, sent: Option<EntryId> },
     /// A member does not respond. `is_refused` means that its process is not running.
     Unreachable { from: NodeId, is_refused: bool },
@@ -68,11 +68,11 @@ pub(super) enum Event {
     Change { request: ChangeRequest, reply: Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.
     Found { membership: Membership, reply: Sender<Result<(), Setback>> },
-    /// Set whether a database copy that the core does not need goes to the writer for a repair.
+    /// Set whether a snapshot that the core does not need goes to the writer for a repair.
     AwaitCopy { is_awaited: bool },
     /// Send a member the body it requested.
     SendBody { to: NodeId, sha256: String },
-    /// Send a member the database copy it requested.
+    /// Send a member the snapshot it requested.
     SendCopy { to: NodeId, reply: Sender<Result<(), Declined>> },
     /// Stamp new entries with the current time, even if the log has later stamps.
     SetClockBack { reply: Sender<Result<(), MemberError>> },
@@ -118,9 +118,9 @@ pub(super) enum Order {
     PinAt(PinAt),
     /// Stop applying until the leader's database has replaced the local one.
     Hold(Hold),
-    /// Install the copy that a `Hold` waits for.
+    /// Install the snapshot that an `ApplyHold` waits for.
     Repair(Copy),
-    /// Resume applying, whether or not the copy has arrived.
+    /// Resume applying, whether or not the snapshot has arrived.
     GoOn,
     /// Return an unknown outcome to the callers of uncommitted entries.
     GiveUp,
@@ -158,13 +158,13 @@ pub(super) struct Append {
     pub(super) commit_once_durable: Index,
 }
 
-/// A request to stop applying until the leader's copy is installed.
+/// A request to stop applying until the leader's snapshot is installed.
 pub(super) struct Hold {
     /// Receives the entry at which applying stopped.
     pub(super) begun: Sender<EntryId>,
     /// Receives the new database's last entry, or an error.
     pub(super) done: Sender<Result<EntryId, RepairError>>,
-    /// The copy, while its entry is not known to be committed here.
+    /// The snapshot, while its entry is not known to be committed here.
     pub(super) copy: Option<Copy>,
 }
 
@@ -176,7 +176,7 @@ pub(super) enum Task {
     Alarm,
     /// The entry with this index was made from other pages than this node has.
     Differs(Index),
-    /// An entry was void here. That is rare, unless this node has another past than the others.
+    /// An entry was void here. That is rare, unless this node has diverged from the others.
     Skipped,
     /// Try to get rid of known damage.
     Mend,

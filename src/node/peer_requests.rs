@@ -151,7 +151,7 @@ impl BodySource for Claims {
     }
 }
 
-/// Provides copies of the local database to the transport.
+/// Provides snapshots of the local database to the transport.
 pub(super) struct Copies {
     pub(super) orders: Sender<Order>,
     pub(super) readers: Arc<Readers>,
@@ -160,7 +160,8 @@ pub(super) struct Copies {
 
 impl SnapshotSource for Copies {
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
-        // Register before pinning, so that no checkpoint drops the entries that follow the copy.
+        // Register before pinning, so that no checkpoint drops the entries that follow the
+        // snapshot.
         self.board.copying.begin(to, self.board.writer.applied());
         self.open()
     }

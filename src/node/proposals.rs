@@ -1,7 +1,8 @@
 //! A write on its way from the caller to the log, together with the channel for its answer.
 //!
-//! A `Proposal` becomes a `Request` if the leader has to run SQL for it. The results of several
-//! requests share one `NewEntry`. Their bytes count as in flight until the callers have an answer.
+//! A `Proposal` becomes a `QueuedRequest` if the leader has to run SQL for it. The results of
+//! several requests share one `NewEntry`. Their bytes count as in flight until the callers have an
+//! answer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ pub(super) struct Proposal {
     /// The encoded entry, with a placeholder for the stamp.
     pub(super) body: Vec<u8>,
     pub(super) reply: Reply,
-    /// Keeps the command's detached body until the log entry claims it.
+    /// Keeps the command's detached body until the log entry holds a reference.
     pub(super) staged: Option<Arc<Staged>>,
     pub(super) allowance: Allowance,
 }
@@ -80,7 +81,7 @@ pub(super) struct Request {
 /// client that closes its side of the connection early, as `nc` does, still writes.
 const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 
-/// When a waiting write is not to run.
+/// The conditions under which a queued write is dropped instead of run.
 #[derive(Clone, Default)]
 pub(crate) struct Terms {
     /// The request is dropped if it still waits to run then.
@@ -88,12 +89,12 @@ pub(crate) struct Terms {
     /// When the request arrived, and whether its client has gone.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<Key>>,
-    /// When it arrived, if it writes nothing and only waits for the writes before it.
+    /// When it arrived, if it is a barrier: an empty write that only waits for the earlier ones.
     pub(crate) looks_since: Option<Instant>,
 }
 
 impl Terms {
-    /// Whether it is such a look, and all writes before it will be checked before they begin.
+    /// Whether it is a barrier, and all writes before it will be checked before they begin.
     pub(super) fn is_old_look(&self) -> bool {
         self.looks_since.is_some_and(|at| os::since(at) > ABANDONED_AFTER)
     }
@@ -242,7 +243,7 @@ impl NewEntry {
 pub(super) struct Waiting {
     pub(super) command: Command,
     pub(super) reply: Reply,
-    /// Keeps the command's detached body until the log entry claims it.
+    /// Keeps the command's detached body until the log entry holds a reference.
     pub(super) staged: Option<Arc<Staged>>,
 }
 

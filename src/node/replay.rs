@@ -61,7 +61,8 @@ impl Replay {
     /// Applies the next entries. After an error, all entries before the failing one are applied.
     pub fn apply(&mut self, mut entries: &[Entry], body_of: BodyOf<'_>) -> Result<(), Unapplied> {
         while let Some(first) = entries.first() {
-            // A shared transaction that fails changes nothing, and one entry alone shows the reason.
+            // A shared transaction that fails changes nothing, and one entry alone shows the
+            // reason.
             let count = match self.write_together(entries) {
                 Ok(count @ 1..) => count,
                 Ok(0) | Err(_) => self.apply_one(first, body_of).map(|()| 1)?,

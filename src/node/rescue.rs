@@ -105,7 +105,7 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
     // A database from the leader may have replaced the whole log.
     let is_replaced = found.is_elsewhere() && replay.machine().standing().begins_log;
     let stopped = apply_all(&mut replay, &found.log, directory)?;
-    let flaw = found.loss.filter(|_| !is_replaced).or(found.garbled);
+    let flaw = if is_replaced { found.garbled } else { found.loss.or(found.garbled) };
     let applied = replay.machine().applied();
     let damage = replay.damage().map(|what| format!("{what}. {DAMAGED_PAGES}"));
     let with_damage =

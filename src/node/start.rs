@@ -85,7 +85,7 @@ impl Node {
         Self::start_capturing(settings, None)
     }
 
-    /// Does in advance what a start does to a cluster of one that is to begin anew.
+    /// Does in advance what a start does to a cluster of one that is to be reset.
     pub(crate) fn make_way(settings: &Settings) -> Result<(), StartError> {
         starting::make_way(settings)
     }
@@ -280,7 +280,7 @@ pub(super) struct Ends {
     pub(super) log: Reader,
     /// Receives messages from other nodes.
     pub(super) gate: Arc<Gate>,
-    /// Provides the database copies sent to other nodes.
+    /// Provides the snapshots sent to other nodes.
     pub(super) copies: Arc<Copies>,
     /// Provides the detached bodies sent to other nodes.
     pub(super) claims: Arc<Claims>,
@@ -297,21 +297,17 @@ pub(super) fn assemble<T>(
     let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);
-    // `Board::admit` limits the writes in this queue, and each other caller waits for its reply.
+    // `SharedState::admit` limits the writes in this queue, and each other caller waits for its
+    // reply.
     let (orders, order_queue) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
     let wires = Wires { events, orders, tasks, board: Arc::default(), sessions: Arc::default() };
     let board = || Arc::clone(&wires.board);
-    wires.board.set_restoring(settings.restores);
-    if let Some(successor) = files::successor(&settings.directory).map_err(sentence)? {
-        wires.board.supersede(successor);
-    }
+    publish_restrictions(&wires.board, settings)?;
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
-    // Threads keep the last clock that they used, and that must not keep the board.
-    let clock = Arc::downgrade(&wires.board);
-    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |board| board.sql_time()));
+    use_sql_time(&readers, &wires.board);
     let backups = Backups::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(sentence)?;
     wires.board.set_start(machine.applied(), directory.log.last());
@@ -334,8 +330,8 @@ pub(super) fn assemble<T>(
     consensus.fill(&mut directory, settings, &wires, event_queue, network);
     let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
 
-    let shared = (board(), Arc::clone(&readers), Arc::clone(&own));
-    let desk = Desk::new(settings.clone(), identity, caller, shared);
+    let monitored = (board(), Arc::clone(&readers), Arc::clone(&own));
+    let desk = Desk::new(settings.clone(), identity, caller, monitored);
     let Wires { events, orders, tasks, board, sessions } = wires;
     publish_known_damage(&board, &readers, &settings.directory);
     let inner = Inner {
@@ -359,6 +355,22 @@ pub(super) fn assemble<T>(
     let handle = Handle { inner: Arc::new(inner) };
     let parts = Parts { consensus, writer, handle, scrub_tasks, interrupter, lock };
     Ok((parts, inbound))
+}
+
+/// Publishes what keeps this node from serving: a pending restore, or another node's takeover.
+fn publish_restrictions(board: &Board, settings: &Settings) -> Result<(), StartError> {
+    board.set_restoring(settings.restores);
+    if let Some(successor) = files::successor(&settings.directory).map_err(sentence)? {
+        board.supersede(successor);
+    }
+    Ok(())
+}
+
+/// Makes reads see the same time as writes.
+fn use_sql_time(readers: &Readers, board: &Arc<Board>) {
+    // Threads keep the last clock that they used, and that must not keep the shared state alive.
+    let clock = Arc::downgrade(board);
+    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |board| board.sql_time()));
 }
 
 /// Builds the identity that this node presents to its peers.

@@ -77,13 +77,13 @@ impl Unarchived {
         lock(&self.0).more_archives = archives.saturating_sub(1);
         let Ok(found) = fs::read_dir(home(bodies)) else { return };
         for folder in found.flatten().map(|found| found.path()) {
-            match (archives > 0).then(|| Log::open(&folder, OPTIONS)) {
-                Some(Ok((log, _))) => lock(&self.0).saved.push(Saved::of(&folder, &log)),
-                Some(Err(_)) => {
-                    log::warn!("{} is unreadable: the archive gets a gap", folder.display());
-                    remove(&folder);
-                }
-                None => remove(&folder),
+            if archives == 0 {
+                remove(&folder);
+            } else if let Ok((log, _)) = Log::open(&folder, OPTIONS) {
+                lock(&self.0).saved.push(Saved::of(&folder, &log));
+            } else {
+                log::warn!("{} is unreadable: the archive gets a gap", folder.display());
+                remove(&folder);
             }
         }
         crate::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
@@ -115,17 +115,21 @@ impl Unarchived {
         }
     }
 
-    /// Copies the unarchived entries up to the load `last`, as far as they fit into `room` bytes.
+    /// Copies the unarchived entries up to the load `last`, as far as they fit into `space` bytes.
     /// The rest becomes a gap in the archive.
     pub(super) fn save(&self, log: &Reader, last: Index, bodies: &Bodies, room: u64) {
         let state = lock(&self.0);
-        let Some(archived) = state.archived.filter(|_| state.saved.len() < SAVED_MAX) else {
+        let Some(archived) = state.archived else { return };
+        if state.saved.len() >= SAVED_MAX {
             return;
-        };
+        }
         let held: u64 = state.saved.iter().map(|saved| saved.bytes).sum();
         drop(state);
         let index = archived.max(log.start().index);
-        let Some(term) = log.term_at(index).filter(|_| index < last) else { return };
+        if index >= last {
+            return;
+        }
+        let Some(term) = log.term_at(index) else { return };
         let (folder, room) =
             (home(bodies).join(last.to_string()), room.min(BYTES_MAX.saturating_sub(held)));
         match copy(log, (EntryId { term, index }, last), bodies, &folder, room) {
@@ -183,7 +187,7 @@ fn home(bodies: &Bodies) -> PathBuf {
     bodies.folder().with_file_name("raft").join("unarchived")
 }
 
-/// Writes the entries behind `start` up to `last` as a new log of about `room` bytes at most.
+/// Writes the entries behind `start` up to `last` as a new log of about `space` bytes at most.
 fn copy(
     log: &Reader,
     (start, last): (EntryId, Index),

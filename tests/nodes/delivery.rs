@@ -147,7 +147,7 @@ impl World {
     fn hand_over(&mut self, from: &Speaker, to: NodeId, sha256: &str, before: Said) {
         let sender = &self.nodes[from.place];
         let is_there = sender.life == from.life;
-        let body = sender.running.as_ref().filter(|_| is_there);
+        let body = if is_there { sender.running.as_ref() } else { None };
         let bytes = body.and_then(|running| read_body(&*running.claims, sha256));
         let own = Speaker { id: to.clone(), place: usize::MAX, life: 0 };
         let Some(bytes) = bytes else {

@@ -32,9 +32,9 @@ pub(super) enum Outcome {
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) id: u64,
-    /// The place of the newest state when it began.
+    /// The position of the newest state when it began.
     began: usize,
-    /// As in `History`, when it began.
+    /// As in `SerialChecker`, when it began.
     acknowledged: (usize, usize),
     /// Whether the only member has served it. A node that was just removed may be ahead of that.
     pub(super) is_on_lone_node: bool,
@@ -61,7 +61,7 @@ pub(super) struct History {
     /// Each list that was the newest in the cluster, the oldest first.
     states: Vec<String>,
     applied: Index,
-    /// The place of the state with the last acknowledged transaction, and the end of its items.
+    /// The position of the state with the last acknowledged transaction, and the end of its items.
     acknowledged: (usize, usize),
     /// Entries that were applied in one turn with a new file. A restore may have erased them.
     unseen: Vec<Range<Index>>,
@@ -80,7 +80,7 @@ impl History {
         Record { id, began, acknowledged, ..Record::default() }
     }
 
-    /// Takes in a node's list after a turn of its writer. A new file is a restore or a peer's copy.
+    /// Takes in a node's list after a turn of its writer. A new file is a restore or a snapshot.
     pub(super) fn observe(&mut self, applied: Index, list: String, has_new_file: bool) {
         if applied <= self.applied {
             return;
@@ -139,7 +139,7 @@ impl History {
         );
     }
 
-    /// Whether `list` was the state between two transactions, at the place `since` or later.
+    /// Whether `list` was the state between two transactions, at the position `since` or later.
     fn has_had(&self, record: &Record, list: &str, since: usize) -> bool {
         let follows = |place: &Place| place.state > since && self.before(place) == list;
         self.states[since..].iter().rev().any(|state| state == list)

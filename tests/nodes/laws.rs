@@ -71,7 +71,10 @@ impl Laws {
 
     /// Asserts that the node has every acknowledged row up to its applied index.
     pub(super) fn audit(&mut self, node: &Node, clients: &Clients) {
-        let Some(running) = node.running.as_ref().filter(|_| !clients.restores()) else { return };
+        let Some(running) = &node.running else { return };
+        if clients.restores() {
+            return;
+        }
         let applied = running.parts.writer.applied();
         let found: BTreeSet<i64> = self.ask(node, |connection| {
             let Ok(mut all) = connection.prepare("SELECT id FROM rows") else {

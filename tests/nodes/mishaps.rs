@@ -1,7 +1,7 @@
 //! Runs in which nodes find their cluster by themselves, and people replace and copy their disks.
 //!
-//! One mishap follows another, amid kills, cut links and lost messages. The operator does only what
-//! the messages advise. The laws:
+//! One incident follows another, amid kills, cut links and lost messages. The operator does only
+//! what the messages advise. The invariants:
 //!
 //! * A node without its data answers no read.
 //! * Two clusters do not both serve once their nodes have reached each other for a while.
@@ -31,11 +31,11 @@ const NOTICE_MAX: u64 = 12 * ELECTION;
 /// How often the operator follows the advice before the run fails.
 const ROUNDS_MAX: usize = 12;
 
-/// Kills or partitions in a million steps, while a mishap unfolds.
+/// Kills or partitions in a million steps, while an incident lasts.
 const TROUBLE: u64 = 700;
 
 impl World {
-    /// The last node is a spare box, which is off unless a mishap needs it.
+    /// The last node is a spare machine, which is off unless an incident needs it.
     pub(super) fn run_mishaps(&mut self, count: usize) {
         self.set_up_boxes();
         let mut rows = 0;
@@ -128,7 +128,7 @@ impl World {
         self.nodes[at].empty_disk();
     }
 
-    /// An image has booted once without flags, and the box gets its own flags later.
+    /// An image has booted once without flags, and the machine gets its own flags later.
     fn flash_image(&mut self, at: usize) {
         self.count("images");
         self.stop(at);
@@ -169,7 +169,7 @@ impl World {
         self.nodes[spare].empty_disk();
     }
 
-    /// Starts the spare box, which must refuse with these `words`.
+    /// Starts the spare machine, which must refuse with these `words`.
     fn expect_refusal(&mut self, words: &str, otherwise: &str) {
         let spare = self.boxes();
         self.enter(spare);
@@ -257,7 +257,7 @@ impl World {
         panic!("not one cluster with {rows} rows: {}", self.describe());
     }
 
-    /// A replica is not called back, because it would return as a voter.
+    /// A replica is not recalled, because it would return as a voter.
     fn give_join_to_first(&mut self) {
         self.count("replicas restarted with -join");
         self.stop(0);

@@ -3,11 +3,12 @@
 //!
 //! A node's threads take turns in random order. Nodes crash between turns or during a write and
 //! restart from their files. Meanwhile clients insert rows, run transactions, take backups and
-//! restore one file repeatedly. `laws` checks the invariants after each writer turn, and `history`
-//! checks each answer of a transaction. At the end all faults stop. The nodes must then converge,
-//! and every client must get its answer.
+//! restore one file repeatedly. `invariants` checks the invariants after each writer turn, and
+//! `serializability` checks each answer of a transaction. At the end all faults stop. The nodes
+//! must then converge, and every client must get its answer.
 //!
-//! The runs of `mishaps` have other faults and laws: they are about which cluster a node is in.
+//! The runs of `incidents` have other faults and invariants: they are about which cluster a node is
+//! in.
 
 mod backups;
 mod clients;

@@ -1,4 +1,4 @@
-//! Disks that lie: bad pages on any number of nodes, and bad logs, marks and identities.
+//! Injects corruption: bad pages on any number of nodes, and bad logs, marks and identities.
 //!
 //! One copy of each page is spared, as in a backup. So is one copy of each entry, because only one
 //! log at a time is damaged.
@@ -38,7 +38,8 @@ pub(super) struct Spares {
 pub(super) type LogLoss = Option<(usize, Index)>;
 
 impl Spares {
-    /// Makes a node a source of pages, and gives it the others. Every other first answer is garbled.
+    /// Makes a node a source of pages, and gives it the others. Every other first answer is
+    /// garbled.
     pub(super) fn connect(self: &Arc<Self>, at: usize, readers: &Arc<Readers>) {
         lock(&self.peers).insert(at, Arc::downgrade(readers));
         let spares = Arc::clone(self);
@@ -86,7 +87,7 @@ impl Spares {
     }
 }
 
-/// Asserts that a backup or a copy for a member has no damaged byte.
+/// Asserts that a backup or a snapshot for a member has no damaged byte.
 pub(super) fn assert_fresh(bytes: &[u8]) {
     // The rows are long runs of one letter, so most bytes are passed over at once.
     let is_rotten = bytes.split(|byte| *byte == ROTTEN[0]).any(|it| it.starts_with(&ROTTEN[1..]));

@@ -57,7 +57,7 @@ impl Transactions {
         let mut random = Random::new(super::random::mix(seed));
         let times = |factor| Some(Duration::from_millis(factor * BLOCKING_IDLE_MAX));
         // Without a limit for idling, only the limits for blocking let a waiting write through.
-        let idle_max = times(3).filter(|_| random.chance(300));
+        let idle_max = if random.chance(300) { times(3) } else { None };
         let limits =
             SessionLimits { idle_max, blocking_idle_max: times(1), blocking_max: times(2) };
         let clients_max = place(random.between(2, 5));

@@ -24,7 +24,7 @@ pub(in crate::node) struct RaftView {
 }
 
 /// Replication progress that limits log compaction. Members that are receiving the whole database
-/// are tracked in `copying` instead.
+/// are tracked in `snapshot_transfers` instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct Needs {
     pub(in crate::node) has_others: bool,

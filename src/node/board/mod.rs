@@ -1,4 +1,4 @@
-//! The board: state that the consensus and writer threads publish to other threads.
+//! The state that the consensus and writer threads publish to other threads.
 //!
 //! `consensus` and `writer` each hold what that one thread publishes. This file has what several
 //! threads publish, and the answers that need both parts.
@@ -33,7 +33,7 @@ pub(super) use consensus::{Needs, RaftView};
 pub(super) use turnstile::Pass;
 pub(super) use writer::{Changes, Holding, NotApplied};
 
-/// Limit on waiting inquiries, far above the number of voters. One more is dropped and repeated.
+/// Limit on waiting queries, far above the number of voters. One more is dropped and repeated.
 const INQUIRIES_MAX: usize = 64;
 
 /// A voter that the leader wants to ask for its report.
@@ -70,7 +70,7 @@ pub(super) struct Divergence {
     pub(super) has_majority: bool,
 }
 
-/// Healed pages after which a disk counts as dying. One bad spot costs a few.
+/// Healed pages after which a disk counts as failing. One bad spot costs a few.
 const WORN_AFTER_PAGES: u64 = 100;
 
 /// A value that one thread publishes and others read.
@@ -192,8 +192,10 @@ impl Board {
     }
 
     pub(super) fn set_damage(&self, damage: Option<String>) {
-        // Reads that have failed were of a file that is replaced or proven sound.
-        self.read_faults.edit().last.take_if(|_| damage.is_none());
+        // The failed reads were of a file that has since been replaced or verified.
+        if damage.is_none() {
+            self.read_faults.edit().last = None;
+        }
         *lock(&self.damage) = damage;
     }
 

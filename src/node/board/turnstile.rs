@@ -1,6 +1,6 @@
 //! Holds new requests back for the moment in which the leadership moves, so that none fails.
 //!
-//! Each write and each open transaction has a [`Pass`]. The leader can so tell when all have ended.
+//! Each write and each open transaction has a [`Pass`]. So the leader can tell when all have ended.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -19,9 +19,9 @@ pub(in crate::node) struct Turnstile {
 #[derive(Debug, Default)]
 struct Passage {
     closed_until: Option<Instant>,
-    /// New passes are clones of this one.
+    /// New permits are clones of this one.
     current: Pass,
-    /// The passes that were given before the last mark.
+    /// The permits of the previous generation.
     marked: Weak<()>,
 }
 
@@ -51,7 +51,8 @@ impl Turnstile {
         self.opened.notify_all();
     }
 
-    /// Marks the passes that are out. Returns false instead if one of the last mark still is.
+    /// Begins a new generation of permits. Returns false instead if the previous one is still in
+    /// use.
     pub(in crate::node) fn mark(&self) -> bool {
         let mut state = lock(&self.state);
         let are_back = state.marked.strong_count() == 0;
@@ -61,7 +62,7 @@ impl Turnstile {
         are_back
     }
 
-    /// Whether no pass is out.
+    /// Whether no permit is held.
     pub(in crate::node) fn is_empty(&self) -> bool {
         let state = lock(&self.state);
         state.marked.strong_count() == 0 && Arc::strong_count(&state.current) == 1

@@ -51,11 +51,11 @@ pub(in crate::node) enum NotApplied {
     Stopping,
 }
 
-/// The transaction that has the right to write.
+/// The transaction that holds the write lease.
 #[derive(Clone, Debug)]
 pub(crate) struct Holding {
     pub(crate) sender: Sender,
-    /// The time since 1970 at which it got that right.
+    /// The time since 1970 at which it got the lease.
     pub(crate) since: Duration,
     /// The number of writes that wait, and the users of the first ones.
     pub(crate) waiting: usize,
