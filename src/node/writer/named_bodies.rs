@@ -24,7 +24,7 @@ const WANT_EVERY: Duration = Duration::from_secs(5);
 /// The writer's view of the bodies.
 pub(super) struct NamedBodies {
     pub(super) claims: Arc<Claims>,
-    /// Entry indexes, their bodies and the bodies' sizes. Each holds a claim.
+    /// Entry indexes, their bodies and the bodies' sizes. Each holds a reference.
     named: VecDeque<(Index, String, u64)>,
     /// Asks the scrub thread to fetch missing bodies.
     tasks: Sender<Task>,
