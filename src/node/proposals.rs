@@ -1,6 +1,6 @@
 //! A write on its way from the caller to the log, together with the channel for its answer.
 //!
-//! A `Proposal` becomes a `QueuedRequest` if the leader has to run SQL for it. The results of
+//! A `Proposal` becomes a `WriterRequest` if the leader has to run SQL for it. The results of
 //! several requests share one `NewEntry`. Their bytes count as in flight until the callers have an
 //! answer.
 
