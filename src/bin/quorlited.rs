@@ -14,7 +14,8 @@ fn main() -> ExitCode {
     if is_client() { client::run(std::env::args_os()) } else { server::run_program() }
 }
 
-/// The first known name decides: the one it was called by, or that of a link on the way to the file.
+/// The first known name decides: the one it was called by, or that of a link on the way to the
+/// file.
 fn is_client() -> bool {
     let file = || PathBuf::from(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
     let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
