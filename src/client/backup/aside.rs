@@ -1,8 +1,8 @@
 //! Preserves a file under another name if a new backup or a mirror must not overwrite it.
 //!
 //! A run overwrites only this cluster's backups and files that hold no database. Any other file may
-//! be the last copy of a lost cluster, or a user's database. Its new name is longer than any backup
-//! name, so later runs neither count nor remove it.
+//! be the last backup of a lost cluster, or a user's database. Its new name is longer than any
+//! backup name, so later runs neither count nor remove it.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -22,7 +22,7 @@ use crate::encrypt::is_encrypted;
 /// Bytes read to detect the file type.
 const START_BYTES: u64 = 100;
 
-/// Why a file is kept.
+/// Why a file must not be overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum Reason {
     OtherCluster,
@@ -185,7 +185,11 @@ fn may_hold_database(path: &Path) -> bool {
 fn name_also(old: &Path, new: &Path) -> io::Result<()> {
     match fs::hard_link(old, new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            is_same(old, new).then_some(()).ok_or(error)
+            if is_same(old, new) {
+                Ok(())
+            } else {
+                Err(error)
+            }
         }
         Err(_) => {
             File::create_new(new)?;

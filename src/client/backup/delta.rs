@@ -1,7 +1,7 @@
 //! `backup --delta`: builds the new backup from an old one and the pages that differ.
 //!
 //! The old file is only read. It needs no sidecar and may be damaged, because the server's SHA-256
-//! proves the result. Where a delta cannot work, a sentence says why and a whole transfer follows.
+//! proves the result. If a delta cannot work, the client says why and downloads the whole backup.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -20,7 +20,7 @@ use crate::client::failure::{Failure, Status};
 use crate::db::delta::{self, Patched};
 use crate::streams;
 
-/// The old copy that a delta builds on.
+/// The old backup that a delta builds on.
 pub(super) struct Base {
     path: PathBuf,
     file: File,

@@ -33,7 +33,7 @@ pub(super) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>;
 pub(super) struct Copied {
     pub(super) bytes: u64,
     pub(super) sha256: [u8; 32],
-    /// The bytes of the checksums and the delta, if a delta made the copy.
+    /// The bytes of the checksums and the delta, if a delta made the backup.
     pub(super) transferred: Option<u64>,
 }
 

@@ -65,7 +65,7 @@ pub(super) struct Request<'a> {
     pub(super) options: &'a Options,
     pub(super) form: &'a Form,
     pub(super) recipients: Option<&'a Recipients>,
-    /// The old copy, while the request asks for a delta.
+    /// The old backup, while the request asks for a delta.
     pub(super) base: Option<Base>,
 }
 
@@ -264,7 +264,7 @@ fn now() -> Timestamp {
     Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// Describes a lack of space. `bytes` is 0 if the size of the rest of the copy is unknown.
+/// Describes a lack of space. `bytes` is 0 if the size of the rest of the backup is unknown.
 fn no_room(place: impl Display, free: u64, bytes: u64, kept: u64) -> String {
     let mut facts = vec![format!("{} free", DecimalBytes(free))];
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));

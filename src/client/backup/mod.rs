@@ -3,22 +3,22 @@
 //! A backup is written beside its target, checked, and then renamed. The old backup stays intact
 //! until the new one is complete. The final report describes the file on disk.
 //!
-//! | file      | purpose                                          |
-//! |-----------|--------------------------------------------------|
-//! | options   | command-line options and their conflicts         |
-//! | source    | the format, the source node and its cluster id   |
-//! | download  | checks of length, digest and first bytes         |
-//! | delta     | builds the backup from an old one                |
-//! | target    | the destination, its lock and the temporary file |
-//! | seal      | encrypts the backup                              |
-//! | aside     | preserves files that must not be overwritten     |
-//! | publish   | renames the backup into place; recovers after a kill |
-//! | claim     | safe temporary names in shared folders           |
-//! | run       | the steps of one backup                          |
-//! | fetch     | the request and its retries                      |
-//! | report    | the sidecar and the summary                      |
-//! | names     | file name patterns                               |
-//! | retention | lists existing backups, and selects and prunes old ones |
+//! | file        | purpose                                                 |
+//! |-------------|---------------------------------------------------------|
+//! | options     | command-line options and their conflicts                |
+//! | source      | the format, the source node and its cluster id          |
+//! | download    | checks of length, digest and first bytes                |
+//! | delta       | builds the backup from an old one                       |
+//! | destination | the destination, its lock and the temporary file        |
+//! | encryptor   | encrypts the backup                                     |
+//! | preserve    | preserves files that must not be overwritten            |
+//! | publish     | renames the backup into place; recovers after a kill    |
+//! | temp_names  | safe temporary names in shared folders                  |
+//! | run         | the steps of one backup                                 |
+//! | fetch       | the request and its retries                             |
+//! | report      | the sidecar and the summary                             |
+//! | pattern     | file name patterns                                      |
+//! | retention   | lists existing backups, and selects and prunes old ones |
 
 mod aside;
 mod claim;

@@ -52,7 +52,7 @@ pub(super) struct Options {
     /// Print what was done as a JSON object
     #[arg(long)]
     pub(super) json: bool,
-    /// Whether to transfer only what the old copy lacks. `dump` has no such option.
+    /// Whether to transfer only what the old backup lacks. `dump` has no such option.
     #[arg(skip)]
     pub(super) is_delta: bool,
     /// Whether to leave out the summary line.
@@ -90,7 +90,9 @@ Every night, keep seven (a crontab wants \\% for each %):
 
 /// Help text below the options of `dump`.
 const DUMP_HELP: &str = "\
-With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql\", whose help says more.";
+With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql\", whose help says more.
+
+Example: quorlite dump users orders -o shop.sql";
 
 /// Copies the live database into a file and verifies the copy.
 #[derive(Debug, clap::Args)]
@@ -176,7 +178,7 @@ impl Dump {
 }
 
 impl Options {
-    /// Whether the copy is to come from a node in any role.
+    /// Whether the backup is to come from a node in any role.
     pub(super) fn needs_no_leader(&self) -> bool {
         matches!(self.from, Some(Origin::Any | Origin::Node(..)))
     }

@@ -13,10 +13,6 @@
 //! A sidecar is never beside a file that it does not describe. The next run restores a missing one
 //! from its hidden name. If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
-//!
-//! Restores sidecars that a killed run left under hidden names.
-//!
-//! A backup without its sidecar would count as a foreign file and never be removed.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

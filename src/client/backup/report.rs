@@ -26,7 +26,7 @@ pub(super) struct Done {
     pub(super) sequence: u64,
     /// Time from the start of the command until publishing.
     pub(super) took: Duration,
-    /// How the indexes of the copy are broken, if any are.
+    /// How the indexes of the backup are broken, if any are.
     pub(super) index_damage: Option<String>,
 }
 

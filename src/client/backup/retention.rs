@@ -1,9 +1,7 @@
-//! Lists and prunes the backups in a folder.
+//! Lists the backups in a folder, and removes those beyond `--keep`.
 //!
 //! Only regular files that match the pattern and have a sidecar count. A file is removed only if it
-//! still matches its sidecar.
-//!
-//! Selects the old backups to remove. The newest verified backup is always kept.
+//! still matches its sidecar. The newest verified backup is always kept.
 //!
 //! Backups are ordered by the sequence numbers in their sidecars, so clock changes do not matter.
 

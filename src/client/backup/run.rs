@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use serde_json::json;
@@ -100,13 +100,7 @@ impl Request<'_> {
         }
         let mut part = place.begin()?;
         place.recover_sidecars(self.terminal);
-        let known = if self.options.if_changed {
-            Backups::read(place)?.newest_whole(!self.options.no_verify, self.terminal)
-        } else {
-            None
-        };
-        let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
-        let known = known.filter(|(_, sidecar)| sidecar.recipients() == names);
+        let known = self.reusable_backup(place)?;
         let etag = known.as_ref().and_then(|(_, sidecar)| sidecar.etag());
         if self.options.is_delta {
             match Base::find(place, self.form) {
@@ -139,12 +133,7 @@ impl Request<'_> {
         let kept = part.publish(place, &folder, &old, &done.target, &sidecar)?;
         drop(folder);
         done.warn_of_indexes();
-        if let Some(last) = backups.newest_path().filter(|_| self.recipients.is_none())
-            && decrypt::is_encrypted(&last)
-        {
-            let (last, new) = (last.display(), done.target.display());
-            warn(format_args!("{last} is encrypted, but {new} is not: is --recipient missing?"));
-        }
+        self.warn_if_no_longer_encrypted(&backups, &done.target);
         let (pruning, pruned) = self.prune(place, done.head.cluster());
         if !copies::can_sync(place.folder()) {
             let folder = place.folder().display();
@@ -160,6 +149,26 @@ impl Request<'_> {
         }
         let printed = self.print(&done.target, &sidecar, more, output);
         printed.and(pruned).map_err(|failure| but("written", &done.target, &failure))
+    }
+
+    /// The existing backup that `--if-changed` keeps if the database has not changed since.
+    fn reusable_backup(&self, place: &Place) -> Result<Option<(PathBuf, Sidecar)>, Failure> {
+        if !self.options.if_changed {
+            return Ok(None);
+        }
+        let newest = Backups::read(place)?.newest_whole(!self.options.no_verify, self.terminal);
+        let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
+        Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
+    }
+
+    fn warn_if_no_longer_encrypted(&self, earlier: &Backups<'_>, new: &Path) {
+        if self.recipients.is_none()
+            && let Some(last) = earlier.newest_path()
+            && decrypt::is_encrypted(&last)
+        {
+            let (last, new) = (last.display(), new.display());
+            warn(format_args!("{last} is encrypted, but {new} is not: is --recipient missing?"));
+        }
     }
 
     fn unchanged(
@@ -208,7 +217,7 @@ impl Request<'_> {
     }
 
     /// Checks a database, or runs every statement of a dump. Returns how indexes are broken, if any
-    /// are. Such a copy is worth keeping, because it has all rows.
+    /// are. Such a backup is worth keeping, because it has all rows.
     fn verify(&self, part: &Part, place: &Place) -> Result<Option<String>, Failure> {
         let scratch;
         let found = if let Some(clear) = part.sealer.as_ref().and_then(Sealer::clear_path) {
@@ -244,7 +253,7 @@ impl Request<'_> {
         }
     }
 
-    /// Checks the clear copy of an encrypted backup, far from the target.
+    /// Checks the clear copy of an encrypted backup, outside the destination folder.
     fn check_privately(&self, clear: &Path, place: &Place) -> Result<Found, Failure> {
         let folder = private::enter()?;
         let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());

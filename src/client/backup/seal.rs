@@ -176,8 +176,8 @@ impl Work {
     }
 
     fn next(&self) -> io::Result<Piece> {
-        let piece = self.pieces.recv().ok();
-        piece.filter(|_| !self.is_abandoned.load(Ordering::Relaxed)).ok_or_else(abandoned)
+        let piece = self.pieces.recv().map_err(|_| abandoned())?;
+        if self.is_abandoned.load(Ordering::Relaxed) { Err(abandoned()) } else { Ok(piece) }
     }
 }
 

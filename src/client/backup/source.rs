@@ -1,9 +1,4 @@
-//! The format of a backup and the node that makes it.
-//!
-//! Extracts the cluster id from a backup's ETag.
-//!
-//! quorlited's tag is `CLUSTER-TERM-INDEX`, followed by the format. The cluster id may contain
-//! dashes, and the index may have a suffix after a dot.
+//! The format of a backup, the node that takes it, and the cluster that it comes from.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -35,7 +30,7 @@ const TEXT_END: &[u8] = b"COMMIT;";
 /// Starts the extra first line in the dump of a UTF-16 database.
 const TEXT_ENCODING: &[u8] = b"PRAGMA encoding=";
 
-/// The node that makes a copy.
+/// The node that takes a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// The leader itself, by a redirect.
@@ -84,16 +79,16 @@ impl Form {
         let is_text = self.format == Format::Sql;
         let is_unnamed = self.tables.iter().any(String::is_empty);
         let has_comma = self.tables.iter().any(|name| name.contains(','));
-        match () {
-            () if self.vacuum && self.format != Format::Binary => {
-                Some("--vacuum goes with --fmt binary only")
-            }
-            () if !self.tables.is_empty() && !is_text => {
-                Some("--tables goes with --fmt sql only: a file holds all tables")
-            }
-            () if is_unnamed => Some("the name of a table is empty"),
-            () if has_comma => Some("a table with a comma in its name cannot be asked for"),
-            () => None,
+        if self.vacuum && self.format != Format::Binary {
+            Some("--vacuum goes with --fmt binary only")
+        } else if !self.tables.is_empty() && !is_text {
+            Some("--tables goes with --fmt sql only: a file holds all tables")
+        } else if is_unnamed {
+            Some("the name of a table is empty")
+        } else if has_comma {
+            Some("a table with a comma in its name cannot be asked for")
+        } else {
+            None
         }
     }
 
@@ -123,10 +118,12 @@ impl Form {
 
     /// Names the expected file type, for error messages.
     pub(super) fn noun(&self) -> &'static str {
-        match (self.compress, self.format) {
-            (true, _) => "a gzip file",
-            (false, Format::Sql) => "SQL text",
-            (false, _) => "a SQLite database",
+        if self.compress {
+            return "a gzip file";
+        }
+        match self.format {
+            Format::Sql => "SQL text",
+            Format::Binary | Format::Delete => "a SQLite database",
         }
     }
 
@@ -134,14 +131,16 @@ impl Form {
     pub(super) fn may_begin_with(&self, start: &[u8]) -> bool {
         let is_file = upload::may_be_file(start);
         let is_packed = start.starts_with(&upload::GZIP);
-        match (self.compress, self.format) {
-            (true, _) => is_packed,
-            (false, Format::Sql) => is_dump(start),
-            (false, Format::Binary | Format::Delete) => is_file && !is_packed,
+        if self.compress {
+            return is_packed;
+        }
+        match self.format {
+            Format::Sql => is_dump(start),
+            Format::Binary | Format::Delete => is_file && !is_packed,
         }
     }
 
-    /// Whether a whole copy of this kind may end with these bytes.
+    /// Whether a whole backup of this kind may end with these bytes.
     pub(super) fn may_end_with(&self, end: &[u8]) -> bool {
         let is_text = !self.compress && self.format == Format::Sql;
         !is_text || end.trim_ascii_end().ends_with(TEXT_END)
@@ -150,7 +149,7 @@ impl Form {
     /// Returns an error if `bytes` contradicts the database header in `start`.
     pub(super) fn length_fault(&self, start: &[u8], bytes: u64) -> Option<LoadError> {
         let is_database = !self.compress && self.format != Format::Sql;
-        upload::judge_length(start, bytes).filter(|_| is_database)
+        if is_database { upload::judge_length(start, bytes) } else { None }
     }
 }
 
@@ -162,6 +161,9 @@ pub(super) fn is_dump(start: &[u8]) -> bool {
 }
 
 /// Returns the cluster id, or `None` if the tag is not from quorlited.
+///
+/// The ETag is `CLUSTER-TERM-INDEX`, followed by the format. The cluster id may contain dashes, and
+/// the index may have a suffix after a dot.
 pub(in crate::client) fn cluster_in(tag: &str) -> Option<&str> {
     // The tag of a compressed backup or of a delta is weak.
     let tag = tag.strip_prefix("W/").unwrap_or(tag);

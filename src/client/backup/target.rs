@@ -2,7 +2,7 @@
 //!
 //! A backup is written to `.NAME.part` beside its target. The lock on that file excludes other
 //! runs. NAME is the unexpanded pattern, so runs of one pattern share the lock and remove each
-//! other's leftovers. If another user owns that name, `claim` picks a random one.
+//! other's leftovers. If another user owns that name, `temp_names` picks a random one.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -93,10 +93,10 @@ impl Place {
     /// Parses and validates the value of `-o`.
     pub(super) fn of(path: &Path) -> Result<Place, Failure> {
         let shown = path.display();
-        let Some(name) =
-            path.file_name().filter(|_| !path.as_os_str().as_encoded_bytes().ends_with(b"/"))
-        else {
-            return Err(Failure::usage(format!("-o {shown}: this is no name of a file")));
+        let ends_in_slash = path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let name = match path.file_name() {
+            Some(name) if !ends_in_slash => name,
+            _ => return Err(Failure::usage(format!("-o {shown}: this is no name of a file"))),
         };
         let pattern = Pattern::parse(name).map_err(|what| {
             let known = "%Y %m %d %H %M %S and %% are known";
