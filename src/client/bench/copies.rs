@@ -25,10 +25,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Bytes of a reply kept to describe it when it turns out to be an error.
 const REPLY_BYTES_MAX: usize = 1024;
 
-/// Medians over the copies that succeeded; zeros when none did.
+/// Medians over the transfers that succeeded; zeros when none did.
 #[derive(Default)]
 pub(super) struct Figures {
-    /// Size of the last copy. Sizes differ only if another client writes.
+    /// Size of the last transfer. Sizes differ only if another client writes.
     pub(super) bytes: u64,
     /// Backup: from the request to the first body byte. Load: from the last byte sent to the reply.
     pub(super) wait_milliseconds: f64,

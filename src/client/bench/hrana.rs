@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::http::{self, Url};
+use super::http;
+use super::url::Url;
 
 /// A request that ends a session.
 pub(super) const CLOSE: &[u8] = br#"[{"type":"close"}]"#;

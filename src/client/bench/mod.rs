@@ -3,16 +3,18 @@
 //! Each result is the median of several rounds after a warm-up. The clients do minimal work,
 //! because they often share the machine with the server.
 //!
-//! | file     | purpose                             |
-//! |----------|-------------------------------------|
-//! | workload | the workloads and their requests    |
-//! | hrana    | the requests of Hrana               |
-//! | shop     | an application's data and requests  |
-//! | server   | creates, fills and drops the tables |
-//! | rounds   | requests per second and latencies   |
-//! | copies   | backups and loads                   |
-//! | sample   | histograms, percentiles, medians    |
-//! | report   | table and JSON output               |
+//! | file      | purpose                             |
+//! |-----------|-------------------------------------|
+//! | workload  | the workloads and their requests    |
+//! | hrana     | the requests of Hrana               |
+//! | shop      | an application's data and requests  |
+//! | server    | creates, fills and drops the tables |
+//! | rounds    | requests per second and latencies   |
+//! | transfers | backups and loads                   |
+//! | sample    | histograms, percentiles, medians    |
+//! | report    | table and JSON output               |
+//! | http      | a minimal HTTP client               |
+//! | url       | the server's address                |
 
 mod copies;
 mod hrana;
@@ -22,6 +24,7 @@ mod rounds;
 mod sample;
 mod server;
 mod shop;
+mod url;
 mod workload;
 
 use std::io::{self, IsTerminal as _, Write as _};
@@ -29,11 +32,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use self::http::Url;
 use self::report::Line;
 use self::rounds::Requests;
 use self::server::Server;
 use self::shop::{CUSTOMERS_MAX, Shop};
+use self::url::Url;
 use self::workload::{Kind, Need, Workload};
 use super::failure::Failure;
 use super::session::Session;
@@ -76,7 +79,8 @@ Figures are medians of 5 rounds after a warm-up (of 3 copies for backup and load
 wait is the time to a backup's first byte, or from a load's last byte to its answer.
 Errors are replies other than 200, replies that hold an error, and broken connections.
 It connects by plain HTTP only.
-";
+
+Example: quorlite bench --workload insert,point --clients 1,16";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]

@@ -56,7 +56,7 @@ impl Line {
     }
 }
 
-/// Writes a table of requests, one of copies, and an example of each line's errors.
+/// Writes a table of requests, one of transfers, and an example of each line's errors.
 pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(), Failure> {
     let (mut requests, mut copied) = (Vec::new(), Vec::new());
     for line in lines {

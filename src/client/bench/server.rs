@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::http::{self, Connection, Url};
+use super::http::{self, Connection};
 use super::shop::{self, Shop};
+use super::url::Url;
 use super::workload::{CREATE, DROP, Need, ROWS};
 use crate::client::failure::{Failure, Status};
 
@@ -50,7 +51,7 @@ impl Server {
         })
     }
 
-    /// Recreates and fills the table `quorlite_bench`. `size` applies to `Need::Bytes`.
+    /// Recreates and fills the table `quorlite_bench`. `size` applies to [`Need::Bytes`].
     pub(super) fn prepare(&self, need: Need, size: u64) -> Result<(), Failure> {
         self.execute(&json!([DROP, CREATE]))?;
         match need {

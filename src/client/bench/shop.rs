@@ -4,7 +4,8 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use super::http::{self, Url};
+use super::http;
+use super::url::Url;
 
 /// About 45 GB. The products in `hexadecimal` stay far below 2^63.
 pub(super) const CUSTOMERS_MAX: u64 = 100_000_000;
@@ -16,7 +17,7 @@ const SALES_PER_CUSTOMER: u64 = 5;
 /// A sale writes its own row, its item and its customer.
 const ROWS_PER_SALE: u64 = 3;
 
-/// One of so many requests of `Action::Mixed` is a sale.
+/// One of so many requests of [`Action::Mixed`] is a sale.
 const REQUESTS_PER_SALE: u64 = 10;
 
 /// More than the longest run can sell of a single item.
@@ -128,15 +129,16 @@ impl Shop {
         let (is_sale, bits) = (bits.is_multiple_of(REQUESTS_PER_SALE), bits / REQUESTS_PER_SALE);
         let (customer, item) =
             (1 + bits % self.customers, 1 + bits / self.customers % self.items());
-        let (target, body) = match (action, is_sale) {
-            (Action::Page, _) | (Action::Mixed, false) => {
-                ("/db/query", format!(r#"[["{PAGE}",{customer}]]"#))
-            }
-            (Action::Sale, _) | (Action::Mixed, true) => (
-                "/db/execute?transaction",
-                format!(r#"[["{TAKE}",{item}],["{SELL}",{customer},{item}]]"#),
-            ),
-            (Action::Log, _) => ("/db/execute", format!(r#"[["{LOG}","new {customer}"]]"#)),
+        let page = || ("/db/query", format!(r#"[["{PAGE}",{customer}]]"#));
+        let sale = || {
+            let body = format!(r#"[["{TAKE}",{item}],["{SELL}",{customer},{item}]]"#);
+            ("/db/execute?transaction", body)
+        };
+        let (target, body) = match action {
+            Action::Mixed if is_sale => sale(),
+            Action::Mixed | Action::Page => page(),
+            Action::Sale => sale(),
+            Action::Log => ("/db/execute", format!(r#"[["{LOG}","new {customer}"]]"#)),
         };
         http::request(url, "POST", target, body.as_bytes())
     }

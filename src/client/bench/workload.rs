@@ -5,8 +5,9 @@
 use serde_json::json;
 
 use super::hrana;
-use super::http::{self, Url};
+use super::http;
 use super::shop::Action;
+use super::url::Url;
 use crate::client::failure::Failure;
 
 /// Rows in the table that queries read.

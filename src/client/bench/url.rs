@@ -1,0 +1,106 @@
+//! Parses the address of a server: `http://[user:password@]host[:port]`, or just `host:port`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+
+use crate::client::connection::{PORT, Scheme, Settings, host_and_port, without_user};
+use crate::client::failure::Failure;
+
+/// A server's address and credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Url {
+    /// A name or an IP address, without brackets.
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// The value of `Host`.
+    pub(super) authority: String,
+    /// The value of `Authorization`, if the URL has credentials.
+    pub(super) authorization: Option<String>,
+}
+
+impl Url {
+    /// Parses a URL without resolving the host.
+    pub(super) fn parse(text: &str) -> Result<Url, Failure> {
+        let bad = |what: &str| Failure::usage(format!("{}: {what}", without_user(text)));
+        let rest = match text.split_once("://") {
+            None => text,
+            Some(("http", rest)) => rest,
+            Some(("https", _)) => {
+                return Err(Failure::usage("a benchmark connects by http:// only"));
+            }
+            Some(_) => return Err(bad("only http:// is known")),
+        };
+        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        if rest.contains(['/', '?', '#']) {
+            return Err(bad("the URL ends with the port; a path is not part of it"));
+        }
+        let (user, place) = (rest.rsplit_once('@').map(|it| it.0), without_user(rest));
+        let (host, port) = host_and_port(place).ok_or_else(|| bad("not of the form host:port"))?;
+        let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
+        let port = port.unwrap_or(PORT);
+        let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '[' | ']' | '"');
+        if host.is_empty() || !host.chars().all(is_plain) {
+            return Err(bad("the host is missing or not valid"));
+        }
+        let authority =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Ok(Url { host: host.to_owned(), port, authority, authorization: user.map(basic) })
+    }
+
+    /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
+    pub(super) fn of(settings: &Settings) -> Result<Url, Failure> {
+        if settings.scheme != Scheme::Http || settings.prefix != "/" || settings.socket.is_some() {
+            let text = "a benchmark connects by http:// only, and without a prefix";
+            return Err(Failure::usage(text));
+        }
+        let url = Url::parse(&settings.nodes[0])?;
+        let encode = |(name, password): &(String, String)| {
+            format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
+        };
+        Ok(Url { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
+    }
+}
+
+/// Converts a percent-encoded `user:password` to a Basic header value (RFC 7617).
+fn basic(user: &str) -> String {
+    let (name, password) = user.split_once(':').unwrap_or((user, ""));
+    let mut plain: Vec<u8> = percent_decode_str(name).collect();
+    plain.push(b':');
+    plain.extend(percent_decode_str(password));
+    format!("Basic {}", STANDARD.encode(plain))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::failure::Status;
+
+    #[test]
+    fn urls_are_taken_apart() {
+        for (text, authority, authorization) in [
+            ("http://localhost:4001", "localhost:4001", None),
+            ("http://localhost:4001/", "localhost:4001", None),
+            ("localhost:80", "localhost:80", None),
+            ("db.example", "db.example:4001", None),
+            ("http://[::1]:7", "[::1]:7", None),
+            ("[::1]", "[::1]:4001", None),
+            ("http://a:b@h:1", "h:1", Some("Basic YTpi")),
+            ("http://a%40b:c%3Ad@h:1", "h:1", Some("Basic YUBiOmM6ZA==")),
+        ] {
+            let url = Url::parse(text).unwrap();
+            assert_eq!(url.authority, authority, "{text}");
+            assert_eq!(url.authorization.as_deref(), authorization, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_url_is_refused() {
+        for text in ["", "http://", ":4001", "ftp://a", "a:b", "a:70000", "http://a/db", "::1"] {
+            assert!(
+                Url::parse(text).is_err_and(|failure| failure.status == Status::Usage),
+                "{text:?}"
+            );
+        }
+    }
+}
