@@ -1,9 +1,4 @@
 //! Wraps an HTTP response and maps error responses to exit statuses.
-//!
-//! Resolves redirects.
-//!
-//! Every redirect keeps the method and body, as in rqlite's clients. A 301 from a follower means
-//! that the same request must go to the leader.
 
 use std::fmt::Display;
 use std::io::Read;
@@ -12,10 +7,11 @@ use std::time::Duration;
 use serde_json::Value;
 use ureq::http::{self, Uri};
 
-use super::client::{Effect, place};
+use super::client::place;
 use super::lost;
-use super::settings::Scheme;
+use super::request::Effect;
 use crate::client::failure::{Failure, Status};
+use crate::error_code::{self, ErrorCode};
 use crate::streams;
 
 /// Maximum bytes shown of an error body.
@@ -39,6 +35,11 @@ pub(in crate::client) struct Answer {
 impl Answer {
     pub(in crate::client) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
+    }
+
+    /// The code of an error response. An older server sends none: see [`Failure::code`].
+    pub(in crate::client) fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::parse(self.header(error_code::HEADER)?)
     }
 
     /// Returns `Retry-After`, or zero if it is missing or not in seconds.
@@ -164,68 +165,4 @@ fn in_words(body: &[u8]) -> String {
     }
     let text = String::from_utf8_lossy(body);
     if text.starts_with('<') { String::new() } else { text.trim().to_owned() }
-}
-
-/// Why a redirect to this location is not followed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Unfollowed {
-    #[error("it redirects to {0}, which is no URL")]
-    NoUrl(String),
-    #[error("it redirects to {0}, but an https request is not repeated in clear")]
-    Downgrade(String),
-    #[error("it redirects to {0}, which is neither http nor https")]
-    Scheme(String),
-}
-
-/// The URL that an answer redirects to, or why it is not followed; `None` if it is no redirect.
-pub(super) fn redirected(from: &Uri, answer: &Answer) -> Option<Result<Uri, Unfollowed>> {
-    if !matches!(answer.status, 301 | 302 | 307 | 308) {
-        return None;
-    }
-    answer.header("location").map(|location| resolve(from, location))
-}
-
-/// Resolves a `Location`, which may be relative (RFC 3986, section 4.2).
-fn resolve(from: &Uri, location: &str) -> Result<Uri, Unfollowed> {
-    let scheme = from.scheme_str().unwrap_or(Scheme::Http.name());
-    let authority = from.authority().map_or("", |authority| authority.as_str());
-    let text = if location.starts_with("//") {
-        format!("{scheme}:{location}")
-    } else if location.starts_with('/') {
-        format!("{scheme}://{authority}{location}")
-    } else if location.contains("://") {
-        location.to_owned()
-    } else {
-        let folder = from.path().rfind('/').map_or("/", |end| &from.path()[..=end]);
-        format!("{scheme}://{authority}{folder}{location}")
-    };
-    let Ok(next) = text.parse::<Uri>() else { return Err(Unfollowed::NoUrl(text)) };
-    match next.scheme_str() {
-        Some("https") => Ok(next),
-        Some("http") if scheme == Scheme::Http.name() => Ok(next),
-        Some("http") => Err(Unfollowed::Downgrade(text)),
-        _ => Err(Unfollowed::Scheme(text)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn locations_are_resolved() {
-        for (from, location, expected) in [
-            ("http://a:1/db/query?q", "http://b:2/x?y", Some("http://b:2/x?y")),
-            ("http://a:1/db/query?q", "https://b:2/x", Some("https://b:2/x")),
-            ("http://a:1/db/query?q", "/x", Some("http://a:1/x")),
-            ("http://a:1/db/query?q", "x", Some("http://a:1/db/x")),
-            ("https://a:1/db/query?q", "//b/x", Some("https://b/x")),
-            ("https://a:1/db/query?q", "http://b/x", None),
-            ("http://a:1/", "ftp://b/x", None),
-            ("http://a:1/", "http://", None),
-        ] {
-            let resolved = resolve(&from.parse().unwrap(), location).ok();
-            assert_eq!(resolved.map(|url| url.to_string()).as_deref(), expected, "{location}");
-        }
-    }
 }

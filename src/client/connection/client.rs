@@ -15,8 +15,10 @@ use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
-use super::answer::{self, Answer, TOO_MANY};
+use super::answer::{Answer, TOO_MANY};
 use super::lost::{self, Lost};
+use super::redirect;
+use super::request::{Body, Call, Effect, Patience};
 use super::settings::{Scheme, Settings};
 use super::wire::{Local, Watch, Wire};
 use crate::client::failure::Failure;
@@ -51,68 +53,6 @@ const REDIRECTS_MAX: usize = 21;
 /// How long idle connections are reused. Writes never reuse one, because the server might close it
 /// at that moment and leave the outcome unknown.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-
-/// Whether a request changes the server's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Effect {
-    /// Read-only and safe to retry.
-    None,
-    /// Sent once. A lost response means an unknown outcome.
-    Some,
-}
-
-/// The timeout policy of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Patience {
-    /// The whole exchange must finish within `--http-timeout`.
-    Whole,
-    /// The server may be silent for `--http-timeout`. The time spent on printing does not count.
-    Printing,
-    /// The whole exchange must finish within this time.
-    Within(Duration),
-    /// No limit while bytes flow. The server has this long to start its response.
-    Moving(Duration),
-}
-
-/// A newly opened body and its length in bytes, if known.
-pub(in crate::client) type Opened = (Box<dyn Read>, Option<u64>);
-
-/// A request body.
-pub(in crate::client) enum Body<'a> {
-    Empty,
-    Json(&'a [u8]),
-    /// Opened for every attempt; an error ends the request with it.
-    Stream(&'a mut dyn FnMut() -> io::Result<Opened>),
-}
-
-/// A request.
-pub(in crate::client) struct Call<'a> {
-    pub(in crate::client) method: &'static str,
-    /// Path and query, without the prefix and without a slash in front.
-    pub(in crate::client) target: &'a str,
-    pub(in crate::client) headers: &'a [(&'static str, String)],
-    pub(in crate::client) body: Body<'a>,
-    pub(in crate::client) effect: Effect,
-    pub(in crate::client) patience: Patience,
-}
-
-impl<'a> Call<'a> {
-    pub(in crate::client) fn get(target: &'a str) -> Self {
-        Self { method: "GET", ..Self::post(target, Body::Empty, Effect::None) }
-    }
-
-    pub(in crate::client) fn post(target: &'a str, body: Body<'a>, effect: Effect) -> Self {
-        Self { method: "POST", target, headers: &[], body, effect, patience: Patience::Whole }
-    }
-
-    pub(in crate::client) fn with(self, headers: &'a [(&'static str, String)]) -> Self {
-        Self { headers, ..self }
-    }
-
-    pub(in crate::client) fn waiting(self, patience: Patience) -> Self {
-        Self { patience, ..self }
-    }
-}
 
 /// An HTTP client that fails over between the nodes of a cluster.
 pub(in crate::client) struct Client {
@@ -303,7 +243,7 @@ impl Client {
             .map_err(|error| Lost::Here(Failure::usage(format!("{text} is no URL: {error}"))))?;
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.exchange(&url, user, call)?;
-            match answer::redirected(&url, &answer) {
+            match redirect::redirected(&url, &answer) {
                 None => return Ok(Answer { user: user.map(|(name, _)| name.clone()), ..answer }),
                 Some(Ok(next)) => url = next,
                 Some(Err(why)) => return Err(Lost::Unsent(format!("{}: {why}", place(&url)))),
@@ -322,7 +262,7 @@ impl Client {
         for (name, value) in call.headers {
             request = request.header(*name, value);
         }
-        // Credentials are also sent after a redirect, which normally names the leader. `answer`
+        // Credentials are also sent after a redirect, which normally names the leader. `redirect`
         // refuses a downgrade from https to http.
         if let Some((name, password)) = user {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
@@ -377,11 +317,12 @@ impl Client {
     ) -> Result<Answer, Lost> {
         let usage = |why: String| Lost::Here(Failure::usage(why));
         let request = request.body(body).map_err(|error| usage(error.to_string()))?;
+        let proxy = proxy::find(url).map_err(usage)?;
         let mut configured = self
             .agent
             .configure_request(request)
             .allow_non_standard_methods(true)
-            .proxy(proxy::find(url).map_err(usage)?.filter(|_| !is_socket(url)));
+            .proxy(if is_socket(url) { None } else { proxy });
         if effect == Effect::Some {
             configured = configured.max_idle_age(Duration::ZERO);
         }

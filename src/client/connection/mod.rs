@@ -1,21 +1,25 @@
 //! Connection settings and the HTTP client.
 //!
-//! | file     | purpose                                      |
-//! |----------|----------------------------------------------|
-//! | settings | merges and validates the options             |
-//! | sources  | the environment and the configuration file   |
-//! | address  | parses hosts, ports and URLs                 |
-//! | password | reads passwords and hides them in messages   |
-//! | client   | requests over `ureq`, with failover          |
-//! | answer   | responses and HTTP errors                    |
-//! | lost     | transport errors                             |
-//! | wire     | tracks whether a request was sent            |
+//! | file       | purpose                                    |
+//! |------------|--------------------------------------------|
+//! | settings   | merges and validates the options           |
+//! | sources    | the environment and the configuration file |
+//! | address    | parses hosts, ports and URLs               |
+//! | password   | reads passwords and hides them in messages |
+//! | client     | requests over `ureq`, with failover        |
+//! | response   | responses and HTTP errors                  |
+//! | lost       | transport errors                           |
+//! | send_state | tracks whether a request was sent          |
+//! | request    | a request's body, timeout and side effect  |
+//! | redirect   | resolves redirects                         |
 
 mod address;
 mod answer;
 mod client;
 mod lost;
 mod password;
+mod redirect;
+mod request;
 mod settings;
 mod sources;
 #[cfg(test)]
@@ -24,7 +28,8 @@ mod wire;
 
 pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url, with_query};
 pub(super) use answer::{Answer, cut_short};
-pub(super) use client::{Body, Call, Client, Effect, Opened, Patience};
+pub(super) use client::Client;
 pub(super) use lost::{leaves_open, unknown};
 pub(super) use password::{first_line, prompt, without_user, without_users};
+pub(super) use request::{Body, Call, Effect, Opened, Patience};
 pub(super) use settings::{Arguments, Scheme, Settings};

@@ -231,7 +231,7 @@ impl Settings {
     /// The name and password, if they may be sent to the node at `host:port`.
     pub(in crate::client) fn user_for(&self, node: &str) -> Option<&(String, String)> {
         let (host, _) = node.rsplit_once(':')?;
-        self.user.as_ref().filter(|_| self.audience.has(host))
+        if self.audience.has(host) { self.user.as_ref() } else { None }
     }
 }
 

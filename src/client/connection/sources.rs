@@ -88,14 +88,16 @@ fn audience_of(file: &Arguments) -> Audience {
 fn from_environment(given: &Arguments) -> Result<Arguments, Failure> {
     let mut found = Arguments::default();
     let variables = [("QUORLITE_HOST", Form::UrlOrPlace), ("RQLITE_HOST", Form::Url)];
-    let mut set = variables.into_iter().filter(|_| !given.names_node());
-    let set = set.find_map(|(name, form)| Some((name, form, read(name).transpose()?)));
-    if let Some((name, form, text)) = set {
-        let text = text?;
-        let place = Place::parse(&text, form)
-            .map_err(|why| Failure::usage(format!("{name} is {}: {why}", without_user(&text))))?;
-        (found.scheme, found.port) = (place.scheme, place.port);
-        found.host = Some(place.host);
+    if !given.names_node() {
+        for (name, form) in variables {
+            let Some(text) = read(name)? else { continue };
+            let place = Place::parse(&text, form).map_err(|why| {
+                Failure::usage(format!("{name} is {}: {why}", without_user(&text)))
+            })?;
+            (found.scheme, found.port) = (place.scheme, place.port);
+            found.host = Some(place.host);
+            break;
+        }
     }
     if !given.has_password() {
         found.user = read("QUORLITE_USER")?.map(Into::into);

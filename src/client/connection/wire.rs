@@ -3,8 +3,8 @@
 //! If no byte was written, the request may go to the next node after any error. `client` and `lost`
 //! also allow that after a TLS refusal or a partial upload.
 //!
-//! A server may respond and close during an upload, for example if its disk is full. The connection
-//! is then called *deaf*: sending stops, but the response is still read.
+//! A server may respond and close during an upload, for example if its disk is full. Sending then
+//! stops, but the response is still read.
 
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
@@ -64,8 +64,9 @@ impl<C: Connector> Connector for Local<C> {
         details: &ConnectionDetails<'_>,
         chained: Option<()>,
     ) -> Result<Option<Self::Out>, Error> {
-        let Some(path) = self.0.as_ref().filter(|_| is_socket(details.uri)) else {
-            return Ok(self.1.connect(details, chained)?.map(Either::A));
+        let path = match &self.0 {
+            Some(path) if is_socket(details.uri) => path,
+            Some(_) | None => return Ok(self.1.connect(details, chained)?.map(Either::A)),
         };
         let stream = UnixStream::connect(path).map_err(|error| durable::at(path, &error))?;
         Ok(Some(Either::B(Socket::new(OwnedFd::from(stream).into(), details.config))))
@@ -90,7 +91,7 @@ impl<In: Transport> Connector<In> for Watch {
     }
 }
 
-/// A connection that records its writes in a `Wire`.
+/// A connection that records its writes in a [`Wire`].
 #[derive(Debug)]
 pub(super) struct Watched<T> {
     inner: T,
