@@ -42,7 +42,7 @@ pub(super) struct Guard {
     line: Arc<UnixStream>,
 }
 
-/// How the command has ended. None of its processes is left after `Cut`.
+/// How the command has ended. None of its processes is left after `Killed`.
 pub(super) enum End {
     Status(i32),
     Cut,
@@ -111,14 +111,12 @@ impl Guard {
             Err(_) => return None,
         };
         let status = self.process.wait().ok().and_then(|status| status.code());
-        Some(status.filter(|_| !is_cut).map_or_else(
-            || {
-                // A guard that was killed has left the command's processes to this one.
-                family::end_descendants(Duration::ZERO);
-                End::Cut
-            },
-            End::Status,
-        ))
+        if !is_cut && let Some(status) = status {
+            return Some(End::Status(status));
+        }
+        // A guard that was killed has left the command's processes to this one.
+        family::end_descendants(Duration::ZERO);
+        Some(End::Cut)
     }
 }
 

@@ -111,17 +111,25 @@ impl Waiter {
         let lease = Duration::from_millis(row.lease.into());
         let kept =
             Duration::from_millis(row.kept_until.saturating_sub(self.now).try_into().unwrap_or(0));
-        let held = row.holder.as_ref().map(|_| lease.saturating_sub(self.unchanged));
-        let (held, age) = (held.unwrap_or_default(), self.now.saturating_sub(row.renewed));
-        // The clock proves nothing, but a waiter that always gave up would never get a dead lock.
-        let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_life);
-        match kept.max(held) {
-            Duration::ZERO => Step::Take,
-            _ if !kept.is_zero() && self.has_at_least => Step::GiveUp,
-            wait if !self.left.is_zero() => Step::Wait(wait.min(self.left)),
-            _ if kept.is_zero() && seems_dead => Step::Wait(held),
-            _ => Step::GiveUp,
+        let held = match row.holder {
+            Some(_) => lease.saturating_sub(self.unchanged),
+            None => Duration::ZERO,
+        };
+        let until_free = kept.max(held);
+        if until_free.is_zero() {
+            return Step::Take;
         }
+        if !kept.is_zero() && self.has_at_least {
+            return Step::GiveUp;
+        }
+        if !self.left.is_zero() {
+            return Step::Wait(until_free.min(self.left));
+        }
+        // The timeout has passed. But if waiters always gave up now, none would ever get the lock
+        // of a dead holder. The leader's clock is only a hint, so the lease must still run out.
+        let age = self.now.saturating_sub(row.renewed);
+        let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_life);
+        if kept.is_zero() && seems_dead { Step::Wait(held) } else { Step::GiveUp }
     }
 }
 

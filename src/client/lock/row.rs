@@ -127,7 +127,7 @@ impl Claim {
     }
 }
 
-/// Waits up to `time` for another row than the question has seen. The inner `None` is no row.
+/// Waits up to `time` for the row to change. The inner `None` is no row.
 pub(super) fn next(
     session: &mut Session,
     question: &mut Question,
