@@ -1,26 +1,22 @@
 //! `mirror`: keeps a plain SQLite file up to date.
 //!
 //! It first compares all pages with the leader's, as a delta backup does. Then it follows the log.
-//! Whatever does not fit leads to another comparison. Before a comparison takes away what the
-//! cluster no longer has (`origin`), the old content is kept in another file (`aside`).
+//! Any mismatch leads to another comparison.
 //!
-//! The file beside a mirror. It marks it as one, bars a second `mirror`, and tells its age.
-//!
-//! A running `mirror` holds a lock on it, whose length is the uptime at which the mirror was last
-//! current. That wears no flash. The file holds the same moment as a Unix time, written rarely.
+//! The mirror may hold writes that the cluster has lost. `position_file` detects that, and
+//! `preserve` saves the old content first. `lock_file` excludes a second process.
 
 mod aside;
+mod lock_file;
 mod origin;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Cursor, ErrorKind, Read, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Cursor, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Flock, FlockType, fcntl_getlk};
-
 use self::aside::copy_access;
+use self::lock_file::{Record, age};
 use self::origin::{Origin, State};
 use super::connection::{Answer, Body, Call, Effect, Opened, Patience};
 use super::failure::{Failure, Status};
@@ -31,7 +27,6 @@ use crate::db::delta::{self, Patched};
 use crate::db::mirror as file;
 use crate::db::mirror::{MirrorError, Position, beside};
 use crate::os;
-use crate::os::family::uptime;
 use crate::storage::durable;
 
 /// How long one request waits for a change. The file is checked and its age is set in between.
@@ -64,14 +59,6 @@ has lost writes, the old content is first kept beside FILE.
   [ \"$(quorlite mirror --age /var/lib/app/mirror.db)\" -lt 60 ] || echo outdated
 ";
 
-const ENDING: &str = "-mirror";
-
-/// Interval between two writes of the time. After a kill, the age is too great by this at most.
-const WRITE_EVERY: Duration = Duration::from_mins(10);
-
-/// The length of the lock before the mirror was current.
-const UNKNOWN: u64 = 1;
-
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(super) struct Mirror {
@@ -91,7 +78,7 @@ struct Keeper<'a> {
     record: Record,
     origin: Origin,
     following: Option<Following>,
-    /// Whether the file can be mended, and need not be made anew.
+    /// Whether the file can be patched in place.
     is_fit: bool,
 }
 
@@ -159,7 +146,7 @@ impl Keeper<'_> {
             self.origin.advance(&State::of(*at, &answer))?;
             let followed =
                 file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader()));
-            // A leader without stretches has only now told the state.
+            // A leader without term ranges reports the position only in the body.
             self.origin.advance(&State::of(*at, &answer))?;
             match followed {
                 Ok(is_current) => return Ok(is_current.then_some(answered)),
@@ -171,7 +158,7 @@ impl Keeper<'_> {
                     ));
                 }
                 Err(error) => {
-                    // On a full disk, the WAL may hold all the room.
+                    // On a full disk, the WAL may hold all the disk space.
                     file.checkpoint("TRUNCATE").ok();
                     return Err(self.failure(&error));
                 }
@@ -286,73 +273,4 @@ fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(Position, Answ
     let mut answer = accepted(session.client.send(call)?)?;
     let at = Position::read(&mut answer.reader());
     Ok((at.map_err(|error| super::connection::cut_short(Effect::None, &error))?, answer))
-}
-
-struct Record {
-    file: File,
-    written_at: Option<Instant>,
-}
-
-impl Record {
-    /// Fails for a file that is no mirror, and for one that another process keeps.
-    fn claim(mirror: &Path) -> Result<Self, Failure> {
-        let (path, name) = (beside(mirror, ENDING), mirror.display());
-        if mirror.symlink_metadata().is_ok() && !path.metadata().is_ok_and(|it| it.len() > 0) {
-            let text = format!("{name} exists, and is no mirror: name another file, or remove it");
-            return Err(Failure::refused(text));
-        }
-        let opened = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
-        let file = opened.map_err(|error| Failure::local(path.display(), &error))?;
-        os::lock_first(&file, UNKNOWN).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::PermissionDenied => {
-                Failure::refused(format!("another process keeps {name} up to date already"))
-            }
-            _ => Failure::local(path.display(), &error),
-        })?;
-        Ok(Self { file, written_at: None })
-    }
-
-    /// Says that the file which is about to get the mirror's name may be overwritten. An empty
-    /// record is left by a run that has made no mirror.
-    fn mark(&mut self, mirror: &Path) -> Result<(), Failure> {
-        let path = beside(mirror, ENDING);
-        if !path.metadata().is_ok_and(|it| it.len() > 0) {
-            // The record was removed, or another program has made a file of that name meanwhile.
-            if !path.exists() || mirror.symlink_metadata().is_ok() {
-                *self = Self::claim(mirror)?;
-            }
-            let failed = |error| Failure::local(path.display(), &error);
-            self.file.write_all_at(b"\n", 0).map_err(failed)?;
-            durable::sync_open(&self.file, &path).map_err(failed)?;
-        }
-        Ok(())
-    }
-
-    /// Notes that the mirror was current `ago`. A failure only makes it look older.
-    fn note_current(&mut self, ago: Duration) {
-        os::lock_first(&self.file, uptime().saturating_sub(ago).as_secs() + UNKNOWN + 1).ok();
-        if self.written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
-            let time = os::wall_clock().saturating_sub(ago).as_secs();
-            self.file.write_all_at(format!("{time:020}\n").as_bytes(), 0).ok();
-            self.written_at = Some(Instant::now());
-        }
-    }
-}
-
-/// The seconds since the mirror was last known to be current.
-fn age(mirror: &Path) -> Result<u64, Failure> {
-    let path = beside(mirror, ENDING);
-    let failed = |error: io::Error| Failure::local(path.display(), &error);
-    mirror.metadata().map_err(|error| Failure::local(mirror.display(), &error))?;
-    let file = File::open(&path).map_err(failed)?;
-    let lock = fcntl_getlk(&file, &Flock::from(FlockType::ReadLock));
-    let length = lock.map_err(|error| failed(error.into()))?.map_or(0, |lock| lock.length);
-    if let Some(then) = length.checked_sub(UNKNOWN + 1) {
-        return Ok(uptime().as_secs().saturating_sub(then));
-    }
-    let then = io::read_to_string(file).map_err(failed)?.trim().parse::<u64>().ok();
-    then.and_then(|then| os::wall_clock().as_secs().checked_sub(then)).ok_or_else(|| {
-        let name = mirror.display();
-        Failure::refused(format!("the age of {name} is unknown until mirror has reached a node"))
-    })
 }

@@ -1,7 +1,7 @@
-//! Which state a mirror has, and whether a cluster still has all of it.
+//! Records the mirror's position, to detect that a cluster has lost writes which the mirror has.
 //!
-//! The state is in a file of its own, because `--age` of release 0.4.0 reads the whole record. It is
-//! written before the mirror changes, so after a kill it names too late a state at worst.
+//! This is a separate file, because `--age` of release 0.4.0 reads the whole lock file. It is
+//! written before the mirror changes, so after a kill the position is too late at worst.
 
 use std::fs::{self, File};
 use std::io;
@@ -86,7 +86,7 @@ impl Origin {
         }
     }
 
-    /// Notes a later state of the same history. Like the mirror's commits, this waits for no sync.
+    /// Notes a later state of the same timeline. Like the mirror's commits, this waits for no sync.
     pub(super) fn advance(&mut self, state: &State) -> Result<(), Failure> {
         if self.is_written && self.text == state.text() {
             return Ok(());
@@ -94,7 +94,7 @@ impl Origin {
         self.write(state).map(drop).map_err(|error| Failure::local(self.path.display(), &error))
     }
 
-    /// Notes the state of a comparison, which may be of another history.
+    /// Notes the state of a comparison, which may be of another timeline.
     pub(super) fn replace(&mut self, state: &State) -> Result<(), Failure> {
         self.write(state)
             .and_then(|file| durable::sync_open(&file, &self.path))
