@@ -1,6 +1,4 @@
 //! Decodes one value of a row and formats it as text.
-//!
-//! Finds out whether rows that are written for later use differ from the stored values.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,8 +7,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-use super::{Format, Style};
-use crate::client::results::Rows;
 use crate::db::dump::literal;
 
 /// The only key of an object that holds a blob, in base64.
@@ -18,9 +14,6 @@ pub(super) const BLOB: &str = "$blob";
 
 /// The only key of an object that holds the bytes of a text, in base64.
 const TEXT: &str = "$text";
-
-/// Declared types whose values the API rewrites.
-const REWRITTEN: [&str; 5] = ["blob", "boolean", "date", "datetime", "timestamp"];
 
 /// A value as the API or a JSON file gives it.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,7 +51,10 @@ impl<'a> Cell<'a> {
 
     fn of_object(json: &str) -> Option<Cell<'a>> {
         let mut object: BTreeMap<&str, String> = serde_json::from_str(json).ok()?;
-        let (key, base64) = object.pop_first().filter(|_| object.is_empty())?;
+        if object.len() != 1 {
+            return None;
+        }
+        let (key, base64) = object.pop_first()?;
         let bytes = STANDARD.decode(base64).ok()?;
         match key {
             BLOB => Some(Cell::Blob(bytes)),
@@ -102,56 +98,5 @@ impl<'a> Cell<'a> {
             // `[0 255]`, as Go prints bytes.
             Cell::Blob(bytes) => format!("{bytes:?}").replace(',', "").into(),
         }
-    }
-}
-
-const REPLACED: &str = "has U+FFFD, which may stand for bytes that are not UTF-8";
-
-/// How the output may differ from the stored values.
-#[derive(Debug, thiserror::Error)]
-pub(in crate::client) enum Loss<'r> {
-    /// Exact values were asked for, but the server did not give the bytes of a text in this column.
-    #[error(
-        "column {0:?} {REPLACED}: \"quorlite query\" gets them from an upgraded server, or with \
-         --in from a backup"
-    )]
-    Bytes(&'r str),
-    /// Exact values were asked for, but the server is too old to confirm them.
-    #[error(
-        "this server does not confirm exact values, so 2.0 may be 2 and infinity may be text: \
-         upgrade it, or query a backup with --in"
-    )]
-    OldServer,
-    /// The format has no place for bytes that are not UTF-8, and this column may have some.
-    #[error("column {0:?} {REPLACED}: --format insert and --format jsonl --stored keep them")]
-    Replaced(&'r str),
-    /// JSON Lines is read by `import`, which cannot undo the rewriting of this column.
-    #[error("the values of column {0:?} are rewritten: for an exact copy, add --stored")]
-    Rewritten(&'r str),
-}
-
-impl<'r> Loss<'r> {
-    pub(in crate::client) fn of(style: &Style, rows: &'r Rows<'_>) -> Option<Loss<'r>> {
-        if rows.values.is_empty() || matches!(style.format, Format::Table | Format::Line) {
-            return None;
-        }
-        let is_replaced = |raw: &&RawValue| raw.get().contains(char::REPLACEMENT_CHARACTER);
-        let replaced = rows.values.iter().find_map(|row| row.iter().position(is_replaced));
-        match replaced.map(|place| &rows.columns[place]) {
-            Some(column) if style.is_lossless() => Some(Loss::Bytes(column)),
-            Some(column) => Some(Loss::Replaced(column)),
-            None if style.is_lossless() => (!rows.is_lossless).then_some(Loss::OldServer),
-            None if style.format == Format::Jsonl => {
-                let mut columns = rows.columns.iter().zip(&rows.types);
-                let found = columns.find(|(_, kind)| REWRITTEN.contains(&kind.as_str()));
-                found.map(|(column, _)| Loss::Rewritten(column))
-            }
-            None => None,
-        }
-    }
-
-    /// Whether the user asked for exact values, and so must hear of this even with `--quiet`.
-    pub(in crate::client) fn breaks_promise(&self) -> bool {
-        matches!(self, Loss::Bytes(_) | Loss::OldServer)
     }
 }

@@ -28,9 +28,10 @@ pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> i
         statement.extend_from_slice(&head);
         for (place, raw) in row.iter().enumerate() {
             statement.extend_from_slice(if place == 0 { b"" } else { b"," });
-            let cell = match (raw.get(), may_be_infinite.get(place)) {
-                ("\"Infinity\"", Some(true)) => Cell::Number("9.0e+999"),
-                ("\"-Infinity\"", Some(true)) => Cell::Number("-9.0e+999"),
+            let has_text_infinity = may_be_infinite.get(place) == Some(&true);
+            let cell = match raw.get() {
+                "\"Infinity\"" if has_text_infinity => Cell::Number("9.0e+999"),
+                "\"-Infinity\"" if has_text_infinity => Cell::Number("-9.0e+999"),
                 _ => Cell::of(raw),
             };
             match lengthened(&cell) {
@@ -59,7 +60,10 @@ pub(in crate::client) fn insert_head(table: &str, columns: &[String]) -> Vec<u8>
 /// Returns 17 digits for a real whose shortest form an older `sqlite3` may read as its neighbour.
 fn lengthened(cell: &Cell<'_>) -> Option<String> {
     let Cell::Number(digits) = cell else { return None };
-    let real: f64 = digits.parse().ok().filter(|_| digits.parse::<i64>().is_err())?;
+    if digits.parse::<i64>().is_ok() {
+        return None;
+    }
+    let real: f64 = digits.parse().ok()?;
     let size = real.abs();
     let scaled = |text: String| {
         let digits = text.split_once('e')?.0.replace('.', "");

@@ -1,16 +1,18 @@
 //! Writes rows in eight formats. Output is streamed and needs no extra memory per row.
 //!
-//! | file      | purpose            |
-//! |-----------|--------------------|
-//! | cell      | one value, and whether it is exact |
+//! | file      | purpose                     |
+//! |-----------|-----------------------------|
+//! | cell      | one value                   |
+//! | loss      | detects inexact values      |
 //! | table     | columns; one line per value |
-//! | separated | csv, tsv and list  |
-//! | json      | json and jsonl     |
-//! | insert    | SQL statements     |
+//! | separated | csv, tsv and list           |
+//! | json      | json and jsonl              |
+//! | insert    | SQL statements              |
 
 mod cell;
 mod insert;
 mod json;
+mod loss;
 mod separated;
 mod table;
 
@@ -18,8 +20,9 @@ use std::io::{self, Write};
 
 use super::results::Rows;
 
-pub(super) use cell::{Cell, Loss};
+pub(super) use cell::Cell;
 pub(super) use insert::insert_head;
+pub(super) use loss::Loss;
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

@@ -1,9 +1,7 @@
-//! Writes aligned columns, with a border after the header and after every row.
+//! Writes the two aligned formats: `table` has bordered columns, and `line` has `name = value`.
 //!
-//! Control characters are escaped so that each row stays on one line. The rqlite-compatible style
-//! leaves newlines raw, as rqlite's shell does.
-//!
-//! `name = value`, a line for each value and an empty line between rows.
+//! A table escapes control characters so that each row stays on one line. The rqlite-compatible
+//! style leaves newlines raw, as rqlite's shell does.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -68,11 +66,13 @@ fn value<'t>(style: &'t Style, raw: &'t RawValue) -> Cow<'t, str> {
 
 /// Escapes a value as the style requires.
 fn shown<'t>(style: &Style, text: Cow<'t, str>) -> Cow<'t, str> {
-    match (style.is_rqlite, style.is_terminal) {
-        (true, false) => text,
+    if !style.is_rqlite {
+        screen::escaped(text, char::is_control)
+    } else if style.is_terminal {
         // Escape as `Screen` would, so that the widths are right.
-        (true, true) => screen::escaped(text, screen::is_order),
-        (false, _) => screen::escaped(text, char::is_control),
+        screen::escaped(text, screen::is_order)
+    } else {
+        text
     }
 }
 
