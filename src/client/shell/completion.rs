@@ -1,13 +1,8 @@
 //! Tab completion of dot-commands, their arguments, keywords, tables and columns.
-//!
-//! Fetches and caches table and column names for completion, on demand.
-//!
-//! If the node is slow or refuses, no names are offered until the cache expires.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
-use std::time::{Duration, Instant};
 
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
@@ -17,10 +12,7 @@ use rustyline::{Context, Helper};
 
 use super::commands::{self, COMMANDS};
 use super::options::MODES;
-use crate::client::connection::{Client, Effect, Settings};
-use crate::client::failure::Failure;
-use crate::client::results::Results;
-use crate::client::terminal::Terminal;
+use super::schema_cache::{Columns, Names};
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
 
@@ -38,22 +30,6 @@ const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTO
 
 /// Keywords that are followed by a table name.
 const BEFORE_TABLES: [&str; 5] = ["FROM", "INTO", "JOIN", "TABLE", "UPDATE"];
-
-/// Short, because the user is waiting after pressing TAB.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-
-/// The cache lifetime. Other clients may change the schema.
-const FRESH: Duration = Duration::from_secs(10);
-
-/// Queries for table columns, view columns and view names. They are separate because a view on a
-/// dropped table makes its column query fail.
-const QUESTIONS: [&str; 3] = [
-    "SELECT s.name, c.name FROM sqlite_schema AS s, pragma_table_info(s.name) AS c \
-     WHERE s.type = 'table' AND s.name NOT LIKE 'sqlite\\_%' ESCAPE '\\' LIMIT 20000",
-    "SELECT s.name, c.name FROM sqlite_schema AS s, pragma_table_info(s.name) AS c \
-     WHERE s.type = 'view' LIMIT 20000",
-    "SELECT name, NULL FROM sqlite_schema WHERE type = 'view' LIMIT 20000",
-];
 
 /// The `rustyline` helper.
 pub(super) struct Assistant {
@@ -109,7 +85,8 @@ impl Assistant {
         };
         let argument = typed[begin + space..].trim_start();
         let begin = typed.len() - argument.len();
-        if let Some(last) = argument.rfind([' ', ',']).filter(|_| command.pattern.contains("TABLE"))
+        if command.pattern.contains("TABLE")
+            && let Some(last) = argument.rfind([' ', ','])
         {
             let mut names = self.names.borrow_mut();
             let tables = names.columns().keys().cloned();
@@ -121,8 +98,10 @@ impl Assistant {
         }
         let words = command.pattern.trim_matches(['[', ']']).split('|').map(str::to_owned);
         let choices = words.filter(|word| word.chars().any(|letter| letter.is_ascii_lowercase()));
-        let modes = MODES.iter().filter(|_| command.name == ".mode").map(|(mode, _)| mode);
-        let all: BTreeSet<String> = choices.chain(modes.map(|&mode| mode.to_owned())).collect();
+        let mut all: BTreeSet<String> = choices.collect();
+        if command.name == ".mode" {
+            all.extend(MODES.map(|(mode, _)| mode.to_owned()));
+        }
         (begin, matching(argument, all.into_iter()))
     }
 }
@@ -207,8 +186,11 @@ fn all(columns: &Columns) -> Vec<String> {
 
 /// Returns the keywords in the case of `prefix`, or none if it is empty.
 fn keywords(prefix: &str) -> Vec<String> {
+    if prefix.is_empty() {
+        return Vec::new();
+    }
     let is_lower = prefix.chars().all(|letter| !letter.is_uppercase());
-    let words = KEYWORDS.split_whitespace().filter(|_| !prefix.is_empty());
+    let words = KEYWORDS.split_whitespace();
     words.map(|word| if is_lower { word.to_lowercase() } else { word.to_owned() }).collect()
 }
 
@@ -218,58 +200,6 @@ fn quoted(name: &str) -> String {
         && !name.starts_with(|first: char| first.is_ascii_digit())
         && !KEYWORDS.split_whitespace().any(|word| word.eq_ignore_ascii_case(name));
     if is_bare && !name.is_empty() { name.to_owned() } else { quote_name(name) }
-}
-
-/// The columns of every table and view.
-pub(super) type Columns = BTreeMap<String, Vec<String>>;
-
-/// The cached names of a database.
-pub(super) struct Names {
-    settings: Settings,
-    columns: Columns,
-    /// The time of the last fetch, successful or not.
-    asked: Option<Instant>,
-}
-
-impl Names {
-    pub(super) fn new(settings: &Settings, node: &str) -> Names {
-        let (nodes, timeout) = (vec![node.to_owned()], ANSWER_MAX.min(settings.timeout));
-        // Messages would disturb the line being edited.
-        let terminal = Terminal { is_quiet: true };
-        let settings = Settings { nodes, timeout, terminal, ..settings.clone() };
-        Names { settings, columns: Columns::new(), asked: None }
-    }
-
-    /// Switches to `node`. Invalidates the cache if that is another one, or if it `is_stale`.
-    pub(super) fn follow(&mut self, node: &str, is_stale: bool) {
-        if is_stale || self.settings.nodes != [node] {
-            (self.settings.nodes, self.asked) = (vec![node.to_owned()], None);
-        }
-    }
-
-    /// Returns the names, fetching them if the cache has expired.
-    pub(super) fn columns(&mut self) -> &Columns {
-        if self.asked.is_none_or(|asked| asked.elapsed() > FRESH) {
-            self.columns = fetch(self.settings.clone()).unwrap_or_default();
-            self.asked = Some(Instant::now());
-        }
-        &self.columns
-    }
-}
-
-fn fetch(settings: Settings) -> Result<Columns, Failure> {
-    let mut client = Client::new(settings)?;
-    let json = serde_json::to_vec(&QUESTIONS).expect("a text is JSON");
-    let answer = client.post("db/query?level=none", &json, Effect::None)?.successful()?;
-    let bytes = answer.bytes()?;
-    let mut columns = Columns::new();
-    for row in Results::parse(&bytes)?.rows().flat_map(|rows| rows.values.iter()) {
-        let mut cells = row.iter().map(|it| serde_json::from_str::<Option<String>>(it.get()));
-        if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {
-            columns.entry(table).or_default().extend(column);
-        }
-    }
-    Ok(columns)
 }
 
 #[cfg(test)]

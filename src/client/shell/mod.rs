@@ -12,23 +12,27 @@
 //! programs that drive that shell keep working. The only difference is that statements may span
 //! lines. Scripts should prefer commands or batch mode.
 //!
-//! | file         | purpose                                       |
-//! |--------------|-----------------------------------------------|
-//! | `commands`   | the table of dot-commands, and `.help`        |
-//! | `options`    | settings                                      |
-//! | `statement`  | runs SQL and prints results; the session and its transaction |
-//! | `node`       | commands about nodes and the cluster; JSON as indented text |
-//! | `files`      | backup, restore and `.read`                   |
-//! | `script`     | splits input at semicolons; splits input that may lack semicolons |
-//! | `editor`     | the terminal session; the history file |
-//! | `completion` | tab completion; the cache of table and column names |
+//! | file           | purpose                                                      |
+//! |----------------|--------------------------------------------------------------|
+//! | `commands`     | the table of dot-commands, and `.help`                       |
+//! | `options`      | settings                                                     |
+//! | `statement`    | runs SQL and prints results; the session and its transaction |
+//! | `node`         | commands about nodes and the cluster; JSON as indented text  |
+//! | `files`        | backup, restore and `.read`                                  |
+//! | `script`       | splits input into statements, with or without semicolons     |
+//! | `editor`       | the terminal session                                         |
+//! | `completion`   | tab completion                                               |
+//! | `line_history` | the file of typed lines                                      |
+//! | `schema_cache` | table and column names for completion                        |
 
 mod commands;
 mod completion;
 mod editor;
 mod files;
+mod line_history;
 mod node;
 mod options;
+mod schema_cache;
 mod script;
 mod statement;
 

@@ -1,8 +1,6 @@
-//! Commands about nodes and the cluster.
+//! The dot-commands about nodes and the cluster.
 //!
-//! JSON as indented text: `key: value` lines, keys in order, arrays on one line.
-//!
-//! Arrays, and objects in them, look as rqlite's shell prints them, which is how Go does it.
+//! They print JSON as rqlite's shell does: indented `key: value` lines, and arrays in Go's syntax.
 
 use std::collections::BTreeMap;
 use std::fs::File;

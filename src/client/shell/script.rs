@@ -1,6 +1,6 @@
-//! Splits input into dot-command lines and statements that end with `;`.
+//! Splits input into dot-commands and statements, and runs them.
 //!
-//! Joins lines into statements, with optional semicolons.
+//! [`Pieces`] ends a statement at its semicolon. [`Lines`] reads input that may lack semicolons.
 //!
 //! rqlite's shell runs each line at once, even a `DELETE` in a trigger body. Here an incomplete
 //! statement waits for the next line. A complete one without a semicolon may also continue, for

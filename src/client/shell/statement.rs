@@ -15,16 +15,11 @@ use crate::client::values::name_of;
 use crate::db::class::Class;
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::splitter::Splitter;
+use crate::error_code::ErrorCode;
 
 /// Why `--batch` and the shell cannot run a transaction on an old server, and what can.
 pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none: upgrade all \
                                       nodes, or use `quorlite script --transaction`";
-
-/// In the refusals of a server that has lost a session, or no longer takes its baton.
-const SESSION_GONE: [&str; 2] = ["does not have the session", "this baton"];
-
-/// In such a refusal, if the session had temporary tables.
-const TEMPORARY_LOST: &str = "temporary tables are lost";
 
 /// Runs `sql` and prints the result of its last statement, as rqlite's shell does.
 pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> Outcome {
@@ -146,7 +141,7 @@ fn print_rows(shell: &mut Shell<'_>, printer: &mut Printer, rows: &Rows<'_>) -> 
 }
 
 fn print_done(shell: &mut Shell<'_>, done: Done, counts: bool) -> Outcome {
-    let count = done.rows_affected.filter(|_| counts).unwrap_or_default();
+    let count = if counts { done.rows_affected.unwrap_or_default() } else { 0 };
     let rows = if count > 1 { "rows" } else { "row" };
     let output = &mut shell.session.output;
     write!(output, "{count} {rows} affected")?;
@@ -239,7 +234,8 @@ impl Shell<'_> {
     /// Lets the user go on after a whole request has failed, but never in autocommit by mistake.
     fn recover(&mut self, statements: &[Statement], mut failure: Failure) -> Trouble {
         let is_unknown = failure.status == Status::Unknown;
-        let is_gone = SESSION_GONE.iter().any(|words| failure.text.contains(words));
+        let code = self.stream.last_error;
+        let is_gone = matches!(code, Some(ErrorCode::SessionLost | ErrorCode::TemporaryTablesLost));
         let is_over = match statements.last().map(|it| it.class) {
             _ if !self.stream.is_open => is_gone,
             Some(Class::Rollback) => true,
@@ -247,7 +243,7 @@ impl Shell<'_> {
             _ => false,
         };
         // A statement that was meant for a temporary table could meet a lasting one of that name.
-        let lacks_tables = is_over && failure.text.contains(TEMPORARY_LOST);
+        let lacks_tables = is_over && code == Some(ErrorCode::TemporaryTablesLost);
         if is_over {
             self.stream.close(&mut self.session.client);
             let next = if lacks_tables { "ROLLBACK" } else { "the next statement" };

@@ -3,17 +3,12 @@
 //! | file        | purpose                                                  |
 //! |-------------|----------------------------------------------------------|
 //! | `statement` | what a statement does to a session, and needs of it      |
-//!
-//! Holds the rest of an input in a file, so that a pipe of any length can be read twice.
+//! | `spool`     | buffers input that must be checked before it runs        |
 
+mod spool;
 mod statement;
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Seek as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -22,21 +17,15 @@ use super::failure::{Failure, Status};
 use super::results::{Done, Place, Received};
 use super::session::Session;
 use crate::api::HranaResult;
-use crate::client::inspect::scratch_folder;
 use crate::db::class::Class;
-use crate::os;
+use crate::error_code::ErrorCode;
 
 pub(super) use crate::db::nesting::Nesting;
+pub(super) use spool::Spool;
 pub(super) use statement::{Need, Statement, Switch};
 
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
-
-/// In the refusal of a cluster that has a node of release 0.1.0.
-const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
-
-/// In the error of a statement for which the user has no permission.
-const NOT_PERMITTED: &str = "needs the permission";
 
 /// The client's side of a session. The server begins it with the first request.
 #[derive(Default)]
@@ -48,6 +37,8 @@ pub(super) struct Stream {
     pub(super) has_met_loss: bool,
     /// Whether the server has said that it has no sessions.
     pub(super) is_missing: bool,
+    /// Why the server has refused the last request as a whole, if that has a code.
+    pub(super) last_error: Option<ErrorCode>,
     /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
     has_state: bool,
     /// The last `PRAGMA foreign_keys = ...` outside a transaction.
@@ -139,8 +130,8 @@ impl Stream {
         self.baton.is_some() || (self.foreign_keys.is_some() && !self.is_missing)
     }
 
-    /// Runs statements in one request, and returns a step for each that has run. `asked` holds the
-    /// parameters of `/db/query` that shape results.
+    /// Runs statements in one request, and returns a step for each that has run. `url_parameters`
+    /// are those of `/db/query` that shape results.
     pub(super) fn run(
         &mut self,
         client: &mut Client,
@@ -156,6 +147,7 @@ impl Stream {
             return Ok(vec![Step::Done(Done::default())]);
         }
         self.has_met_loss = false;
+        self.last_error = None;
         let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
         let effect = if is_read { Effect::None } else { Effect::Some };
         let answer = post(client, &self.body(statements, on_error), effect, self.keys_setting());
@@ -209,7 +201,9 @@ impl Stream {
         let mut body = format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes();
         for (place, statement) in statements.iter().enumerate() {
             body.extend_from_slice(if place == 0 { b"{" } else { b",{" });
-            if let Some(last) = place.checked_sub(1).filter(|_| on_error == OnError::Stop) {
+            if on_error == OnError::Stop
+                && let Some(last) = place.checked_sub(1)
+            {
                 body.extend(format!(r#""condition":{{"type":"ok","step":{last}}},"#).as_bytes());
             }
             body.extend(br#""stmt":{"sql":"#);
@@ -223,6 +217,7 @@ impl Stream {
     /// Returns the body of a successful answer.
     fn accept(&mut self, answer: Answer) -> Result<Vec<u8>, StreamError> {
         let (status, lacks_route) = (answer.status, answer.lacks_route());
+        let error_code = answer.error_code();
         let answer = match self.word {
             Some(word) => answer.worded(word),
             None => answer.successful(),
@@ -231,7 +226,9 @@ impl Stream {
             Ok(answer) => return answer.bytes().map_err(StreamError::Failed),
             Err(failure) => failure,
         };
-        let is_missing = lacks_route || (status == 503 && failure.text.contains(NOT_UPGRADED));
+        self.last_error = failure.code(error_code);
+        let is_missing =
+            lacks_route || (status == 503 && self.last_error == Some(ErrorCode::NotUpgraded));
         Err(match status {
             _ if failure.status == Status::Unknown => StreamError::Failed(failure),
             _ if is_missing && !self.is_open && !self.has_state => {
@@ -250,7 +247,8 @@ impl Stream {
             steps.push(match pair {
                 (_, Some(Fault { message, code })) => {
                     self.has_met_loss |= code.starts_with("TRANSACTION_");
-                    let is_denied = code == "SQLITE_AUTH" && message.contains(NOT_PERMITTED);
+                    let is_denied = code == "SQLITE_AUTH"
+                        && ErrorCode::of_message(&message) == Some(ErrorCode::NotPermitted);
                     let status = if is_denied { Status::Unauthorised } else { Status::Refused };
                     Step::Failed(Failure::new(status, message))
                 }
@@ -271,7 +269,8 @@ impl Stream {
             let body = found.into_response(query)?;
             return Some(Step::Rows(Received::of_part(body, Effect::None, Place::default())));
         }
-        let seconds = found.seconds().filter(|_| query.split('&').any(|it| it == "timings"));
+        let wants_timings = query.split('&').any(|it| it == "timings");
+        let seconds = if wants_timings { found.seconds() } else { None };
         let rows_affected = Some(found.affected_row_count);
         Some(Step::Done(Done { last_insert_id: self.last_insert_id, rows_affected, seconds }))
     }
@@ -301,34 +300,4 @@ fn post(
 ) -> Result<Answer, Failure> {
     let call = Call::post("v3/pipeline", Body::Json(body), effect).waiting(Patience::Printing);
     client.send(call.with(&[(FOREIGN_KEYS, setting.to_owned())]))
-}
-
-/// A file without a name, which holds values in order.
-pub(in crate::client) struct Spool(BufWriter<File>);
-
-impl Spool {
-    pub(in crate::client) fn new() -> Result<Spool, Failure> {
-        let path = scratch_folder().join(format!("quorlite-{}", os::random_name()));
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
-        let file = file.and_then(|file| fs::remove_file(&path).map(|()| file));
-        Ok(Spool(BufWriter::new(file.map_err(failed)?)))
-    }
-
-    pub(in crate::client) fn push(&mut self, value: &impl Serialize) -> Result<(), Failure> {
-        serde_json::to_writer(&mut self.0, value).map_err(failed)
-    }
-
-    pub(in crate::client) fn read<T: DeserializeOwned + 'static>(
-        self,
-    ) -> Result<impl Iterator<Item = Result<T, Failure>>, Failure> {
-        let mut file = self.0.into_inner().map_err(failed)?;
-        file.rewind().map_err(failed)?;
-        let values = serde_json::Deserializer::from_reader(BufReader::new(file)).into_iter();
-        Ok(values.map(|value| value.map_err(failed)))
-    }
-}
-
-fn failed(error: impl Into<io::Error>) -> Failure {
-    let what = format!("cannot keep the input in {}", scratch_folder().display());
-    Failure::local(what, &error.into())
 }
