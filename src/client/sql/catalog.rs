@@ -4,7 +4,8 @@ use std::io::Write as _;
 
 use serde_json::value::RawValue;
 
-use super::batch::{Batch, Levels};
+use super::batch::Batch;
+use super::level::Levels;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::results::Outcome;

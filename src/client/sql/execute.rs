@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::batch::Once;
+use super::once::Once;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::query;
@@ -117,7 +117,7 @@ fn say(session: &mut Session, format: Format, sentence: &str, object: &str) -> R
 /// because the server then repeats the counts of the previous write.
 fn changes(sql: &str, done: Done) -> Option<(i64, Option<i64>)> {
     let (class, rows) = (Class::of(sql), done.rows_affected.unwrap_or(0));
-    let id = done.last_insert_id.filter(|_| class == Class::Insert && rows > 0);
+    let id = if class == Class::Insert && rows > 0 { done.last_insert_id } else { None };
     class.changes_rows().then_some((rows, id))
 }
 

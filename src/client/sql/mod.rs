@@ -10,13 +10,17 @@
 //! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
-//! | batch      | one request: statements, key and read level   |
+//! | batch      | the statements of one request                 |
+//! | once       | repeats a write under an idempotency key      |
+//! | level      | read consistency options                      |
 //! | printing   | output options                                |
 
 mod batch;
 mod catalog;
 mod execute;
 mod import;
+mod level;
+mod once;
 mod parameters;
 mod printing;
 mod query;
@@ -24,10 +28,10 @@ mod script;
 mod source;
 mod watch;
 
-pub(super) use batch::Level;
 pub(super) use catalog::{Schema, Tables};
 pub(super) use execute::Execute;
 pub(super) use import::Import;
+pub(super) use level::Level;
 pub(super) use query::Query;
 pub(super) use script::Script;
 pub(super) use source::{is_stdin_ready, unreadable};

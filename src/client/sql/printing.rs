@@ -132,7 +132,11 @@ pub(super) fn print_all(
         let part = part?;
         let results = part.results_of(count)?;
         check(session, &results)?;
-        for (place, outcome) in results.numbered().filter(|_| results.sequence_number.is_none()) {
+        let is_queued = results.sequence_number.is_some();
+        if is_queued {
+            continue;
+        }
+        for (place, outcome) in results.numbered() {
             match outcome {
                 Outcome::Rows(rows) => print_rows(session, &mut printer, style, rows)?,
                 Outcome::Done(done) => print_done(session, place, *done)?,

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::batch::{Batch, Levels};
+use super::batch::Batch;
+use super::level::Levels;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::source;
@@ -10,7 +11,7 @@ use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::local::Local;
 use crate::client::output::{Loss, Style};
-use crate::client::past::Past;
+use crate::client::point_in_time::Past;
 use crate::client::results::Results;
 use crate::client::session::Session;
 

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::batch::{Batch, Levels};
+use super::batch::Batch;
+use super::level::Levels;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::{query, source};
@@ -187,8 +188,10 @@ impl Watch {
         };
         let ran = interrupt::run_command(Command::new("/bin/sh").args(["-c", command]), &text);
         let status = ran.map_err(|error| Failure::local("cannot run /bin/sh", &error))?;
-        let failed = || Failure::refused(format!("the command of --exec has failed ({status})"));
-        status.success().then_some(()).ok_or_else(failed)
+        if !status.success() {
+            return Err(Failure::refused(format!("the command of --exec has failed ({status})")));
+        }
+        Ok(())
     }
 
     fn time_out(&self) -> Result<(), Failure> {

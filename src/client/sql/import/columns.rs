@@ -43,12 +43,18 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
 /// and `_`.
 pub(super) fn meant<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str> {
     let is_named = |column: &&str| column.eq_ignore_ascii_case(name);
+    if let Some(exact) = columns.iter().copied().find(is_named) {
+        return Some(exact);
+    }
+    if UNLISTED.iter().any(is_named) {
+        return None;
+    }
     let is_gap = |letter: char| letter.is_whitespace() || "-_".contains(letter);
     let bare = |name: &str| name.to_lowercase().replace(is_gap, "");
     let mut alike = columns.iter().copied().filter(|column| bare(column) == bare(name));
-    let is_unlisted = UNLISTED.iter().any(is_named);
-    let only = || alike.next().filter(|_| alike.next().is_none() && !is_unlisted);
-    columns.iter().copied().find(is_named).or_else(only)
+    let first = alike.next()?;
+    let is_ambiguous = alike.next().is_some();
+    if is_ambiguous { None } else { Some(first) }
 }
 
 #[cfg(test)]

@@ -113,9 +113,10 @@ impl<R: Read> Reader<R> {
                 let is_end = self.form.ends_in_return && read == b'\r' && state != Within::Quoted;
                 let byte = if is_end { b'\n' } else { read };
                 self.line += u64::from(byte == b'\n');
-                state = match self.form.is_tsv {
-                    true => step_tsv(record, state, byte),
-                    false => step(record, state, byte, self.form.separator)?,
+                state = if self.form.is_tsv {
+                    step_tsv(record, state, byte)
+                } else {
+                    step(record, state, byte, self.form.separator)?
                 };
                 if byte == b'\n' && state == Within::Start {
                     self.source.consume(at + 1);

@@ -83,7 +83,7 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
     }
     let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;
     let ends_in_return = !import.tsv && ends_in_return(&bytes);
-    let told = told_separator(&bytes, ends_in_return).filter(|_| !import.tsv);
+    let told = if import.tsv { None } else { told_separator(&bytes, ends_in_return) };
     let first_line = 1 + u64::from(told.is_some());
     if let Some((_, length)) = told {
         bytes.drain(..length);

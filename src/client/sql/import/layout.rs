@@ -52,7 +52,8 @@ pub(super) fn title(import: &Import, sample: &Sample, columns: &[&str]) -> Optio
     let is_even = own.iter().all(|record| record.len() == own[0].len());
     let is_settled = import.separator.is_some() || (is_even && own[0].len() > 1);
     let may_be_column = is_even && own[0].len() == 1 && columns.is_empty();
-    [own].into_iter().chain(readings.filter(|_| !is_settled)).find_map(|records| {
+    let others = if is_settled { None } else { Some(readings) };
+    [own].into_iter().chain(others.into_iter().flatten()).find_map(|records| {
         let is_it = |place: &usize| match (columns, &import.columns[..]) {
             ([], []) => has_header_shape(&records, *place),
             // With --columns the first line may be anything, and one word below it may be a value.
@@ -66,7 +67,7 @@ pub(super) fn title(import: &Import, sample: &Sample, columns: &[&str]) -> Optio
     })
 }
 
-/// Whether the record at `place` has only words, more than any above it, and is as wide as nearly
+/// Whether the record at `index` has only words, more than any above it, and is as wide as nearly
 /// all below it.
 fn has_header_shape(records: &[Record], place: usize) -> bool {
     let (above, header, below) = (&records[..place], &records[place], &records[place + 1..]);

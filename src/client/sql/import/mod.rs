@@ -4,20 +4,20 @@
 //! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
 //! one transaction. `--batch` gives up atomicity, for users without the load permission.
 //!
-//! | file    | purpose                                      |
-//! |---------|----------------------------------------------|
-//! | options | the command line                             |
-//! | form    | detects the format, encoding and separator   |
-//! | csv     | parses records                               |
-//! | columns | reads the header                             |
-//! | types   | converts values for their column types       |
-//! | numbers | parses localised numbers                     |
-//! | layout  | recognises titles and totals                 |
-//! | sheet   | turns CSV records into INSERT statements     |
-//! | array   | cuts a JSON array into its objects           |
-//! | jsonl   | turns JSON objects into INSERT statements    |
-//! | rows    | gathers the statements of either format      |
-//! | stream  | streams a large file                         |
+//! | file     | purpose                                    |
+//! |----------|--------------------------------------------|
+//! | options  | the command line                           |
+//! | detect   | detects the format, encoding and separator |
+//! | csv      | parses records                             |
+//! | columns  | reads the header                           |
+//! | types    | converts values for their column types     |
+//! | numbers  | parses localised numbers                   |
+//! | layout   | recognises titles and totals               |
+//! | csv_rows | turns CSV records into INSERT statements   |
+//! | array    | cuts a JSON array into its objects         |
+//! | jsonl    | turns JSON objects into INSERT statements  |
+//! | rows     | gathers the statements of either format    |
+//! | stream   | streams a large file                       |
 
 mod array;
 mod columns;

@@ -27,7 +27,8 @@ JSON is an array of objects, or JSON Lines with one object per line. The keys na
 values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
 
 A name finds its column in any case and with blanks, - or _: \"Sold On\" goes into sold_on.
-";
+
+Example: quorlite import --create sales.csv sales";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]

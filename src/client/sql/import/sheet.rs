@@ -116,7 +116,7 @@ impl Sheet {
             return Err(Failure { status, text });
         }
         sample.rows(names).for_each(|row| sheet.types.learn(&row));
-        let doubt = sheet.doubt_header().filter(|_| !import.columns.is_empty());
+        let doubt = if import.columns.is_empty() { None } else { sheet.doubt_header() };
         let (names, line) = (sheet.names.clone(), sheet.record.line.max(1));
         let start = Start { names, line, odd: sheet.types.odd(), doubt };
         Ok((sheet, start))

@@ -32,7 +32,7 @@ struct Text {
     failure: Option<Failure>,
 }
 
-/// Sends `gathered` and then the remaining rows. Returns the row count.
+/// Sends `inserts` and then the remaining rows. Returns the row count.
 pub(super) fn send(
     session: &mut Session,
     import: &Import,

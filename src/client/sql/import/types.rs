@@ -170,7 +170,9 @@ impl Types {
     /// Infers the decimal separator from a row.
     pub(super) fn learn(&mut self, row: &Record) {
         for (place, (field, _)) in row.fields().enumerate() {
-            if let (true, Ok(text)) = (self.is_number(place), std::str::from_utf8(field)) {
+            if self.is_number(place)
+                && let Ok(text) = std::str::from_utf8(field)
+            {
                 self.numbers.learn(text);
             }
         }
@@ -181,12 +183,12 @@ impl Types {
         Rc::clone(&self.odd)
     }
 
-    /// Whether the column at `place` is numeric.
+    /// Whether the column at `index` is numeric.
     pub(super) fn is_number(&self, place: usize) -> bool {
         matches!(self.kind(place), Some(Kind::Number | Kind::Unknown))
     }
 
-    /// Whether the column at `place` turns numbers into text.
+    /// Whether the column at `index` turns numbers into text.
     pub(super) fn is_text(&self, place: usize) -> bool {
         self.kind(place) == Some(Kind::Text)
     }
@@ -203,7 +205,7 @@ impl Types {
         }
     }
 
-    /// Converts a CSV field for the column at index `place`. `None` is NULL.
+    /// Converts a CSV field for the column at `index`. `None` is NULL.
     pub(super) fn read<'t>(
         &mut self,
         place: usize,

@@ -1,4 +1,4 @@
-//! What `--transaction` makes of a file's own BEGIN and COMMIT.
+//! Tracks a file's own BEGIN and COMMIT while `script --transaction` wraps the whole file.
 //!
 //! They are left out. But the server must know whether a `PRAGMA foreign_keys` stands between them,
 //! so in that case they become a savepoint.

@@ -7,7 +7,8 @@ mod brackets;
 mod sending;
 
 use self::brackets::Brackets;
-use super::batch::{Levels, Once};
+use super::level::Levels;
+use super::once::Once;
 use super::printing::Printing;
 use super::source::{self, Shown, Source};
 use crate::client::failure::{Failure, Status};
@@ -40,7 +41,8 @@ back, with status 1.
 A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
 With --transaction, ON never makes DROP TABLE cascade: see `help sqlite`.
 A script with nothing but that pragma sets the cluster.
-";
+
+Example: quorlite script --transaction migration.sql";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS, mut_arg("once", |once| once.requires("transaction")))]
@@ -265,7 +267,10 @@ impl Runner<'_> {
             // A transaction is one request too, so it knows what it has counted itself.
             let is_known = is_open && has_written && statement.need == Some(Need::Counter);
             has_written = is_open && (has_written || statement.class == Class::Insert);
-            let Some(need) = statement.need.filter(|_| !is_known) else { return Ok(()) };
+            if is_known {
+                return Ok(());
+            }
+            let Some(need) = statement.need else { return Ok(()) };
             Err(Failure::refused(format!(
                 "{name}:{}: {} needs a session, and this server has none, so nothing from line {} \
                  on was run: upgrade all nodes, or run the file with --transaction",

@@ -99,7 +99,9 @@ impl Runner<'_> {
     }
 
     fn print_steps(&mut self, statements: &[Statement], steps: &[Step]) -> Result<(), Failure> {
-        if let Some(Step::Failed(failure)) = steps.last().filter(|_| self.begun.is_some()) {
+        if self.begun.is_some()
+            && let Some(Step::Failed(failure)) = steps.last()
+        {
             return self.fail(statements[steps.len() - 1].line, failure);
         }
         for (statement, step) in statements.iter().zip(steps) {
@@ -123,9 +125,10 @@ impl Runner<'_> {
         let last = statements.last().expect("there is one");
         match last.class {
             _ if self.begun.is_some() && self.nesting.is_open() => {
-                let why = match self.script.once.is_on() {
-                    true => "--once needs a single request",
-                    false => "this server has no sessions",
+                let why = if self.script.once.is_on() {
+                    "--once needs a single request"
+                } else {
+                    "this server has no sessions"
                 };
                 let text = format!(
                     "{why}, and a transaction of more than {} MiB is too \
@@ -146,11 +149,11 @@ impl Runner<'_> {
         let mut sent: Vec<&Statement> = statements.iter().filter(|it| !it.is_bracket()).collect();
         let Some(line) = sent.first().map(|first| first.line) else { return Ok(()) };
         // The server applies the pragma to one request if that is a transaction.
-        let is_on =
-            self.stream.foreign_keys.filter(|_| sent.iter().any(|it| needs_foreign_keys(it)));
+        let needs_pragma = sent.iter().any(|it| needs_foreign_keys(it));
+        let is_on = if needs_pragma { self.stream.foreign_keys } else { None };
         let pragma = is_on.map(|is_on| {
             let sql = format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" });
-            // As a bracket it is neither printed nor counted.
+            // Classed as BEGIN, it is neither printed nor counted.
             Statement { class: Class::Begin, ..Statement::new(sql, line) }
         });
         sent.splice(..0, &pragma);
@@ -172,9 +175,10 @@ impl Runner<'_> {
         let mut asked = self.asked.clone();
         asked.extend(is_transaction.then(|| "transaction".to_owned()));
         let is_read = statements.iter().all(|it| it.class.is_read());
-        let parts = match is_read {
-            true => batch.stream(self.session, "db/request", &asked, Effect::None),
-            false => batch.write(self.session, "db/request", &asked, &self.script.once),
+        let parts = if is_read {
+            batch.stream(self.session, "db/request", &asked, Effect::None)
+        } else {
+            batch.write(self.session, "db/request", &asked, &self.script.once)
         };
         let parts = match parts {
             Ok(parts) => parts,

@@ -1,0 +1,56 @@
+//! The options that choose the consistency level of a read.
+
+use std::time::Duration;
+
+use crate::client::failure::Failure;
+use crate::client::values::{name_of, read_duration};
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct Levels {
+    /// The read consistency level [default: weak; none on a read replica]
+    #[arg(long, value_name = "LEVEL")]
+    level: Option<Level>,
+    /// With --level none: how old the data may be
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    freshness: Option<Duration>,
+    /// With --freshness: count the age from when the leader took the write
+    #[arg(long, requires = "freshness")]
+    freshness_strict: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(in crate::client) enum Level {
+    /// Read this node's data, which may be stale
+    None,
+    /// Read from the node that believes it is the leader
+    #[default]
+    Weak,
+    /// Read the newest data, confirmed by a majority
+    Linearizable,
+    /// Read the newest data, through the Raft log
+    Strong,
+}
+
+impl Levels {
+    /// Validates the options and returns their query parameters.
+    pub(super) fn parameters(&self) -> Result<Vec<String>, Failure> {
+        let Some(level) = self.level else {
+            return match self.freshness {
+                None => Ok(Vec::new()),
+                Some(_) => Err(Failure::usage("--freshness needs --level none")),
+            };
+        };
+        let name = name_of(&level);
+        let mut parameters = vec![format!("level={name}")];
+        if let Some(age) = self.freshness {
+            if level != Level::None {
+                return Err(Failure::usage(format!(
+                    "--freshness is for reads of level none: those of level {name} are never older"
+                )));
+            }
+            parameters.push(format!("freshness={}ns", age.as_nanos()));
+        }
+        parameters.extend(self.freshness_strict.then(|| "freshness_strict".to_owned()));
+        Ok(parameters)
+    }
+}

@@ -1,0 +1,134 @@
+//! `--once`: sends a write with an idempotency key, and repeats it until its outcome is known.
+
+use std::io::{Cursor, Read as _};
+use std::time::{Duration, Instant};
+
+use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::failure::{Failure, Status};
+use crate::client::interrupt;
+use crate::client::parts::Parts;
+use crate::client::results::{Place, Received};
+use crate::client::session::Session;
+use crate::client::values::read_duration;
+use crate::db::once::{KEY_RULE, is_key};
+use crate::{duration, os};
+
+/// The first and the longest pause between two attempts. An election takes about a second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// The last attempt gets this long, so that a healthy cluster can answer it.
+const ATTEMPT_MIN: Duration = Duration::from_secs(5);
+
+/// The key belongs to another request, so this one can never be done.
+const KEY_TAKEN: u16 = 422;
+
+const NO_KEYS: &str = "--once needs Quorlite 0.4.0 or later, on the node and on its leader; \
+                       nothing was done";
+
+const KEY_APART: &str = "the word after --once is not taken as its key: write --once=KEY, or put \
+                         --once just before the SQL";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Once {
+    /// Write exactly once: repeat until the outcome is known. A later run with the same KEY changes
+    /// nothing, and prints the first result
+    #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true, value_parser = read_key)]
+    #[expect(clippy::option_option, reason = "that is how clap gives an optional value")]
+    once: Option<Option<String>>,
+    /// With --once: how long to repeat, before the status is 6 and the key is printed
+    #[arg(long, value_name = "DURATION", value_parser = read_duration, default_value = "1m")]
+    #[arg(requires = "once")]
+    once_for: Duration,
+}
+
+fn read_key(text: &str) -> Result<String, &'static str> {
+    is_key(text).then(|| text.to_owned()).ok_or(KEY_RULE)
+}
+
+impl Once {
+    pub(super) fn is_on(&self) -> bool {
+        self.once.is_some()
+    }
+
+    /// Refuses `--once KEY`, which would make KEY the SQL or a parameter.
+    pub(super) fn check(&self, sql: Option<&str>, has_parameters: bool) -> Result<(), Failure> {
+        let next = std::env::args_os().skip_while(|word| word != "--once").nth(1);
+        let next = next.as_ref().and_then(|word| word.to_str());
+        let is_sql = |word: &str| Some(word) == sql && word.contains(char::is_whitespace);
+        if self.once == Some(None)
+            && has_parameters
+            && next.is_some_and(|word| !word.starts_with('-') && !is_sql(word))
+        {
+            return Err(Failure::usage(KEY_APART));
+        }
+        Ok(())
+    }
+
+    /// Says how to resolve an unknown outcome, unless the write has a key.
+    pub(super) fn advise(&self, mut failure: Failure) -> Failure {
+        if failure.status == Status::Unknown && !self.is_on() {
+            failure.text += "; look with query --level strong, or write with --once";
+        }
+        failure
+    }
+
+    /// Sends a write for `db/execute` or `db/request`.
+    pub(super) fn send(
+        &self,
+        session: &mut Session,
+        target: &str,
+        body: &[u8],
+    ) -> Result<Parts, Failure> {
+        let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
+        let advice = format!("to settle it, repeat the command with --once={key}");
+        interrupt::note_written(advice.clone());
+        // A server without keys knows no such path, and so cannot ignore the header.
+        let target = target.replacen("db/", "db/once/", 1);
+        let headers = [("Idempotency-Key", format!("\"{key}\""))];
+        let (began, mut is_in_doubt, mut failures) = (Instant::now(), false, 0);
+        loop {
+            let left = self.once_for.saturating_sub(began.elapsed()).max(ATTEMPT_MIN);
+            let is_hurried = left < session.client.settings().timeout;
+            let patience = if is_hurried { Patience::Within(left) } else { Patience::Whole };
+            let call = Call::post(&target, Body::Json(body), Effect::Some);
+            let (failure, is_settled) =
+                match attempt(session, call.with(&headers).waiting(patience)) {
+                    Ok(parts) => return Ok(parts),
+                    Err(failed) => failed,
+                };
+            is_in_doubt = !is_settled && (is_in_doubt || failure.status == Status::Unknown);
+            let left = self.once_for.saturating_sub(began.elapsed());
+            if !is_in_doubt && (left.is_zero() || !failure.may_pass()) {
+                return Err(failure);
+            } else if left.is_zero() {
+                let time = duration::print(self.once_for);
+                let text = format!("the outcome is unknown after {time} ({failure}); {advice}");
+                return Err(Failure::new(Status::Unknown, text));
+            }
+            session.client.move_on();
+            std::thread::sleep(os::backoff(PAUSES.0, PAUSES.1, failures).min(left));
+            failures += 1;
+        }
+    }
+}
+
+/// Returns the whole answer, or the failure and whether it settles the earlier attempts too.
+fn attempt(session: &mut Session, call: Call<'_>) -> Result<Parts, (Failure, bool)> {
+    let effect = call.effect;
+    let answer = session.client.send(call).map_err(|failure| (failure, false))?;
+    if answer.lacks_route() {
+        return Err((Failure::refused(NO_KEYS), false));
+    }
+    let is_settled = answer.status == KEY_TAKEN;
+    let is_repeat = answer.header("idempotent-replayed").is_some();
+    let whole = answer.successful().and_then(|answer| {
+        let bytes = answer.bytes()?;
+        Received::of_part(bytes.clone(), effect, Place::default()).results()?;
+        Ok(bytes)
+    });
+    let mut bytes = Cursor::new(whole.map_err(|failure| (failure, is_settled))?);
+    if is_repeat {
+        session.terminal.remark("quorlite: this key has run before; here is its first result");
+    }
+    Ok(Parts::new(Box::new(move |buffer| Ok(bytes.read(buffer)?)), effect))
+}
