@@ -1,6 +1,4 @@
 //! `restore --dry-run`: describes a file, and compares it with the live database.
-//!
-//! All tables are counted in one request, so the counts are from nearly the same moment.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -9,12 +7,10 @@ use std::path::Path;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::client::connection::{Call, Client, Effect};
-use crate::client::failure::Failure;
+use super::live::Live;
 use crate::client::inspect::Found;
-use crate::client::results::{Outcome, Results, Rows};
 use crate::client::sidecar::{Sidecar, stamp};
-use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
+use crate::db::inventory::Element;
 use crate::db::upload::Kind;
 
 const LABEL_WIDTH: usize = 16;
@@ -58,7 +54,7 @@ impl Description<'_> {
         }
         line("user_version", &form.user_version)?;
         line("application_id", &form.application_id)?;
-        if let Some(version) = form.sqlite_version.as_ref().filter(|_| is_database) {
+        if is_database && let Some(version) = &form.sqlite_version {
             line("written by", &format_args!("SQLite {version}"))?;
         }
         line("taken at", &self.taken())?;
@@ -197,7 +193,10 @@ impl Description<'_> {
 
     /// Returns the first table of an SQL file if all its tables exist in the live database.
     fn obstacle(&self) -> Option<&str> {
-        let live = self.live.filter(|_| self.found.kind == Kind::Script)?;
+        if self.found.kind != Kind::Script {
+            return None;
+        }
+        let live = self.live?;
         let lacks = |pair: &Pair<'_>| pair.kind == "table" && pair.live.is_none();
         let is_all = !pairs(self.elements, &live.elements).iter().any(lacks);
         let first = self.elements.iter().find(|element| element.kind == "table")?;
@@ -251,10 +250,8 @@ pub(super) struct Pair<'a> {
 
 /// All elements of both sides: tables first, then by kind and name.
 pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a>> {
-    let mut found: BTreeMap<(bool, &str, &str), Pair<'a>> = BTreeMap::new();
-    let key = |element: &'a Element| {
-        (element.kind != "table", element.kind.as_str(), element.name.as_str())
-    };
+    let mut found: BTreeMap<(&str, &str), Pair<'a>> = BTreeMap::new();
+    let key = |element: &'a Element| (element.kind.as_str(), element.name.as_str());
     let empty = |it: &'a Element| Pair { kind: &it.kind, name: &it.name, file: None, live: None };
     for element in file {
         found.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
@@ -262,7 +259,10 @@ pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a
     for element in live {
         found.entry(key(element)).or_insert_with(|| empty(element)).live = Some(element);
     }
-    found.into_values().collect()
+    let (mut tables, others): (Vec<_>, Vec<_>) =
+        found.into_values().partition(|pair| pair.kind == "table");
+    tables.extend(others);
+    tables
 }
 
 impl Pair<'_> {
@@ -278,36 +278,6 @@ impl Pair<'_> {
     }
 }
 
-/// A summary of the live database.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Live {
-    /// `host:port` of the node that was asked.
-    pub(super) node: String,
-    /// The index that a backup taken now would have, if the server reports it.
-    pub(super) raft_index: Option<u64>,
-    pub(super) user_version: i64,
-    pub(super) application_id: i64,
-    pub(super) elements: Vec<Element>,
-}
-
-/// Fetches the summary from the server.
-pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
-    let raft_index = index(client);
-    let statements = [SCHEMA_SQL, "PRAGMA user_version", "PRAGMA application_id"];
-    let answer = query(client, &statements)?;
-    let parsed = Results::parse(&answer)?;
-    let mut results = parsed.results.iter();
-    let odd = Failure::not_of_this_api;
-    let elements: Option<Vec<_>> = rows_of(results.next())?.values.iter().map(element).collect();
-    let mut elements = elements.ok_or_else(odd)?;
-    let user_version = number(rows_of(results.next())?).ok_or_else(odd)?;
-    let application_id = number(rows_of(results.next())?).ok_or_else(odd)?;
-    remove_shadows(&mut elements);
-    count(client, &mut elements)?;
-    let node = client.node().to_owned();
-    Ok(Live { node, raft_index, user_version, application_id, elements })
-}
-
 /// Returns the number of tables and their total row count.
 pub(super) fn totals(elements: &[Element]) -> (usize, u64) {
     let tables = elements.iter().filter(|element| element.kind == "table");
@@ -321,52 +291,6 @@ pub(super) fn sizes(elements: &[Element]) -> String {
     let (tables, rows) = totals(elements);
     let ending = |is_one: bool| if is_one { "" } else { "s" };
     format!("{tables} table{}, {rows} row{}", ending(tables == 1), ending(rows == 1))
-}
-
-/// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
-fn index(client: &mut Client) -> Option<u64> {
-    let call = Call { method: "HEAD", ..Call::get("db/backup") };
-    let answer = client.send(call).ok()?.successful().ok()?;
-    answer.header("x-quorlite-raft-index")?.parse().ok()
-}
-
-fn query(client: &mut Client, statements: &[impl serde::Serialize]) -> Result<Vec<u8>, Failure> {
-    let body = json!(statements).to_string();
-    client.post("db/query", body.as_bytes(), Effect::None)?.successful()?.bytes()
-}
-
-fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
-    let tables: Vec<&mut Element> =
-        elements.iter_mut().filter(|element| element.kind == "table").collect();
-    let statements: Vec<String> = tables.iter().map(|table| count_sql(&table.name)).collect();
-    if statements.is_empty() {
-        return Ok(());
-    }
-    let answer = query(client, &statements)?;
-    let counted = Results::parse(&answer)?;
-    for (table, outcome) in tables.into_iter().zip(&counted.results) {
-        // An unreadable virtual table is listed without a count.
-        let found = rows_of(Some(outcome)).ok().and_then(number);
-        table.rows = found.and_then(|rows| u64::try_from(rows).ok());
-    }
-    Ok(())
-}
-
-fn rows_of<'r, 'a>(outcome: Option<&'r Outcome<'a>>) -> Result<&'r Rows<'a>, Failure> {
-    match outcome {
-        Some(Outcome::Rows(rows)) => Ok(rows),
-        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
-        Some(Outcome::Done(_)) | None => Err(Failure::not_of_this_api()),
-    }
-}
-
-fn element(row: &[&serde_json::value::RawValue]) -> Option<Element> {
-    let text = |at: usize| serde_json::from_str::<String>(row.get(at)?.get()).ok();
-    Some(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
-}
-
-fn number(rows: &Rows<'_>) -> Option<i64> {
-    rows.values.iter().next()?.first()?.get().parse().ok()
 }
 
 #[cfg(test)]

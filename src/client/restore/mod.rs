@@ -5,12 +5,16 @@
 //! | file     | purpose                                   |
 //! |----------|-------------------------------------------|
 //! | source   | the input file or stream                  |
-//! | upload   | sends it, or only the pages that differ   |
-//! | describe | `--dry-run`: the file and the live database |
+//! | upload   | sends it                                  |
+//! | delta    | sends only the pages that differ          |
+//! | describe | the report of `--dry-run`                 |
+//! | live     | a summary of the live database            |
 //! | table    | `restore --table`                         |
 //! | undo     | the `undo` command                        |
 
+mod delta;
 mod describe;
+mod live;
 mod source;
 mod table;
 mod undo;
@@ -30,7 +34,7 @@ use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::local::{self, Broken, Local};
-use super::past::Past;
+use super::point_in_time::Past;
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -52,13 +56,17 @@ The file is checked before anything is sent: every page and index, or every stat
 the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
 
 On a terminal restore asks before it goes on; in a script, where standard input is no terminal, and
-of FILE - it does not.";
+of FILE - it does not.
+
+Example: quorlite restore --from backup.json --at '1 hour ago' -o earlier.db";
 
 /// Help text below the options of `boot`.
 const BOOT_HELP: &str = "\
 This is for a node that is alone, where it is the fastest way to load a large file; restore does the
 same on a cluster. The file is checked first as by restore, and on a terminal boot asks before it
-goes on.";
+goes on.
+
+Example: quorlite boot app.db";
 
 /// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
@@ -214,7 +222,7 @@ impl Restore {
         let kind = self.common.confirm(&source, found, session)?;
         let started = Instant::now();
         let sent = if self.delta {
-            upload::send_delta(session, origin, &source)?
+            delta::send_delta(session, origin, &source)?
         } else {
             upload::send(session, &ancestry::target("db/load", origin), &source)?
         };
@@ -237,7 +245,7 @@ impl Restore {
         let found =
             local::check_reindexed(name, path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
-        let live = (!self.offline).then(|| describe::ask(&mut session.client)).transpose();
+        let live = (!self.offline).then(|| live::ask(&mut session.client)).transpose();
         let description = Description {
             name,
             found: &found,
@@ -287,12 +295,15 @@ impl Common {
         broken: Broken,
         session: &Session,
     ) -> Result<Option<Found>, Failure> {
-        let Some(path) = source.path().filter(|_| !self.no_verify) else { return Ok(None) };
+        if self.no_verify {
+            return Ok(None);
+        }
+        let Some(path) = source.path() else { return Ok(None) };
         Sidecar::proven(path, session.terminal)?;
         local::check_reindexed(&source.name, path, broken, session.terminal).map(Some).map_err(hint)
     }
 
-    /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
+    /// Asks for confirmation on a terminal. Drops `verified`, which removes its scratch files.
     fn confirm(
         &self,
         source: &Source,
@@ -332,8 +343,7 @@ impl Common {
 /// Describes what will be replaced and waits for a yes.
 fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
     let sizes = |elements: &[_]| format!(" ({})", describe::sizes(elements));
-    let live =
-        describe::ask(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
+    let live = live::ask(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
     let held = match found {
         Some(found) => sizes(&found.elements()?),
         None => String::new(),

@@ -26,8 +26,8 @@ pub(in crate::client) struct Source {
 }
 
 enum Content {
-    /// The mark ensures that the file sent is the file verified. The file is held open so that its
-    /// inode number is not reused.
+    /// The stamp ensures that the file sent is the file verified. The file is held open so
+    /// that its inode number is not reused.
     File { path: PathBuf, _file: File, mark: Mark },
     /// Standard input or a named pipe.
     Stream(Stream),
@@ -109,8 +109,10 @@ impl Source {
         if !encrypt::is_encrypted(&self.start(encrypt::START_BYTES as u64).map_err(unreadable)?) {
             return Ok(self);
         }
-        let proven = self.path().filter(|_| verify);
-        let sidecar = proven.map_or(Ok(None), |path| decrypt::sidecar(path, session))?;
+        let sidecar = match self.path() {
+            Some(path) if verify => decrypt::sidecar(path, session)?,
+            Some(_) | None => None,
+        };
         let (reader, bytes) = self.open().map_err(unreadable)?;
         let copy = decrypt::copy(name, reader, bytes, session)?;
         let mut source = self.replaced(Some(copy.path()))?;

@@ -16,7 +16,9 @@ it also takes back every write since. A second undo takes back the first.
 
 SQL text and restore --table are ordinary writes: undo cannot take them back alone.
 
-On a terminal undo asks before it goes on.";
+On a terminal undo asks before it goes on.
+
+Example: quorlite undo --dry-run";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]

@@ -2,12 +2,6 @@
 //!
 //! A server applies a whole file or nothing, so a partial upload changes nothing. If the response
 //! to a complete upload is lost, the outcome is reported as unknown and the file is not resent.
-//!
-//! `restore --delta`: sends only the pages that the live database lacks.
-//!
-//! The leader builds the file from its database and the delta. It refuses the result if a write has
-//! meanwhile changed a page that the delta relies on. Where a delta cannot work, a sentence says why
-//! and the whole file follows. Nothing follows a delta whose outcome is unknown.
 
 use std::cell::RefCell;
 use std::io::{self, Read as _};
@@ -15,35 +9,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::source::Source;
-use crate::client::connection::{Answer, Body, Call, Client, Effect, Opened, Patience};
+use crate::client::connection::{Answer, Body, Call, Effect, Opened, Patience};
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt::Unfinished;
 use crate::client::session::Session;
 use crate::client::terminal::Terminal;
-use crate::client::{ancestry, inspect};
-use crate::db::delta::{self, Checksums};
-use crate::db::lineage::Lineage;
-use crate::db::upload::{GZIP, may_be_file};
-use crate::memory::Short;
+use crate::error_code::ErrorCode;
 use crate::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
 pub(super) const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// A second delta gets past a single write. Steady writes would spoil further ones too.
-const ATTEMPTS: u32 = 2;
-
-/// A node begins to send its checksums at once, so this only has to outlast a busy machine.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
-
-/// Bytes used to detect the file type: the size of a database header.
-const START_BYTES: u64 = 100;
-
-/// The status of a delta that does not fit the database.
-const CONFLICT: u16 = 409;
-
-const NO_DELTAS: &str = "the server has no deltas";
 
 /// An upload that was answered.
 pub(in crate::client) struct Sent {
@@ -114,11 +89,12 @@ pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
 /// Tells a bad file from other refusals.
 fn judge(answer: Answer) -> Result<Answer, Failure> {
     let code = answer.status;
+    let error_code = answer.error_code();
     let is_from_node = answer.header("x-rqlite-version").is_some();
     answer.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {
             // The file is sound, and a node with more memory takes it.
-            (413, text) if Short::named_in(text).is_some() => failure,
+            (413, _) if failure.code(error_code) == Some(ErrorCode::MemoryLimit) => failure,
             (413, text) if !is_from_node => Failure::refused(format!(
                 "a proxy in front of the node refuses an upload of this size ({text}); nothing was \
                  changed. Raise its limit (in nginx: client_max_body_size), or connect to the node \
@@ -164,84 +140,4 @@ fn watched((mut reader, length): Opened, tally: Rc<RefCell<Tally>>, terminal: Te
         Ok(count)
     });
     (Box::new(body), length)
-}
-
-/// Why no delta was loaded.
-enum Stop {
-    /// Nothing was changed, and the whole file may succeed.
-    Whole(String),
-    Failed(Failure),
-}
-
-/// Loads `source` by a delta, or else uploads all of it. Fails on an error status.
-pub(super) fn send_delta(
-    session: &mut Session,
-    origin: &Lineage,
-    source: &Source,
-) -> Result<Sent, Failure> {
-    match patch(session, &ancestry::target("db/patch", origin), source) {
-        Ok(sent) => accepted(sent, source),
-        Err(Stop::Whole(why)) => {
-            session.terminal.remark(format_args!("{why}, so the whole file is sent"));
-            send(session, &ancestry::target("db/load", origin), source)
-        }
-        Err(Stop::Failed(failure)) => Err(failure),
-    }
-}
-
-fn patch(session: &mut Session, target: &str, source: &Source) -> Result<Sent, Stop> {
-    let name = &source.name;
-    if source.path().is_none() {
-        return Err(Stop::Whole(format!("{name} can be read only once")));
-    }
-    let unmade = |error| Stop::Whole(format!("cannot make a delta of {name} ({error})"));
-    let start = source.start(START_BYTES).map_err(unmade)?;
-    if !may_be_file(&start) || start.starts_with(&GZIP) {
-        return Err(Stop::Whole(format!("{name} is no plain SQLite file")));
-    }
-    for _ in 0..ATTEMPTS {
-        let waiting = session.terminal.waiting("comparing");
-        let live = checksums(&mut session.client, source)?;
-        let Some(spooled) = spool(live, source).map_err(unmade)? else {
-            return Err(Stop::Whole(format!("{name} has nothing in common with the database")));
-        };
-        drop(waiting);
-        let delta = Source::at(spooled.path()).map_err(unmade)?;
-        let sent = transfer(session, target, &delta, b"").map_err(Stop::Failed)?;
-        if sent.answer.lacks_route() {
-            return Err(Stop::Whole(NO_DELTAS.to_owned()));
-        }
-        if sent.answer.status != CONFLICT {
-            return Ok(sent);
-        }
-    }
-    Err(Stop::Whole("the database changes while a delta is made".to_owned()))
-}
-
-/// Fetches the checksums of the live database.
-fn checksums(client: &mut Client, source: &Source) -> Result<Checksums, Stop> {
-    let answer = client.send(Call::get("db/checksums").waiting(Patience::Moving(ANSWER_MAX)));
-    let answer = answer.map_err(|failure| Stop::Failed(explain(failure, source)))?;
-    if answer.lacks_route() {
-        return Err(Stop::Whole(NO_DELTAS.to_owned()));
-    }
-    if answer.status == 401 {
-        return Err(Stop::Whole("a delta also needs the permission backup".to_owned()));
-    }
-    // A damaged database has no checksums, and needs a restore most of all.
-    let missing = |why| Stop::Whole(format!("the server sent no list of checksums ({why})"));
-    let mut answer = answer.successful().map_err(|failure| missing(failure.text))?;
-    Checksums::read(answer.reader()).map_err(|error| missing(error.to_string()))
-}
-
-/// Writes the delta to a temporary file. Returns `None` if it is no smaller than `source`.
-///
-/// A delta that was made during the upload could fall below the server's minimum rate.
-fn spool(live: Checksums, source: &Source) -> io::Result<Option<Unfinished>> {
-    let made = inspect::make_scratch(&inspect::scratch_folder());
-    let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;
-    let (new, length) = source.open()?;
-    let length = length.expect("only a stream has no length");
-    let bytes = io::copy(&mut delta::difference(live, new, length).take(length), &mut file)?;
-    Ok((bytes < length).then_some(spooled))
 }

@@ -1,0 +1,86 @@
+//! Asks the server for the schema and the row counts of the live database.
+//!
+//! All tables are counted in one request, so the counts are from nearly the same moment.
+
+use serde_json::json;
+
+use crate::client::connection::{Call, Client, Effect};
+use crate::client::failure::Failure;
+use crate::client::results::{Outcome, Results, Rows};
+use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
+
+/// A summary of the live database.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Live {
+    /// `host:port` of the node that was asked.
+    pub(super) node: String,
+    /// The index that a backup taken now would have, if the server reports it.
+    pub(super) raft_index: Option<u64>,
+    pub(super) user_version: i64,
+    pub(super) application_id: i64,
+    pub(super) elements: Vec<Element>,
+}
+
+/// Fetches the summary from the server.
+pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
+    let raft_index = index(client);
+    let statements = [SCHEMA_SQL, "PRAGMA user_version", "PRAGMA application_id"];
+    let answer = query(client, &statements)?;
+    let parsed = Results::parse(&answer)?;
+    let mut results = parsed.results.iter();
+    let odd = Failure::not_of_this_api;
+    let elements: Option<Vec<_>> = rows_of(results.next())?.values.iter().map(element).collect();
+    let mut elements = elements.ok_or_else(odd)?;
+    let user_version = number(rows_of(results.next())?).ok_or_else(odd)?;
+    let application_id = number(rows_of(results.next())?).ok_or_else(odd)?;
+    remove_shadows(&mut elements);
+    count(client, &mut elements)?;
+    let node = client.node().to_owned();
+    Ok(Live { node, raft_index, user_version, application_id, elements })
+}
+
+/// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
+fn index(client: &mut Client) -> Option<u64> {
+    let call = Call { method: "HEAD", ..Call::get("db/backup") };
+    let answer = client.send(call).ok()?.successful().ok()?;
+    answer.header("x-quorlite-raft-index")?.parse().ok()
+}
+
+fn query(client: &mut Client, statements: &[impl serde::Serialize]) -> Result<Vec<u8>, Failure> {
+    let body = json!(statements).to_string();
+    client.post("db/query", body.as_bytes(), Effect::None)?.successful()?.bytes()
+}
+
+fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
+    let tables: Vec<&mut Element> =
+        elements.iter_mut().filter(|element| element.kind == "table").collect();
+    let statements: Vec<String> = tables.iter().map(|table| count_sql(&table.name)).collect();
+    if statements.is_empty() {
+        return Ok(());
+    }
+    let answer = query(client, &statements)?;
+    let counted = Results::parse(&answer)?;
+    for (table, outcome) in tables.into_iter().zip(&counted.results) {
+        // An unreadable virtual table is listed without a count.
+        let found = rows_of(Some(outcome)).ok().and_then(number);
+        table.rows = found.and_then(|rows| u64::try_from(rows).ok());
+    }
+    Ok(())
+}
+
+fn rows_of<'r, 'a>(outcome: Option<&'r Outcome<'a>>) -> Result<&'r Rows<'a>, Failure> {
+    match outcome {
+        Some(Outcome::Rows(rows)) => Ok(rows),
+        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
+        Some(Outcome::Done(_)) | None => Err(Failure::not_of_this_api()),
+    }
+}
+
+fn element(row: &[&serde_json::value::RawValue]) -> Option<Element> {
+    let text = |at: usize| serde_json::from_str::<String>(row.get(at)?.get()).ok();
+    Some(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
+}
+
+fn number(rows: &Rows<'_>) -> Option<i64> {
+    rows.values.iter().next()?.first()?.get().parse().ok()
+}
