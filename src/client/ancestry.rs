@@ -1,6 +1,6 @@
 //! Tells the cluster which stored states a restored file descends from.
 //!
-//! Without that, the cluster's backups would be rivals of those that it was restored from.
+//! Without that, its next backups would count as a timeline that has diverged from the old one.
 
 use std::path::Path;
 

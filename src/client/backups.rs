@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::connection::{Call, Patience};
 use super::failure::{Failure, Status};
-use super::past::{self, Origin};
+use super::point_in_time::{self, Origin};
 use super::private;
 use super::screen::message;
 use super::session::Session;
@@ -52,7 +52,7 @@ impl Backups {
         let waiting =
             session.terminal.waiting(if is_order { "backing up" } else { "reading the targets" });
         let found = if !is_order && (self.from.is_some() || Origin::is_in_environment()) {
-            let targets = past::targets(self.from.as_deref(), session)?;
+            let targets = point_in_time::targets(self.from.as_deref(), session)?;
             inventory(targets.into_iter().map(|(location, _)| (location, None)), &Stop::default())
         } else {
             ask(is_order, session)?
@@ -169,7 +169,7 @@ impl Verify {
         let command = from.fold("quorlite restore".to_owned(), |all, more| all + &more);
         each(self.from.as_deref(), session, |location, fields| {
             let _waiting = terminal.waiting("verifying");
-            let (scratch, _removed) = past::scratch_in(&folder)?;
+            let (scratch, _removed) = point_in_time::scratch_in(&folder)?;
             let verified = verify(location, fields, &command, &scratch).map_err(with_advice)?;
             if let Some(text) = &verified.question {
                 warn(format_args!("a restore would ask: {text}"));
@@ -227,7 +227,7 @@ fn each(
     session: &mut Session,
     mut work: impl FnMut(&Location, Fields) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
-    let mut targets = past::targets(from, session)?;
+    let mut targets = point_in_time::targets(from, session)?;
     if targets.len() == 1 {
         let (location, fields) = targets.remove(0);
         let text = work(&location, fields)?;

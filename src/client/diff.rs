@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::failure::Failure;
 use super::local::Local;
-use super::past::Origin;
+use super::point_in_time::Origin;
 use super::screen;
 use super::session::Session;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Tally};

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::failure::{Failure, Status};
-use super::past::Origin;
+use super::point_in_time::Origin;
 use super::session::Session;
 use super::terminal::warn;
 use crate::command::history::{CUT, LEFT_OUT, Repeats, has_changed, is_partial};
@@ -24,7 +24,9 @@ const MAY_MATCH: &str = "-- may match: the log keeps only the beginning of this 
 /// Help text below the options.
 const DETAILS: &str = "\
 A node knows the recent entries, and an archive the older ones. To get the state before a statement,
-give its entry to --before of query or restore. See: quorlite help archive";
+give its entry to --before of query or restore. See: quorlite help archive
+
+Example: quorlite history --table users --since 1h";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]

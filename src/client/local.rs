@@ -1,9 +1,7 @@
-//! Provides a database as a plain SQLite file on this machine.
+//! Provides a backup, a past state or the live database as a plain SQLite file on this machine.
 //!
 //! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
-//! where a database came from.
-//!
-//! Makes a database with broken indexes usable: they are built anew in a temporary copy.
+//! where a database came from. Broken indexes can be rebuilt in a temporary file.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -16,7 +14,7 @@ use super::decrypt;
 use super::failure::Failure;
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
-use super::past::{Origin, PastState};
+use super::point_in_time::{Origin, PastState};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
@@ -27,7 +25,7 @@ use crate::streams;
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";
 
-/// How long a server may take to begin a copy. rqlite first writes the whole copy to its disk.
+/// How long a server may take to begin a backup. rqlite first writes all of it to its disk.
 const ANSWER_MAX: Duration = Duration::from_secs(600);
 
 const COPY_BYTES: usize = 256 << 10;
@@ -145,7 +143,7 @@ pub(super) enum Broken {
     Reindex,
 }
 
-/// Verifies a file. If [`Found::index_damage`] is set, [`Found::contents`] is the mended copy.
+/// Verifies a file. If [`Found::index_damage`] is set, [`Found::contents`] is the reindexed copy.
 pub(super) fn check_reindexed(
     name: &str,
     path: &Path,
@@ -154,9 +152,10 @@ pub(super) fn check_reindexed(
 ) -> Result<Found, Failure> {
     let folder = inspect::scratch_folder();
     let mut found = inspect::examine(name, path, &folder, terminal)?;
-    let Some(how) = found.index_damage.as_ref().filter(|_| broken == Broken::Reindex) else {
+    if broken == Broken::Refuse {
         return found.loadable();
-    };
+    }
+    let Some(how) = &found.index_damage else { return Ok(found) };
     let waiting = terminal.waiting("building the indexes");
     // An unpacked file is a temporary copy already.
     if found.scratch.is_empty() {

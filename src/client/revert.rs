@@ -1,8 +1,8 @@
 //! `revert`: takes back one entry or request and keeps everything that was written since.
 //!
-//! The client builds the states around the entry from the archive, and rehearses the way back on a
+//! The client builds the states around the entry from the archive, and rehearses the undo SQL on a
 //! copy of the live database. It then sends that script to `/db/load`, which runs it in one
-//! transaction. The script holds its own checks; see `db::mend`.
+//! transaction. The script holds its own checks; see `db::revert`.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::local::Local;
-use super::past::Origin;
+use super::point_in_time::Origin;
 use super::restore::{Source, Vouching, upload};
 use super::results::Received;
 use super::session::{self, Session};
@@ -105,15 +105,8 @@ impl Revert {
     fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Why> {
         let (entry, terminal) = (self.entry, session.terminal);
         let asks = !self.dry_run && !self.yes && session::has_listener()?;
-        let Self { request, keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
-        let choices = Choices {
-            keep_columns,
-            skip_rows,
-            skip_statements,
-            reset_columns,
-            ..self.vouching.choices()
-        };
-        let revert = revert::Revert { entry, request, choices };
+        let request = self.request;
+        let revert = revert::Revert { entry, request, choices: self.choices() };
         // After a takeover, this must be the timeline that has the entry itself.
         let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
         let checked = await_archive(&revert, &mut archive, 0, session)?;
@@ -167,6 +160,17 @@ impl Revert {
         let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
         terminal.remark(format_args!("reverted {part}entry {entry} on {node}"));
         Ok(())
+    }
+
+    fn choices(&self) -> Choices {
+        let Self { keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
+        Choices {
+            keep_columns,
+            skip_rows,
+            skip_statements,
+            reset_columns,
+            ..self.vouching.choices()
+        }
     }
 
     fn failure(&self, why: Why, report: &mut Value) -> Failure {

@@ -17,7 +17,7 @@ use crate::backup;
 use crate::client::connection::{Answer, Body, Call, Effect};
 use crate::client::failure::Failure;
 use crate::client::local::Local;
-use crate::client::past::{self, Origin};
+use crate::client::point_in_time::{self, Origin};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
 use crate::db::scrub::Finding;
@@ -26,7 +26,7 @@ use crate::stop::Stop;
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
 
-/// How long a healed node may take to apply the entries that waited, and to lift its verdict.
+/// How long a healed node may take to apply the entries that waited, and to clear its alarm.
 const LIFT_MAX: Duration = Duration::from_secs(10);
 
 /// The polling interval.
@@ -110,7 +110,9 @@ fn scrub(session: &mut Session) -> Result<Value, Failure> {
         if state["finished"].as_u64() > before {
             return Ok(state);
         }
-        if let Some(why) = state["last_failure"].as_str().filter(|_| state["running"] == false) {
+        if state["running"] == false
+            && let Some(why) = state["last_failure"].as_str()
+        {
             return Err(Failure::refused(why.to_owned()));
         }
         sleep(POLL_EVERY);
@@ -130,18 +132,23 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let mut wanted: Vec<u32> = wanted.map_err(|_| Failure::refused(old))?;
     let (count, mut failure, mut is_unread) = (wanted.len(), None, false);
     let mut offer = |page: u32, bytes: &[u8]| {
+        if failure.is_some() {
+            return false;
+        }
         let body = json!({ "page": page, "bytes": STANDARD.encode(bytes) }).to_string();
-        let answer =
-            failure.is_none().then(|| post(session, "repair/page", Body::Json(body.as_bytes())));
-        let answer =
-            answer.and_then(|it| it.and_then(Answer::json).map_err(|why| failure = Some(why)).ok());
-        answer.is_some_and(|answer| answer["healed"] == true)
+        match post(session, "repair/page", Body::Json(body.as_bytes())).and_then(Answer::json) {
+            Ok(answer) => answer["healed"] == true,
+            Err(why) => {
+                failure = Some(why);
+                false
+            }
+        }
     };
     if let Some(copy) = &copy {
         backup::offer_file(&copy.path, &mut wanted, &mut offer)
             .map_err(|error| Failure::local(format!("cannot read {}", copy.name), &error))?;
     } else {
-        let (scratch, _removed) = past::scratch_in(&inspect::scratch_folder())?;
+        let (scratch, _removed) = point_in_time::scratch_in(&inspect::scratch_folder())?;
         let place = (scratch.as_path(), &Stop::default());
         let applied = state["applied"].as_u64().unwrap_or(u64::MAX);
         let unread = backup::offer_targets((&locations, applied), place, &mut wanted, &mut offer);

@@ -1,11 +1,10 @@
 //! Commands that inspect and manage nodes.
 //!
-//! | file   | commands                   |
-//! |--------|----------------------------|
-//! | reports | status, nodes, leader, ready |
-//! | orders | remove, stepdown, snapshot, takeover, rejoin |
-//! |        | promote, demote            |
-//! | damage | scrub, repair              |
+//! | file       | commands                                                      |
+//! |------------|---------------------------------------------------------------|
+//! | reports    | status, nodes, leader, ready                                  |
+//! | membership | remove, promote, demote, stepdown, snapshot, takeover, rejoin |
+//! | scrub      | scrub, repair                                                 |
 
 mod damage;
 mod orders;

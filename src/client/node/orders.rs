@@ -184,7 +184,7 @@ fn has_member(members: &Value, id: &str) -> bool {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = MORE)]
+#[command(after_help = format!("{MORE}\n\nExample: quorlite takeover -H db2"))]
 pub(in crate::client) struct Takeover {
     /// Do not ask
     #[arg(short, long)]
@@ -194,7 +194,7 @@ pub(in crate::client) struct Takeover {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = MORE)]
+#[command(after_help = format!("{MORE}\n\nExample: quorlite rejoin -H db1"))]
 pub(in crate::client) struct Rejoin {
     #[command(flatten)]
     patience: Wait,
@@ -237,7 +237,7 @@ impl Rejoin {
     }
 }
 
-/// Asks the node what the order would do, and fails if it would refuse.
+/// Asks the node what a takeover or rejoin would do, and fails if it would refuse.
 fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
     session.client.stay();
     let answer = session.client.get(step)?;
@@ -248,7 +248,7 @@ fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
     plan["refusal"].as_str().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
-/// Gives the order, waits until the node has carried it out, and returns the node's acceptance.
+/// Starts a takeover or rejoin, waits until it has finished, and returns the node's acceptance.
 fn take_step(session: &mut Session, step: &str, wait: Duration) -> Result<Value, Failure> {
     let accepted = session.client.post(step, b"", Effect::Some)?.json()?;
     let _spinner = session.terminal.waiting("waiting for the node");

@@ -151,10 +151,12 @@ fn write_table(output: &mut dyn Write, nodes: &[Value]) -> Result<(), Failure> {
 
 fn row(node: &Value) -> [String; 7] {
     let is = |name: &str| node[name].as_bool().unwrap_or_default();
-    let role = match (is("leader"), is("voter")) {
-        (true, _) => "leader",
-        (false, true) => "voter",
-        (false, false) => "non-voter",
+    let role = if is("leader") {
+        "leader"
+    } else if is("voter") {
+        "voter"
+    } else {
+        "non-voter"
     };
     let state = if is("reachable") { "reachable" } else { "unreachable" };
     [

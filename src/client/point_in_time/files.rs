@@ -1,0 +1,37 @@
+//! Checks the name of the output file, and makes the temporary folder that it is built in.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::client::failure::Failure;
+use crate::client::inspect;
+use crate::client::interrupt::Unfinished;
+use crate::os;
+
+/// Databases are private.
+pub(super) const FOLDER_MODE: u32 = 0o700;
+
+/// Checks the name of `-o`, and returns its folder.
+pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
+    if file == "-" || file.extension().is_some_and(|it| it == "gz" || it == "zst") {
+        return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
+    }
+    let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
+    if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
+        let text = format!("{} exists already: give a new name", found.display());
+        return Err(Failure::local_file(text));
+    }
+    let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
+    let file = std::path::absolute(file).map_err(failed)?;
+    Ok(file.parent().unwrap_or(&file).to_owned())
+}
+
+/// Creates a private temporary folder within `folder`.
+pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
+    let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+    let failed = |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+    let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
+    let (scratch, ()) = Unfinished::made(&path, make).map_err(failed)?;
+    Ok((path, scratch))
+}

@@ -1,0 +1,94 @@
+//! `--at`, `--before` and `--newest-copy`: the state that `query` or `restore` is to use.
+
+use std::path::{Path, PathBuf};
+
+use super::files::{folder_of_new, scratch_in};
+use super::search::Origin;
+use super::state::PastState;
+use super::targets::file_of;
+use crate::client::failure::{Failure, Status};
+use crate::client::inspect;
+use crate::client::interrupt::Unfinished;
+use crate::client::session::Session;
+use crate::client::terminal::show_logged_warnings;
+use crate::db::lineage::Lineage;
+use crate::past::{self, Copies, Fetched, Moment};
+use crate::stop::Stop;
+use crate::storage::copies;
+
+/// The options that name a moment of an archive.
+#[derive(Debug, clap::Args)]
+pub(in crate::client) struct Past {
+    #[command(flatten)]
+    origin: Origin,
+    /// The archived state at a time: '2026-12-18 10:42', '1 hour ago' or latest
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    at: Option<Moment>,
+    /// The archived state just before an entry of the history
+    #[arg(long, value_name = "ENTRY", conflicts_with = "at")]
+    before: Option<u64>,
+}
+
+impl Past {
+    /// Fetches the newest valid backup of all targets into a temporary folder, beside `output` if
+    /// there is one. Returns the file, where it was, and that folder.
+    pub(in crate::client) fn newest_copy(
+        &self,
+        output: Option<&Path>,
+        session: &Session,
+    ) -> Result<(PathBuf, Fetched, Unfinished), Failure> {
+        let locations = self.origin.locations(session)?;
+        let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
+        let (path, scratch) = scratch_in(&folder)?;
+        let file = path.join("copy.db");
+        show_logged_warnings();
+        let fetched = Copies::of(&locations, self.origin.wish(), &Stop::default())?.fetch(&file)?;
+        session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
+        let failed =
+            |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+        copies::make_private(&file).map_err(failed)?;
+        if let Some(output) = output {
+            let output = std::path::absolute(output).map_err(failed)?;
+            copies::rename_new(&file, &output).map_err(failed)?;
+        }
+        Ok((file, fetched, scratch))
+    }
+
+    /// What a database descends from that is restored from `state`.
+    pub(in crate::client) fn origin(
+        &self,
+        state: &PastState,
+        session: &Session,
+    ) -> Result<Lineage, Failure> {
+        let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
+        show_logged_warnings();
+        Ok(past::origin(&locations, timeline, state.point.entry, state.is_named, &Stop::default()))
+    }
+
+    /// Adds to a refusal where the user can see what there is.
+    pub(in crate::client) fn pointing(&self, failure: Failure) -> Failure {
+        let is_refusal =
+            [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
+        if !is_refusal {
+            return failure;
+        }
+        let Some(file) = file_of(self.origin.from.as_deref()) else { return failure };
+        // A log of cron shows one line for one failure.
+        let gap = if failure.text.contains('\n') { "\n" } else { ". " };
+        Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
+    }
+
+    /// Finds the moment; `None` if the options ask for none.
+    pub(in crate::client) fn locate(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<PastState>, Failure> {
+        match self.at.or(self.before.map(Moment::Before)) {
+            Some(moment) => self.origin.locate(moment, session).map(Some),
+            None if self.origin.is_given() => Err(Failure::usage(
+                "name a moment: --at TIME, --at latest or --before ENTRY. Without an archive, use restore --newest-copy",
+            )),
+            None => Ok(None),
+        }
+    }
+}

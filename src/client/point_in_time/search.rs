@@ -1,0 +1,159 @@
+//! `--from` and `--timeline`: chooses a timeline at the targets, and finds a moment in it.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::state::PastState;
+use super::targets::{VARIABLE, targets};
+use crate::client::failure::Failure;
+use crate::client::history::name_shared;
+use crate::client::session::Session;
+use crate::client::terminal::warn;
+use crate::client::{private, witness};
+use crate::past::{Archive, ArchiveError, Choice, Location, Moment, Wish};
+use crate::stop::Stop;
+
+/// The options that name an archive.
+#[derive(Debug, clap::Args)]
+pub(in crate::client) struct Origin {
+    /// The file of -auto-backup that names the archive
+    #[arg(long, value_name = "CONFIG")]
+    pub(super) from: Option<PathBuf>,
+    /// The history, as quorlite backups names it, if there are rivals or it is another cluster's
+    #[arg(long, value_name = "NAME")]
+    timeline: Option<String>,
+}
+
+impl Origin {
+    pub(in crate::client) fn is_given(&self) -> bool {
+        self.from.is_some() || self.timeline.is_some()
+    }
+
+    pub(in crate::client) fn is_in_environment() -> bool {
+        std::env::var_os(VARIABLE).is_some()
+    }
+
+    pub(in crate::client) fn of(file: &Path) -> Self {
+        Self { from: Some(file.to_owned()), timeline: None }
+    }
+
+    pub(in crate::client) fn locations(&self, session: &Session) -> Result<Vec<Location>, Failure> {
+        let targets = targets(self.from.as_deref(), session)?;
+        let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
+        if locations.iter().any(Location::has_keys) {
+            private::enter()?;
+        }
+        Ok(locations)
+    }
+
+    fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
+        Ok(Choice::open(&self.locations(session)?, self.wish(), &Stop::default(), &mut warn)?)
+    }
+
+    pub(super) fn wish(&self) -> Wish {
+        Wish { timeline: self.timeline.clone(), command: command_line(), takes_any: false }
+    }
+
+    /// Opens the timeline that the live cluster writes, if these targets have it.
+    pub(in crate::client) fn open_live(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<Archive>, Failure> {
+        let mut choice = self.open_all(session)?;
+        let is_there = witness::prefer_own(&mut choice, &mut session.client);
+        Ok(is_there.then(|| choice.pick(Moment::Latest, &mut warn)).transpose()?)
+    }
+
+    pub(in crate::client) fn open(
+        &self,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<Archive, Failure> {
+        let mut choice = self.open_all(session)?;
+        // An entry's number comes from the history of the live cluster.
+        if choice.timelines().count() > 1
+            && matches!(moment, Moment::Before(_))
+            && witness::prefer_own(&mut choice, &mut session.client)
+        {
+            return Ok(choice.pick(moment, &mut warn)?);
+        }
+        let archive = choice.pick(moment, &mut warn)?;
+        if self.timeline.is_none()
+            && let Some(others) = archive.others()
+        {
+            warn(others);
+        }
+        Ok(archive)
+    }
+
+    /// Finds a moment, and says which entry it is.
+    pub(in crate::client) fn locate(
+        &self,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<PastState, Failure> {
+        let (mut state, is_end) = self.find(moment, session)?;
+        let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
+        // Behind the shared entries, an ancestor has other statements than the live cluster.
+        let before = before.filter(|entry| *entry <= state.archive.last_shared());
+        let left_out = before.map(|entry| changes_of(&state.archive, entry)).transpose()?;
+        let left_out = left_out.unwrap_or_default();
+        let end = if is_end { ", where the archive ends" } else { "" };
+        session.terminal.remark(format_args!(
+            "the state after {}{}{end}",
+            state.point,
+            state.archive.origin()
+        ));
+        name_shared(&left_out);
+        if left_out.is_empty() {
+            state.unarchived = before;
+        }
+        Ok(state)
+    }
+
+    /// Finds a moment. Also returns whether the archive ends there.
+    pub(in crate::client) fn find(
+        &self,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<(PastState, bool), Failure> {
+        let (archive, terminal) = (self.open(moment, session)?, session.terminal);
+        let _waiting = terminal.waiting("searching the archive");
+        let was_idle = |entry, time| witness::was_idle(&archive, entry, time, &mut session.client);
+        let (point, is_end) = archive.locate_asking(moment, was_idle)?;
+        let is_named = self.timeline.is_some();
+        Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))
+    }
+}
+
+/// The command that is running, as a shell takes it. It leaves out passwords.
+fn command_line() -> String {
+    let mut words = vec!["quorlite".to_owned()];
+    for word in std::env::args_os().skip(1) {
+        let mut word = word.to_string_lossy().replace("--at=latest", "--at latest");
+        let is_user = |word: &str| {
+            word.starts_with("--user")
+                || word.starts_with('-') && !word.starts_with("--") && word.contains('u')
+        };
+        if is_user(&word) || words.last().is_some_and(|last| is_user(last)) {
+            word.truncate(word.find(':').unwrap_or(word.len()));
+        }
+        let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
+        let is_plain = word == "--at latest" || !word.is_empty() && word.chars().all(is_plain);
+        words.push(if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) });
+    }
+    words.join(" ")
+}
+
+/// The statements of one entry, as far as the archive has them.
+fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError> {
+    let mut changes = Vec::new();
+    let read = archive.statements_from(Some(entry), &mut |change| {
+        let own = change.ok().filter(|change| change["entry"] == entry);
+        own.map(|change| changes.push(change)).is_some()
+    });
+    // The entry may be the first under a newer key. The state before it does not need that key.
+    read.or_else(|why| if why.is_locked() { Ok(()) } else { Err(why) })?;
+    Ok(changes)
+}

@@ -1,0 +1,107 @@
+//! Rebuilds the database as it was at one entry of an archive.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::files::{folder_of_new, scratch_in};
+use super::targets::VARIABLE;
+use crate::client::failure::{Failure, Status};
+use crate::client::history::name_shared;
+use crate::client::interrupt::Unfinished;
+use crate::client::local::Broken;
+use crate::client::session::Session;
+use crate::client::terminal::{Terminal, warn};
+use crate::client::{inspect, witness};
+use crate::past::{Archive, ArchiveError, Point, Step};
+use crate::storage::copies;
+
+/// A moment that was found in an archive.
+pub(in crate::client) struct PastState {
+    pub(super) archive: Archive,
+    pub(in crate::client) point: Point,
+    pub(super) terminal: Terminal,
+    /// Whether the user has named the timeline.
+    pub(super) is_named: bool,
+    /// The entry of `--before`, if the archive does not have its statements yet.
+    pub(super) unarchived: Option<u64>,
+}
+
+impl PastState {
+    /// Refuses a state that is not from the timeline of the live cluster, unless that cluster is
+    /// new or the user has named the timeline.
+    pub(in crate::client) fn require_cluster(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.is_named {
+            return Ok(());
+        }
+        let client = &mut session.client;
+        let why = match witness::page(self.unarchived.unwrap_or(1), client) {
+            Ok(page) if witness::is_of(&page, &self.archive) => {
+                let changes = page["changes"].as_array().into_iter().flatten();
+                let left_out = changes.filter(|change| change["entry"].as_u64() == self.unarchived);
+                name_shared(&left_out.cloned().collect::<Vec<_>>());
+                return Ok(());
+            }
+            Err(failure) if failure.status == Status::Unreachable => return Err(failure),
+            _ if witness::is_new(client) => return Ok(()),
+            Ok(_) => Failure::refused("it writes another timeline, with entry numbers of its own"),
+            Err(failure) => failure,
+        };
+        let (node, timeline) = (client.node(), self.archive.timeline());
+        let text = format!(
+            "this state is not known to be from the cluster of {node}: {why}. Nothing was changed. \
+             Check the host, and --from or {VARIABLE}. To use this archive on purpose, add \
+             --timeline {timeline}"
+        );
+        Err(Failure::new(why.status, text))
+    }
+
+    /// Says what becomes of the state if an index is broken in it. It is refused by default.
+    pub(in crate::client) fn with(mut self, broken: Broken) -> Self {
+        self.archive.reindexes = broken == Broken::Reindex;
+        self
+    }
+
+    /// Builds the database in a temporary folder within `folder`. Returns its file and that folder.
+    pub(in crate::client) fn build(&self, folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
+        let (path, scratch) = scratch_in(folder)?;
+        let failed =
+            |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+        let (waiting, last) = (self.terminal.waiting("fetching the copy"), self.point.entry);
+        let tell = &mut |step| match step {
+            Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
+            Step::Reached(at) => waiting.say(format!("at {at}, {} to go", last - at.entry)),
+        };
+        let built = self.archive.rebuild_anywhere(self.point, &path, tell, &mut warn);
+        let built = built.map_err(|error| match error {
+            ArchiveError::Local(why) => ArchiveError::Local(format!(
+                "cannot build the state in {}: {why}. Nothing was changed. Make room there, or \
+                 choose another disk with -o, TMPDIR or XDG_CACHE_HOME",
+                folder.display()
+            )),
+            error => error,
+        })?;
+        let file = path.join(format!("entry-{last}.db"));
+        copies::make_private(&built).map_err(failed)?;
+        fs::rename(&built, &file).map_err(failed)?;
+        Ok((file, scratch))
+    }
+
+    /// Writes the database to a new file.
+    pub(in crate::client) fn write(&self, file: &Path) -> Result<(), Failure> {
+        let folder = folder_of_new(file)?;
+        let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
+        let (built, _scratch) = if copies::only_streams(&folder) {
+            let (local, _scratch) = self.build(&inspect::scratch_folder())?;
+            let (path, scratch) = scratch_in(&folder)?;
+            let sent = path.join("state.db");
+            fs::File::create_new(&sent)
+                .and_then(|mut it| io::copy(&mut fs::File::open(local)?, &mut it))
+                .map_err(failed)?;
+            (sent, scratch)
+        } else {
+            self.build(&folder)?
+        };
+        copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
+    }
+}
