@@ -1,22 +1,24 @@
 //! Defines the commands and their shared options.
 //!
 //! `clap` derives parsing, help, completions and the manual from these definitions. Each command
-//! defines its own options in its module.
+//! defines its own options in its module. A new command needs an example, and a group in `help`.
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use std::ffi::OsString;
 
-use super::failure::STATUSES;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
 use super::history::History;
 use super::secrets::{HashPassword, Keygen};
-use super::{backup, backups, bench, connection, diff, lock, mirror, node, restore, revert, sql};
-use crate::manual;
+use super::{
+    backup, backups, bench, connection, diff, help, lock, mirror, node, restore, revert, sql,
+};
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
 
 /// Talks to a quorlited (or rqlited) node.
 #[derive(Debug, Parser)]
 #[command(name = "quorlite", version = VERSION, disable_version_flag = true)]
-#[command(after_help = details(), args_override_self = true)]
+#[command(args_override_self = true)]
 pub(super) struct Arguments {
     /// Print no messages except errors and warnings
     #[arg(short, long, global = true, display_order = 900)]
@@ -48,8 +50,10 @@ pub(super) enum Command {
     /// Keep a plain SQLite file up to date, for programs on this box
     Mirror(mirror::Mirror),
     /// Print the CREATE statements of all tables, indexes, views and triggers
+    #[command(after_help = "Example: quorlite schema users")]
     Schema(sql::Schema),
     /// Print the names of all tables
+    #[command(after_help = "Example: quorlite tables --level none")]
     Tables(sql::Tables),
     /// Insert the rows of a CSV or JSON file into a table
     Import(sql::Import),
@@ -72,30 +76,40 @@ pub(super) enum Command {
     /// Print the node's status
     Status(node::Status),
     /// Print the nodes of the cluster
+    #[command(after_help = "Example: quorlite nodes --all")]
     Nodes(node::Nodes),
     /// Exit with status 0 if the node is ready
     Ready(node::Ready),
     /// Print the leader's id and its address
+    #[command(after_help = "Example: quorlite leader -H db1")]
     Leader(node::Leader),
     /// Remove a node from the cluster
+    #[command(after_help = "Example: quorlite remove node3")]
     Remove(node::Remove),
     /// Make a read replica a voter
+    #[command(after_help = "Example: quorlite promote node4")]
     Promote(node::Assign),
     /// Make a voter a read replica
+    #[command(after_help = "Example: quorlite demote node3")]
     Demote(node::Assign),
     /// Transfer leadership to another node
+    #[command(after_help = "Example: quorlite stepdown node2 --wait")]
     Stepdown(node::Stepdown),
     /// Take a snapshot and truncate the node's log
+    #[command(after_help = "Example: quorlite snapshot --trailing-logs 1000")]
     Snapshot(node::Snapshot),
     /// Check the node's whole database for damage
+    #[command(after_help = "Example: quorlite scrub -H db2")]
     Scrub(node::Scrub),
     /// Replace the node's database with the leader's, or heal it from a backup
+    #[command(after_help = "Example: quorlite repair -H db2 --from backup.json")]
     Repair(node::Repair),
     /// Make a surviving node a cluster of its own
     Takeover(node::Takeover),
     /// Bring a node back after another one has taken over
     Rejoin(node::Rejoin),
     /// Hash a password for the server's file of users
+    #[command(after_help = "Example: quorlite hash-password < password.txt")]
     HashPassword(HashPassword),
     /// List the scheduled backups at their targets; "backups now" takes them at once
     Backups(backups::Backups),
@@ -108,10 +122,13 @@ pub(super) enum Command {
     /// Measure a server's speed
     Bench(bench::Arguments),
     /// The interactive shell; the default on a terminal
+    #[command(after_help = "Example: quorlite shell -H db1 -u admin")]
     Shell,
     /// Print the completions of a shell
+    #[command(after_help = "Example: source <(quorlite completions bash)")]
     Completions(Completions),
     /// Print the manual page, for man -l -
+    #[command(after_help = "Example: quorlite man | man -l -")]
     Man,
 }
 
@@ -131,18 +148,12 @@ impl Completions {
     }
 }
 
-fn details() -> String {
-    let lines =
-        STATUSES.iter().map(|(status, meaning)| format!("  {:>2}  {meaning}\n", *status as u8));
-    format!(
-        "Exit status:\n{}\nConnection options may also be set in QUORLITE_HOST, QUORLITE_USER \
-         and ~/.config/quorlite/config.\n\nPages of the manual (quorlite help TOPIC; help COMMAND explains a command):\n{}",
-        lines.collect::<String>(),
-        manual::topics().trim_end()
-    )
-}
-
 /// Returns the `clap` definition of the whole command line.
 pub(super) fn definition() -> clap::Command {
-    Arguments::command()
+    help::with_overview(Arguments::command())
+}
+
+/// Parses a command line that starts with the program name.
+pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
+    Arguments::from_arg_matches_mut(&mut definition().try_get_matches_from(words)?)
 }

@@ -64,7 +64,10 @@ const EXAMPLES: [(&str, &str); 4] = [
 /// Returns the word after `help` if it names a page, or if it is no command.
 pub(super) fn topic<'a>(given: &'a [OsString], error: &clap::Error) -> Option<&'a str> {
     let [.., help, topic] = given else { return None };
-    let topic = topic.to_str().filter(|_| help == "help")?;
+    if help != "help" {
+        return None;
+    }
+    let topic = topic.to_str()?;
     match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(unknown)) if unknown == topic => Some(topic),
         None if error.kind() == ErrorKind::DisplayHelp => manual::find(topic).map(|_| topic),
@@ -132,9 +135,8 @@ fn render_command(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
 /// Escapes text for roff.
 fn escape(text: &str) -> String {
     let escaped = text.replace('\\', "\\e").replace('-', "\\-");
-    let lines = escaped.lines().map(|line| match line.starts_with(['.', '\'']) {
-        true => format!("\\&{line}"),
-        false => line.to_owned(),
+    let lines = escaped.lines().map(|line| {
+        if line.starts_with(['.', '\'']) { format!("\\&{line}") } else { line.to_owned() }
     });
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -6,43 +6,44 @@
 //! Data goes to standard output and messages go to standard error. The exit status gives the
 //! outcome.
 //!
-//! | module       | purpose                                                         |
-//! |--------------|-----------------------------------------------------------------|
-//! | `arguments`  | the command line                                                |
-//! | `session`    | the context of a command                                        |
-//! | `values`     | parsers for shared option values                                |
-//! | `manual`     | the `man` page and `help` topics                                |
-//! | `failure`    | exit statuses and the error type                                |
-//! | `connection` | connection settings and the HTTP client                         |
-//! | `stream`     | a session on the server, for scripts and the shell              |
-//! | `results`    | parses SQL responses                                            |
-//! | `output`     | rows in eight formats                                           |
-//! | `sql_text`   | normalises the encoding and line endings of SQL files           |
-//! | `screen`     | standard output, escaped for terminals                          |
-//! | `inspect`    | identifies and verifies local files                             |
-//! | `ancestry`   | tells a cluster what a restored file descends from              |
-//! | `backups`    | lists and takes the scheduled backups; verify, prune |
-//! | `decrypt`    | decrypts a backup into a temporary file                         |
-//! | `private`    | the folder for such clear copies                                |
-//! | `terminal`   | colours, progress, messages                                     |
-//! | `interrupt`  | signal handling and temporary files                             |
-//! | `sql`        | query, watch, execute, script, schema, tables, import           |
-//! | `lock`       | lock                                                            |
-//! | `mirror`     | mirror                                                          |
-//! | `backup`     | backup and dump                                                 |
-//! | `restore`    | restore, boot and undo                                          |
-//! | `revert`     | revert                                                          |
-//! | `diff`       | diff                                                            |
-//! | `history`    | history                                                         |
-//! | `parts`      | cuts a long response into parts as it arrives                   |
-//! | `past`       | the database of a moment of an archive                          |
-//! | `witness`    | what the live cluster knows about an archive                    |
-//! | `local`      | a backup or the live database as a plain SQLite file; builds broken indexes anew in a temporary copy |
-//! | `node`       | status, nodes, ready, leader, remove, promote, stepdown, snapshot, scrub |
-//! | `secrets`     | keygen; hash-password |
-//! | `bench`      | benchmarks                                                      |
-//! | `sidecar`    | the metadata file beside a backup                               |
-//! | `shell`      | the interactive shell                                           |
+//! | module           | purpose                                               |
+//! |------------------|-------------------------------------------------------|
+//! | `arguments`      | the command line                                      |
+//! | `session`        | the context of a command                              |
+//! | `values`         | parsers for shared option values                      |
+//! | `manual`         | the `man` page and `help` topics                      |
+//! | `failure`        | exit statuses and the error type                      |
+//! | `connection`     | connection settings and the HTTP client               |
+//! | `hrana`          | a session on the server, for scripts and the shell    |
+//! | `results`        | parses SQL responses                                  |
+//! | `output`         | rows in eight formats                                 |
+//! | `sql_text`       | normalises the encoding and line endings of SQL files |
+//! | `screen`         | standard output, escaped for terminals                |
+//! | `inspect`        | identifies and verifies local files                   |
+//! | `ancestry`       | tells a cluster what a restored file descends from    |
+//! | `backups`        | lists and takes the scheduled backups; verify, prune  |
+//! | `decrypt`        | decrypts a backup into a temporary file               |
+//! | `private_folder` | the folder for decrypted backups                      |
+//! | `terminal`       | colours, progress, messages                           |
+//! | `interrupt`      | signal handling and temporary files                   |
+//! | `sql`            | query, watch, execute, script, schema, tables, import |
+//! | `lock`           | lock                                                  |
+//! | `mirror`         | mirror                                                |
+//! | `backup`         | backup and dump                                       |
+//! | `restore`        | restore, boot and undo                                |
+//! | `revert`         | revert                                                |
+//! | `diff`           | diff                                                  |
+//! | `history`        | history                                               |
+//! | `parts`          | cuts a long response into parts as it arrives         |
+//! | `point_in_time`  | rebuilds a past state from backups and their archive  |
+//! | `live_cluster`   | what the live cluster knows about an archive          |
+//! | `local`          | a backup or the live database as a plain SQLite file  |
+//! | `node`           | the commands that inspect and manage nodes            |
+//! | `secrets`        | keygen; hash-password                                 |
+//! | `bench`          | benchmarks                                            |
+//! | `sidecar`        | the metadata file beside a backup                     |
+//! | `shell`          | the interactive shell                                 |
+//! | `help`           | the layout of `--help`                                |
 
 mod ancestry;
 mod arguments;
@@ -53,6 +54,7 @@ mod connection;
 mod decrypt;
 mod diff;
 mod failure;
+mod help;
 mod history;
 mod inspect;
 mod interrupt;
@@ -63,7 +65,7 @@ mod mirror;
 mod node;
 mod output;
 mod parts;
-mod past;
+mod point_in_time;
 mod private;
 mod restore;
 mod results;
@@ -85,7 +87,6 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use rustix::fs::FlockOperation;
 
 use self::arguments::{Arguments, Command};
@@ -109,7 +110,7 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     if given.get(1).is_some_and(|first| first == lock::guard::GUARD) {
         return lock::guard::run(&given[2..]);
     }
-    let arguments = match Arguments::try_parse_from(&given) {
+    let arguments = match arguments::parse(&given) {
         Ok(arguments) => arguments,
         Err(error) => return status(explain(&given, error)),
     };

@@ -34,7 +34,7 @@ pub(super) struct Parts {
     scan: Scan,
 }
 
-/// What is known about the start of `Parts::bytes`.
+/// What is known about the start of [`Parts::bytes`].
 #[derive(Default)]
 struct Scan {
     /// The number of bytes looked at.
@@ -61,7 +61,7 @@ impl Parts {
         Parts::new(Box::new(answer.into_source()), effect)
     }
 
-    /// Ends the part at the comma at `Scan::at`.
+    /// Ends the part at the comma at [`Scan::at`].
     fn cut(&mut self, end: End) -> Received {
         let Scan { at, results, heading: (from, to), .. } = std::mem::take(&mut self.scan);
         let is_continued = end == End::InRows;

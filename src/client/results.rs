@@ -197,10 +197,12 @@ impl<'a> Results<'a> {
 
     /// Marks the results that a cut has divided.
     fn at(mut self, place: Place) -> Self {
-        match self.results.first_mut().filter(|_| place.is_continued) {
-            Some(Outcome::Rows(rows)) => rows.is_continued = true,
-            Some(Outcome::Failed(why)) => why.push_str(INCOMPLETE),
-            Some(Outcome::Done(_)) | None => {}
+        if place.is_continued {
+            match self.results.first_mut() {
+                Some(Outcome::Rows(rows)) => rows.is_continued = true,
+                Some(Outcome::Failed(why)) => why.push_str(INCOMPLETE),
+                Some(Outcome::Done(_)) | None => {}
+            }
         }
         if let Some(Outcome::Rows(rows)) = self.results.last_mut() {
             rows.goes_on = place.end == End::InRows;

@@ -64,6 +64,24 @@ fn help_lists_commands_options_and_statuses() {
 }
 
 #[test]
+fn commands_are_grouped_and_all_have_a_manual_and_completions() {
+    let home = tempfile::tempdir().unwrap();
+    let help = run(home.path(), &["--help"], &[]).expect();
+    let (_, rest) = help.split_once("\nCommands:\n").unwrap();
+    let (list, _) = rest.split_once("\n\n").unwrap();
+    assert!(list.starts_with(" SQL\n") && list.contains("\n Backups\n  backup "), "{list}");
+    let listed: Vec<&str> =
+        list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+    assert!(COMMANDS.iter().all(|command| listed.contains(command)), "{list}");
+    let page = run(home.path(), &["man"], &[]).expect().replace("\\-", "-");
+    let completions = complete(&[""], &[]);
+    for command in listed.into_iter().filter(|command| *command != "help") {
+        assert!(page.contains(&format!("\n.SS quorlite {command}")), "{command} in {page}");
+        assert!(completions.iter().any(|word| word == command), "{command} in {completions:?}");
+    }
+}
+
+#[test]
 fn help_is_a_command_too() {
     let home = tempfile::tempdir().unwrap();
     let same = |asked: &[&str], option: &[&str]| {
