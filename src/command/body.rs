@@ -6,23 +6,9 @@
 //! entries, so it needs a new version in the entry header.
 //!
 //! ```json
-//! ["INSERT ...", ["INSERT ... VALUES(?, ?)", 1, "x"], ["INSERT ... VALUES(?, :a)", 1, {"a": null}]]
+//! ["INSERT ...", ["INSERT ... VALUES(?, ?)", 1, "x"], ["INSERT ... VALUES(?, :a)", 1, {"a":
+//! null}]]
 //! ```
-//!
-//! Parses a statement's parameters from JSON.
-//!
-//! Each element is parsed straight into a value. Recursion must stay bounded, so that deep nesting
-//! cannot exhaust the stack.
-//!
-//! | JSON                                    | SQL                                         |
-//! |-----------------------------------------|---------------------------------------------|
-//! | null, true, false                       | NULL, 1, 0                                  |
-//! | number that is a 64-bit integer         | that integer (`-0` is a double)             |
-//! | other number                            | the nearest double                          |
-//! | string like `x'C0FFEE'` after trimming  | blob                                        |
-//! | other string                            | text                                        |
-//! | array of integers 0 to 255              | blob                                        |
-//! | object, as an element of a statement    | named values                                |
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,14 +16,11 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
 
-use super::{Parameters, Statement, Value};
-use crate::hex;
+use super::parameters::{Parameter, ParameterSeed};
+use super::{Parameters, Statement};
 
 /// Go's type name for a JSON object, which clients expect in error texts.
-const OBJECT: &str = "map[string]interface {}";
-/// Go's type name for a JSON array.
-const ARRAY: &str = "[]interface {}";
-
+pub(super) const OBJECT: &str = "map[string]interface {}";
 /// Why a body was rejected. `Display` gives the texts that rqlite's clients expect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
@@ -143,7 +126,7 @@ fn number_at(body: &[u8], line: usize, column: usize) -> String {
 }
 
 /// Gives the next value to a visitor, whatever its type.
-struct Any<V>(V);
+pub(super) struct Any<V>(pub(super) V);
 
 impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
     type Value = V::Value;
@@ -261,126 +244,6 @@ pub(super) enum Refusal {
 pub(super) fn refuse<T, E: Error>(slot: &mut Refusal, refusal: Refusal) -> Result<T, E> {
     *slot = refusal;
     Err(E::custom("refused"))
-}
-
-pub(super) enum Parameter {
-    Value(Value),
-    Names(Vec<(String, Value)>),
-}
-
-/// Reads a parameter, or a whole object of named ones.
-pub(super) struct ParameterSeed<'s> {
-    pub(super) refusal: &'s mut Refusal,
-    pub(super) allows_names: bool,
-}
-
-impl<'de> Visitor<'de> for ParameterSeed<'_> {
-    type Value = Parameter;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a parameter")
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<Parameter, E> {
-        Ok(Parameter::Value(Value::Null))
-    }
-
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Parameter, E> {
-        Ok(Parameter::Value(Value::Integer(i64::from(value))))
-    }
-
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Parameter, E> {
-        Ok(Parameter::Value(Value::Integer(value)))
-    }
-
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Parameter, E> {
-        let nearest = value as f64;
-        Ok(Parameter::Value(i64::try_from(value).map_or(Value::Real(nearest), Value::Integer)))
-    }
-
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Parameter, E> {
-        Ok(Parameter::Value(Value::Real(value)))
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Parameter, E> {
-        let value = hex_literal(text).map_or_else(|| Value::Text(text.to_owned()), Value::Blob);
-        Ok(Parameter::Value(value))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Parameter, A::Error> {
-        let mut bytes = Vec::new();
-        while let Some(byte) = array.next_element_seed(Any(ByteSeed { refusal: self.refusal }))? {
-            bytes.push(byte);
-        }
-        Ok(Parameter::Value(Value::Blob(bytes)))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Parameter, A::Error> {
-        if !self.allows_names {
-            return refuse(self.refusal, Refusal::Type(OBJECT));
-        }
-        let mut names = BTreeMap::new();
-        while let Some(name) = object.next_key::<String>()? {
-            let seed = ParameterSeed { refusal: self.refusal, allows_names: false };
-            match object.next_value_seed(Any(seed))? {
-                // If a name occurs twice, the last value wins.
-                Parameter::Value(value) => drop(names.insert(name, value)),
-                Parameter::Names(_) => unreachable!("only the outermost object holds names"),
-            }
-        }
-        Ok(Parameter::Names(names.into_iter().collect()))
-    }
-}
-
-/// Reads an element of an array that stands for a blob.
-struct ByteSeed<'s> {
-    refusal: &'s mut Refusal,
-}
-
-impl<'de> Visitor<'de> for ByteSeed<'_> {
-    type Value = u8;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a byte")
-    }
-
-    fn visit_u64<E: Error>(self, value: u64) -> Result<u8, E> {
-        u8::try_from(value).or_else(|_| refuse(self.refusal, Refusal::Byte))
-    }
-
-    fn visit_i64<E: Error>(self, _: i64) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Byte)
-    }
-
-    fn visit_f64<E: Error>(self, _: f64) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Byte)
-    }
-
-    fn visit_str<E: Error>(self, _: &str) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Type("string"))
-    }
-
-    fn visit_bool<E: Error>(self, _: bool) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Type("bool"))
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Type("<nil>"))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, _: A) -> Result<u8, A::Error> {
-        refuse(self.refusal, Refusal::Type(ARRAY))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, _: A) -> Result<u8, A::Error> {
-        refuse(self.refusal, Refusal::Type(OBJECT))
-    }
-}
-
-/// The bytes of text that looks like a blob literal, with an even number of hex digits.
-pub(crate) fn hex_literal(text: &str) -> Option<Vec<u8>> {
-    let quoted = text.trim().strip_prefix(['x', 'X'])?;
-    hex::decode(quoted.strip_prefix('\'')?.strip_suffix('\'')?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Describes the statements of a log entry for people.
+//! Lists the statements of a log entry, as `quorlite history` prints them.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -14,8 +14,8 @@ pub(crate) const CUT: &str = " -- the log keeps only the beginning of this reque
 /// Stands between queued requests that became one. To a JSON parser it is only a comma.
 pub(crate) const JOINT: &[u8] = b"\r,";
 
-/// In an array of its own, it stands for the values that an entry does not keep. No request has such
-/// a parameter, and older releases show it as one.
+/// In an array of its own, it stands for the values that an entry does not keep. No request has
+/// such a parameter, and older releases show it as one.
 pub(crate) const LEFT_OUT: &str = "left out";
 
 /// Stands for a script of which the entry keeps nothing.
@@ -90,11 +90,12 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
         let undone = rolled_back(&statements, &succeeded);
         for (place, (sql, parameters)) in statements.into_iter().take(run).enumerate() {
             let is_redacted = parameters.last().is_some_and(|last| last[0] == LEFT_OUT);
+            let rows = if counts_rows(&sql) { outcomes.get(place) } else { None };
             let mut change = json!({
                 "entry": index,
                 "unix_ms": stamp.unix_milliseconds,
                 "user": user.map(String::from_utf8_lossy),
-                "rows": outcomes.get(place).filter(|_| counts_rows(&sql)),
+                "rows": rows,
                 "failed": outcomes.get(place) == Some(&None),
                 "sql": sql,
                 "parameters": parameters,
@@ -156,7 +157,7 @@ fn is_write(statement: &str) -> bool {
 /// Says for each statement of a request whether it is known to have been rolled back.
 fn rolled_back(statements: &[(String, Vec<Value>)], succeeded: &[bool]) -> Vec<bool> {
     let mut undone = vec![false; statements.len()];
-    // The open savepoints, each with the place behind it. BEGIN has no name.
+    // The open savepoints, each with the position behind it. BEGIN has no name.
     let mut open: Vec<(Option<String>, usize)> = Vec::new();
     for (place, ((sql, _), is_done)) in statements.iter().zip(succeeded).enumerate() {
         let sql = without_comments(sql).to_ascii_lowercase();
@@ -225,7 +226,7 @@ fn counts_rows(sql: &str) -> bool {
 }
 
 /// Splits a JSON array of statements, which may be cut short, into SQL and parameters. Also returns
-/// the places at which another queued request begins.
+/// the positions at which another queued request begins.
 fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
     let (mut statements, mut joints) = (Vec::new(), Vec::new());
     let mut rest = payload.trim_ascii_start();

@@ -27,11 +27,12 @@ pub mod events;
 pub(crate) mod fuzz;
 pub mod history;
 mod pages;
+mod parameters;
 
-pub(crate) use body::hex_literal;
 pub use body::{BadBody, parse_statements, parse_statements_up_to};
 pub use codec::{BadEntry, HEAD_LENGTH, Outline, restamp};
 pub use pages::{Asked, Changes, Pages, PagesEntry, split_user, with_user};
+pub(crate) use parameters::hex_literal;
 
 /// One SQL value, as SQLite stores it.
 #[derive(Clone, Debug, PartialEq)]
