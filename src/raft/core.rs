@@ -329,6 +329,7 @@ impl Core {
         self.settle_doubt();
         self.start_round_if_due();
         self.replicate();
+        self.check_invariants();
         self.ready.commit = self.commit;
         self.ready.commit_once_durable = self.commit_once_durable();
         self.ready.failures = self.failures;
@@ -347,9 +348,10 @@ impl Core {
         if ready.has_to_be_saved() {
             ready.number = self.number;
             // The log on disk is truncated only when there are entries to append.
-            let cut = match ready.entries.is_empty() {
-                true => Index::MAX,
-                false => std::mem::replace(&mut self.cut, Index::MAX),
+            let cut = if ready.entries.is_empty() {
+                Index::MAX
+            } else {
+                std::mem::replace(&mut self.cut, Index::MAX)
             };
             let last = self.log.last().index;
             self.saving.push_back(Saving { number: self.number, last, cut });

@@ -19,7 +19,7 @@ use super::core::Core;
 use super::flaw::{Flaw, planted};
 use super::types::{EntryId, HardState, Index, NodeId, Term};
 
-/// What a node has heard of the logs of the others since it started.
+/// What a node has learned about the logs of its peers since it started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Hearsay {
     /// The highest commit index that a leader has named.
@@ -30,7 +30,7 @@ pub(super) struct Hearsay {
     logs: BTreeMap<NodeId, (Term, EntryId)>,
     /// In doubt: the last term in which this node has voted.
     voted: Term,
-    /// In doubt: the term and the commit index of the first append that fitted in that term.
+    /// In doubt: the term and the commit index of the first append that matched in that term.
     target: (Term, Index),
 }
 
@@ -48,7 +48,7 @@ impl Core {
         }
     }
 
-    /// Notes the commit index of an append that fits. The leader then counts on no lost entry,
+    /// Notes the commit index of an append that matches. The leader then counts on no lost entry,
     /// because an append begins after all that the leader takes this node to hold.
     pub(super) fn hear_fitting_append(&mut self, commit: Index) {
         if self.hearsay.target.0 < self.term() {
@@ -83,7 +83,8 @@ impl Core {
     }
 
     /// The last term in which this node can have voted, and the newest log of the other voters.
-    /// `None` until all have told. A lost entry may have added voters, so one must have told.
+    /// `None` until all have reported. A lost entry may have added voters, so one must have
+    /// reported.
     fn survey(&self) -> Option<(Term, EntryId)> {
         let mut found = None;
         for voter in self.configuration().voters().iter().filter(|id| **id != self.id) {
@@ -105,10 +106,14 @@ impl Core {
             && ((held >= target && self.log.term_at(held) == Some(term))
                 || planted(Flaw::DoubtEndsEarly));
         let saved = EntryId { term: self.log.term_at(self.saved).unwrap_or(0), index: self.saved };
-        match self.survey().filter(|(_, newest)| saved >= *newest) {
-            Some((used, _)) if used > term => self.become_follower(used, None),
-            None if !has_caught_up => return,
-            Some(_) | None => {}
+        if let Some((used, newest)) = self.survey()
+            && saved >= newest
+        {
+            if used > term {
+                self.become_follower(used, None);
+            }
+        } else if !has_caught_up {
+            return;
         }
         self.hard_state = HardState { term: self.term(), vote: Some(self.id.clone()) };
         self.save_hard_state();

@@ -141,6 +141,7 @@ impl Core {
     }
 
     pub(super) fn send_message(&mut self, to: &NodeId, message: Message, index: Index) {
+        debug_assert!(*to != self.id, "a node sends nothing to itself");
         let hard_state = self.hard_state_number;
         let is_vote = matches!(message.payload, Payload::VoteReply { .. });
         let is_hasty = (planted(Flaw::VoteNotSynced) && is_vote)

@@ -82,14 +82,20 @@ impl Core {
         if !self.is_leader() {
             return;
         }
-        let voters = self.peers.iter().filter(|(id, _)| self.configuration().is_voter(id));
-        let best = voters.max_by_key(|(_, progress)| {
-            (progress.silent_ticks < self.election_ticks / 2, progress.matched)
-        });
-        if let Some(best) = best.map(|(id, _)| id.clone()) {
+        if let Some(best) = self.best_successor().cloned() {
             self.send(&best, Payload::TimeoutNow);
         }
         self.become_follower(self.hard_state.term, None);
+    }
+
+    /// The most up-to-date voter of those that have answered recently, or else of all.
+    fn best_successor(&self) -> Option<&NodeId> {
+        let voters = self.peers.iter().filter(|(id, _)| self.configuration().is_voter(id));
+        let active = voters.clone().filter(|(_, peer)| peer.silent_ticks < self.election_ticks / 2);
+        let (best, _) = active
+            .max_by_key(|(_, peer)| peer.matched)
+            .or_else(|| voters.max_by_key(|(_, peer)| peer.matched))?;
+        Some(best)
     }
 
     /// Whether this node refuses votes because it knows a live leader.
@@ -143,10 +149,12 @@ impl Core {
         let is_alone = self.configuration().is_only_voter(&self.id);
         let waits_for_disk = matches!(self.role, Role::Candidate { .. });
         let syncs = if is_electing { SYNCS_PER_VOTE.saturating_mul(self.disk_ticks) } else { 0 };
-        let factor = match (self.is_unfit, self.is_reluctant && !self.is_needed) {
-            (true, _) => UNFIT_PATIENCE,
-            (false, true) => RELUCTANT_PATIENCE,
-            (false, false) => 1,
+        let factor = if self.is_unfit {
+            UNFIT_PATIENCE
+        } else if self.is_reluctant && !self.is_needed {
+            RELUCTANT_PATIENCE
+        } else {
+            1
         };
         let patience = self.patience_ticks.saturating_mul(factor).saturating_add(syncs);
         if (is_alone && !waits_for_disk) || self.elapsed_ticks >= patience {
@@ -220,6 +228,7 @@ impl Core {
 
     /// Starts an election. Vote requests go out only after this node's own vote is saved.
     fn campaign(&mut self, is_transfer: bool) {
+        debug_assert!(!self.is_in_doubt(), "a node that may have lost entries does not campaign");
         let term = self.hard_state.term + 1;
         self.enter_term(HardState { term, vote: Some(self.id.clone()) });
         self.role = Role::Candidate { granted: BTreeSet::new(), is_transfer };
@@ -277,6 +286,7 @@ impl Core {
     }
 
     fn lead(&mut self) {
+        debug_assert!(matches!(self.role, Role::Candidate { .. }), "only a candidate is elected");
         let last = self.log.last().index;
         let first = if planted(Flaw::NoNoop) { 0 } else { last + 1 };
         self.role = Role::Leader { first };
@@ -341,8 +351,10 @@ impl Core {
 
     /// Becomes a follower in `term`, which must not be older than the current term.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+        debug_assert!(term >= self.hard_state.term, "a node never returns to an older term");
         if term > self.hard_state.term {
-            let vote = self.hard_state.vote.clone().filter(|_| self.is_in_doubt());
+            // The doubt is stored as a vote, and must outlast the term.
+            let vote = if self.is_in_doubt() { self.hard_state.vote.clone() } else { None };
             self.enter_term(HardState { term, vote });
         }
         if leader.is_some() {
@@ -359,6 +371,7 @@ impl Core {
     }
 
     pub(super) fn enter_term(&mut self, hard_state: HardState) {
+        debug_assert!(hard_state.term > self.hard_state.term, "terms only rise");
         self.leave_leadership();
         self.hard_state = hard_state;
         // Held messages of an older term are obsolete.

@@ -16,10 +16,11 @@
 //! | `membership` | single-server changes, leadership transfer (thesis 4 and 3.10) |
 //! | `reads` | linearizable reads without a log entry (thesis 6.4) |
 //! | `doubt` | votes of a node that has lost entries |
-//! | `impossible` | detection of messages that no correct member can send |
+//! | `validation` | detection of messages that no correct member can send |
+//! | `invariants` | assertions for debug builds |
 //! | `flaw` | bugs that tests inject |
 //! | `configuration`, `progress` | majorities; the leader's state for each peer |
-//! | `shape`, `random` | terms by index; seeded random numbers |
+//! | `log_terms`, `random` | terms by index; seeded random numbers |
 //!
 //! # Driving the core
 //!
@@ -61,6 +62,8 @@
 //! | commit | the last entry known to be on a quorum's disks and on this node's |
 //! | matched | the last entry known to be on one member's disk |
 //! | agreed | the last entry known to match the leader's log |
+//! | in doubt | may have lost entries or a vote, and so restricts its votes |
+//! | unfit | could not write as leader, and so campaigns last |
 //! | learner | a member that receives the log but does not count towards a majority |
 
 mod configuration;
@@ -72,6 +75,7 @@ mod flaw;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod impossible;
+mod invariants;
 mod membership;
 mod message;
 mod progress;

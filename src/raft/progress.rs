@@ -92,7 +92,7 @@ impl Progress {
     }
 
     /// Handles a heartbeat reply from a peer whose log ends at `last`. An append counts as lost if
-    /// none of it has arrived after `patience` ticks. A peer that reports a lower `matched` than
+    /// none of it has arrived after `timeout` ticks. A peer that reports a lower `matched` than
     /// before has restarted, and needs a probe to learn how far its log matches.
     pub(super) fn reported(&mut self, matched: Index, last: Index, patience: u32) {
         let knows_less = matched < self.matched;
@@ -111,7 +111,8 @@ impl Progress {
         }
     }
 
-    /// Starts anew with a peer that has lost acknowledged entries. Its log may match up to `common`.
+    /// Starts anew with a peer that has lost acknowledged entries. Its log may match up to
+    /// `common`.
     pub(super) fn start_over(&mut self, common: Index, forgetful_ticks: u32) {
         let mode = if self.mode == Mode::Snapshot { Mode::Snapshot } else { Mode::Probe };
         *self = Self { mode, round: self.round, forgetful_ticks, ..Self::new(common) };

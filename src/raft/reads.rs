@@ -52,6 +52,7 @@ impl Core {
     }
 
     fn note_read(&mut self, name: u64) {
+        debug_assert!(self.is_leader(), "only a leader gives a read its index");
         let later = u64::from(!planted(Flaw::ReadWithOldRound));
         self.reads.noted.push_back((name, self.commit, self.reads.round + later));
     }

@@ -66,6 +66,7 @@ impl Core {
             if !is_due {
                 continue;
             }
+            debug_assert!(progress.matched < progress.next, "an append begins after what matches");
             let prev = progress.next - 1;
             let Some(prev_term) = self.log.term_at(prev) else {
                 debug_assert!(prev < start, "a member's log is not longer than this one");
@@ -211,8 +212,8 @@ impl Core {
         self.confirm_reads();
     }
 
-    /// Handles an answer to `round` that shows that a peer lacks the entry `lacked`. If the peer had
-    /// acknowledged that entry before the round began, its disk has lost it.
+    /// Handles an answer to `round` that shows that a peer lacks the entry `lacked`. If the peer
+    /// had acknowledged that entry before the round began, its disk has lost it.
     fn note_lack(&mut self, from: &NodeId, lacked: Index, common: Index, round: u64) {
         let Some(progress) = self.peers.get_mut(from) else { return };
         let is_lost = (1..=progress.matched).contains(&lacked) && round > progress.matched_round;
@@ -245,6 +246,8 @@ impl Core {
 
     /// Replaces the whole log and the configuration with the leader's snapshot.
     fn install(&mut self, last: EntryId, configuration: Configuration) {
+        debug_assert!(!self.is_leader(), "a leader never replaces its log");
+        debug_assert!(last.index > self.commit, "a snapshot takes no committed entry away");
         let configurations = Configurations::new(last.index, configuration.clone());
         let log = std::mem::replace(&mut self.log, Shape::new(last, []));
         let configurations = std::mem::replace(&mut self.configurations, configurations);

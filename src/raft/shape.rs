@@ -46,6 +46,7 @@ impl Shape {
 
     /// Drops everything up to and including `start` (a checkpoint covers it).
     pub(super) fn compact_to(&mut self, start: EntryId) {
+        debug_assert!(start.index >= self.start.index, "compaction only moves forward");
         if start.index >= self.last {
             *self = Self::new(start, []);
             return;
