@@ -14,7 +14,7 @@ use crate::stats::{self, Stat};
 /// The extension of a file being written. At startup, such a file is left over from a crash.
 pub const TEMPORARY: &str = "tmp";
 
-/// Smaller pieces of a gentle sync would cost a flash device its speed.
+/// Smaller pieces of a sync would cost a flash device its speed.
 const PIECE_BYTES_MIN: u64 = 256 << 10;
 
 /// A large file has few changed pages in each piece, so its pieces are larger.
@@ -137,8 +137,8 @@ pub fn sync_open(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
 
-/// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and not
-/// for all of this file.
+/// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and
+/// not for all of this file.
 pub(crate) fn sync_gently(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let piece = PIECE_BYTES_MIN.max(length / PIECES_MAX);

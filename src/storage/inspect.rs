@@ -11,8 +11,9 @@ use std::vec::IntoIter;
 
 use super::durable;
 use super::record::{self, Flaw, Header, Kind};
-use super::segment::{self, Window};
+use super::segment;
 use super::watermark::{Position, Stored};
+use super::window::Window;
 use crate::raft::EntryId;
 
 /// Bytes of a segment read at a time.

@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 use super::batch::{Batch, Failed};
 use super::durable;
+use super::options::Options;
 use super::reader::{ReadError, Reader};
-use super::record::{Kind, Place};
+use super::record::{ALIGNMENT, Kind, Place};
 use super::recovery::{self, OpenError, Recovered, Restored};
 use super::segment::{self, Opening, Segment, ZEROS};
 use super::view::Entry;
@@ -31,26 +32,6 @@ const ZEROS_AT_ONCE: usize = 4 << 10;
 
 /// `give_back` does not replace a segment smaller than this.
 const WORTH_BYTES: u64 = 1 << 20;
-
-/// How the log uses disk and memory. The default is right for all but tests.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// A new segment starts when the current one reaches this size. The log shrinks by whole
-    /// segments, so a frequently compacted log takes twice this space.
-    pub segment_bytes: u64,
-    /// How far to zero-fill ahead of the records; 0 disables it. A sync then need not update the
-    /// file length, which cuts the time of small batches by a third. Four times the default gains
-    /// next to nothing, and makes the p99 of a lone writer 50 % longer.
-    pub ahead_bytes: u64,
-    /// The size of the cache of recent entries, which replication reads from.
-    pub recent_bytes_max: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { segment_bytes: 16 << 20, ahead_bytes: 64 << 10, recent_bytes_max: 2 << 20 }
-    }
-}
 
 /// Why a batch could not be saved.
 #[derive(Debug, thiserror::Error)]
@@ -232,6 +213,8 @@ impl Log {
             return Ok(());
         }
         let end = self.end + self.batch.bytes();
+        debug_assert!(self.end <= self.blank_end, "a batch leaves no hole in the file");
+        debug_assert!(end.is_multiple_of(ALIGNMENT as u64), "records are aligned");
         match self.batch.write(&self.segment.file, self.end, on_step) {
             Ok(()) => {}
             Err(Failed::Write(error)) => return Err(self.abandon(error)),
@@ -431,6 +414,7 @@ impl Log {
 
     /// Starts a new segment. Keeps using the current one if the disk is full.
     fn roll(&mut self) -> Result<(), LogError> {
+        debug_assert!(self.batch.is_empty(), "a segment is sealed only between batches");
         let opening = Opening {
             sequence: self.segment.sequence + 1,
             previous: self.last(),

@@ -104,13 +104,16 @@ mod batch;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod log;
+mod options;
 mod reader;
 mod record;
 mod recovery;
 mod segment;
 mod view;
+mod window;
 
-pub use log::{Log, LogError, Options};
+pub use log::{Log, LogError};
+pub use options::Options;
 pub use reader::{ReadError, Reader};
 pub use record::{BODY_BYTES_MAX, Flaw, Kind};
 pub use recovery::{Cut, OpenError, Recovered};

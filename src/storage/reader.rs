@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::record::{Flaw, Kind};
-use super::segment::Window;
 use super::view::{Entry, Span, View, bytes_in_memory};
+use super::window::Window;
 use crate::os;
 use crate::raft::{EntryId, Index, Term};
 
@@ -160,6 +160,7 @@ impl Batch {
     }
 
     fn add(&mut self, entry: Entry) {
+        debug_assert_eq!(entry.id.index, self.next, "a read returns consecutive entries");
         self.next = entry.id.index + 1;
         self.entries.push(entry);
     }

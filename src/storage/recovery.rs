@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use super::durable;
 use super::record::{Flaw, Header, Kind};
-use super::segment::{self, Checked, Opening, Segment, VERSION, Window};
+use super::segment::{self, Opening, Segment, VERSION};
 use super::view::{Entry, View};
 use super::watermark::{Position, Stored};
+use super::window::{Checked, Window};
 use crate::raft::{EntryId, EntryKind, HardState, Index};
 
 /// Bytes of a segment read at a time.
@@ -93,7 +94,8 @@ pub(super) struct Restored {
     pub(super) hard_state: HardState,
     pub(super) memberships: Vec<Entry>,
     pub(super) cut: Option<Cut>,
-    /// Synced records may be lost: what was cut off had all its sectors, or the watermark is erased.
+    /// Synced records may be lost: what was cut off had all its sectors, or the watermark is
+    /// erased.
     pub(super) is_garbled: bool,
     /// The log is known to have been synced up to this entry.
     checkpoint: Index,
@@ -184,10 +186,17 @@ impl Restored {
             true
         } else if is_last {
             // Only the last segment can have a torn tail.
-            let mut was_synced = || window.was_synced(self.end, head.salt).map_err(at);
-            self.view.last.index < self.checkpoint
-                || Position { sequence, offset: self.end } < self.watermark
-                || (!is_blank && (self.is_watermark_erased || flaw == Flaw::Order || was_synced()?))
+            let ends_too_early = self.view.last.index < self.checkpoint
+                || Position { sequence, offset: self.end } < self.watermark;
+            if ends_too_early {
+                true
+            } else if is_blank {
+                false
+            } else {
+                self.is_watermark_erased
+                    || flaw == Flaw::Order
+                    || window.was_synced(self.end, head.salt).map_err(at)?
+            }
         } else {
             !is_blank
         };

@@ -96,6 +96,10 @@ impl View {
     }
 
     pub(super) fn add_segment(&mut self, segment: Arc<Segment>) {
+        debug_assert!(
+            self.segments.back().is_none_or(|last| last.sequence + 1 == segment.sequence),
+            "segments are numbered without a gap"
+        );
         self.segments.push_back(segment);
         self.is_anchor_due = true;
     }
@@ -121,6 +125,8 @@ impl View {
 
     /// Caches the entry that was just pushed.
     pub(super) fn keep_recent(&mut self, entry: Entry) {
+        debug_assert_eq!(entry.id, self.last, "the cache ends at the last entry");
+        debug_assert_eq!(self.recent.is_empty(), self.recent_bytes == 0, "cached bytes add up");
         self.recent_bytes += entry.bytes();
         self.recent.push_back(entry);
     }
@@ -135,6 +141,7 @@ impl View {
 
     /// Drops the entries after `last`.
     pub(super) fn truncate(&mut self, last: EntryId) {
+        debug_assert!(last.index <= self.last.index, "truncation adds no entry");
         while self.terms.pop_back_if(|run| run.index > last.index).is_some() {}
         while self.anchors.pop_back_if(|anchor| anchor.index > last.index).is_some() {}
         while let Some(entry) = self.recent.pop_back_if(|entry| entry.id.index > last.index) {
@@ -153,6 +160,7 @@ impl View {
         if start.index <= self.start.index {
             return;
         }
+        debug_assert!(start.index <= self.last.index, "compaction stays within the log");
         self.start = start;
         let first = start.index + 1;
         while self.terms.get(1).is_some_and(|run| run.index <= first) {

@@ -1,11 +1,11 @@
 //! `raft/watermark` records, outside the log, how far the log has been synced.
 //!
 //! A log whose end was erased looks like one that was never longer. The watermark is written after
-//! each sync of the log, so no power cut can leave it ahead. A log that ends before it has thus lost
-//! synced records. It may be behind, because no write waits for its sync.
+//! each sync of the log, so no power cut can leave it ahead. A log that ends before it has thus
+//! lost synced records. It may be behind, because no write waits for its sync.
 //!
-//! The file has two sectors with one watermark each. The first is written after every batch, and the
-//! second before each sync of this file. The higher one counts. Numbers are little-endian.
+//! The file has two sectors with one watermark each. The first is written after every batch, and
+//! the second before each sync of this file. The higher one counts. Numbers are little-endian.
 //!
 //! | offset | size | field |
 //! |-------:|-----:|-------|
@@ -155,7 +155,7 @@ pub(super) struct WatermarkFile {
 
 impl WatermarkFile {
     pub(super) fn create(folder: &Path, latest: Watermark) -> io::Result<Self> {
-        // A sound file is overwritten, which needs no room on the disk.
+        // A sound file is overwritten, which needs no space on the disk.
         if !matches!(Stored::read(folder)?, Stored::Sound(_)) {
             latest.store(folder)?;
         }

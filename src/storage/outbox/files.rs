@@ -22,7 +22,7 @@ const VERSION: u64 = 1;
 /// zstd's default. Events repeat their column names and shrink well.
 const LEVEL: i32 = 3;
 
-/// A place in the stream of events. It is the same on all nodes.
+/// A position in the stream of events. It is the same on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// The log entry.
@@ -96,10 +96,13 @@ impl Files {
         let covered = state["covered"].as_str().and_then(Position::parse);
         let gaps =
             state["gaps"].as_array().and_then(|all| all.iter().map(Gap::from_json).collect());
-        covered.zip(gaps).filter(|_| state["version"] == VERSION).map(Some).ok_or_else(|| {
-            let why = "it is damaged or from a newer version; remove this file to go on";
-            durable::at(&path, &io::Error::other(why))
-        })
+        if state["version"] == VERSION
+            && let (Some(covered), Some(gaps)) = (covered, gaps)
+        {
+            return Ok(Some((covered, gaps)));
+        }
+        let why = "it is damaged or from a newer version; remove this file to go on";
+        Err(durable::at(&path, &io::Error::other(why)))
     }
 
     pub(super) fn write_state(&self, covered: Position, gaps: &[Gap]) -> io::Result<()> {

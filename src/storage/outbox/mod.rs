@@ -1,8 +1,9 @@
 //! The outbox: committed change events that the endpoint has not confirmed yet.
 //!
-//! Events reach every node in the Raft log. The log alone cannot keep them, because a load, a copy
-//! from the leader and a full disk all cut it. So they wait here, in memory at first: after a crash
-//! the log supplies them again. They go to disk only when they pile up, and before a checkpoint.
+//! Events reach every node in the Raft log. The log alone cannot keep them, because a load, a
+//! snapshot from the leader and a full disk all compact it. So they wait here, in memory at first:
+//! after a crash the log supplies them again. They go to disk only when they pile up, and before a
+//! checkpoint.
 
 mod files;
 #[cfg(test)]
@@ -207,6 +208,7 @@ impl Outbox {
     pub fn confirm(&self, position: Position) {
         let state = &mut *lock(&self.state);
         let delivered = state.delivered.max(position.min(state.covered));
+        debug_assert!(delivered <= state.covered, "only known events count as delivered");
         state.delivered = delivered;
         state.gaps.retain(|gap| gap.last > delivered);
         let count = state.recent.partition_point(|group| group.0 <= delivered);
@@ -236,7 +238,8 @@ impl Outbox {
     }
 
     fn write(&self, state: &mut Undelivered) -> io::Result<()> {
-        // On a full disk, the new segment needs the room first.
+        debug_assert!(state.recent.is_sorted_by(|a, b| a.0 < b.0), "groups are in stream order");
+        // On a full disk, the new segment needs the space first.
         self.shed(state)?;
         if let Some((last, _)) = state.recent.last() {
             state.segments.push_back(self.files.write_segment(*last, &state.recent)?);
@@ -250,8 +253,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Empties the oldest segments until the rest takes at most half of the available space. An empty
-    /// file stands for its gap until the state is saved.
+    /// Empties the oldest segments until the rest takes at most half of the available space. An
+    /// empty file stands for its gap until the state is saved.
     fn shed(&self, state: &mut Undelivered) -> io::Result<()> {
         let mut bytes = state.disk_bytes();
         let room = os::free_bytes(&self.files.0).unwrap_or(u64::MAX).saturating_add(bytes);

@@ -13,12 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::durable::{self, remove_folder};
-use super::log::{Log, Options};
+use super::log::Log;
+use super::options::Options;
 use super::record::{ALIGNMENT, Flaw, Header, Kind};
 use super::recovery::OpenError;
-use super::segment::{self, HEAD_BYTES, VERSION, Window};
+use super::segment::{self, HEAD_BYTES, VERSION};
 use super::view::{Entry, bytes_in_memory};
 use super::watermark::{self, Position, Stored};
+use super::window::Window;
 use crate::memory;
 use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
 
@@ -75,7 +77,7 @@ pub(crate) struct Salvage {
 }
 
 impl Salvage {
-    /// Begins to mend the log in `folder`. [`Self::replace`] or [`Self::discard`] must follow.
+    /// Begins to rebuild the log in `folder`. [`Self::replace`] or [`Self::discard`] must follow.
     pub(crate) fn beside(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
         remove_folder(&folder.join(MENDING))?;
         Self::read(folder, &folder.join(MENDING), checkpoint)
@@ -123,7 +125,7 @@ impl Salvage {
                 checkpoint.term
             ));
         }
-        // The watermark belongs to the segments that `MENDED` replaces.
+        // The watermark belongs to the segments that `REBUILT` replaces.
         if !folder.join(MENDED).exists() {
             let last = segments.last().map_or(folder, |(_, path)| path);
             salvage.compare(Stored::read(folder)?, last);
@@ -236,7 +238,8 @@ impl Salvage {
             };
             // A sector that was written to the wrong place holds valid records.
             let is_in_place = |header: &Header| (synced..=offset).contains(&header.synced);
-            let header = header.and_then(|it| Some(it).filter(is_in_place).ok_or(Flaw::Order));
+            let header =
+                header.and_then(|it| if is_in_place(&it) { Ok(it) } else { Err(Flaw::Order) });
             let body = match &header {
                 Ok(header) => window.body(offset, header)?,
                 Err(flaw) => Err(*flaw),
@@ -325,7 +328,10 @@ impl Salvage {
     /// Whether an entry follows the new log. Damage may hide that entries were replaced, but one
     /// leader wrote all entries of a term, and the checkpoint is committed.
     fn is_next(&self, id: EntryId) -> bool {
-        let before = self.log.term_at(id.index - 1).filter(|_| !self.is_foreign);
+        if self.is_foreign {
+            return false;
+        }
+        let before = self.log.term_at(id.index - 1);
         let is_first = id.index - 1 == self.checkpoint.index;
         let is_unbroken = self.loss.is_none() && id.index - 1 == self.log.last().index;
         before.is_some_and(|term| term == id.term || (term < id.term && (is_first || is_unbroken)))
@@ -364,7 +370,7 @@ impl Salvage {
         }
     }
 
-    /// Notes a stretch that may have held any records.
+    /// Notes a byte range that may have held any records.
     fn skip(&mut self, path: &Path, offset: u64, flaw: Flaw) {
         self.chain = None;
         self.is_vote_known = false;
