@@ -4,7 +4,8 @@
 //!
 //! 1. Record the WAL's frame count and salts, and the last applied entry.
 //! 2. Sync the WAL.
-//! 3. Write the mark as `Draining`, with a new seal. The log may now drop all before that entry.
+//! 3. Write the mark as `Draining`, with a new database checksum. The log may now drop all before
+//!    that entry.
 //! 4. Copy the WAL into the main file as far as readers allow, and sync it.
 //! 5. If everything was copied, sync `sums` and write the mark as `Whole`.
 //!
@@ -105,7 +106,7 @@ impl Marked {
         }
     }
 
-    /// Keeps the seal for the time when another file has replaced the database.
+    /// Keeps the database checksum for the time when another file has replaced the database.
     pub(super) fn seal_for_undo(&self) -> io::Result<()> {
         let page_bytes = self.sums().page_bytes();
         undo_seal::write(&self.folder, &self.mark.database, page_bytes, self.proven.seal)
@@ -150,7 +151,7 @@ impl Marked {
 
     /// Checkpoints everything the writer has committed, which `standing` describes.
     ///
-    /// Waits up to `patience` for older readers, so the WAL can restart even if reads overlap.
+    /// Waits up to `timeout` for older readers, so the WAL can restart even if reads overlap.
     ///
     /// # Errors
     /// Some variants require the process to exit, and one forbids new transactions.
@@ -163,7 +164,7 @@ impl Marked {
         self.checkpoint_with(writer, standing, &mut || Some(patience))
     }
 
-    /// Like `checkpoint`. It calls `on_marked` between steps 3 and 4, which returns the patience, or
+    /// Like `checkpoint`. It calls `on_marked` between steps 3 and 4, which returns the timeout, or
     /// `None` to copy nothing.
     pub(in crate::db) fn checkpoint_with(
         &mut self,
@@ -231,9 +232,10 @@ impl Marked {
         Ok(Checkpoint { compacted_to: standing.applied, complete, frames, copied })
     }
 
-    /// The seal of the marked database with `written` on top.
+    /// The checksum of the marked database with `written` on top.
     fn seal_after(&self, written: &Frames) -> io::Result<Seal> {
         let Proven { sums, seal, marked } = &self.proven;
+        debug_assert_eq!(sums.database(), self.database(), "the checksums are of the marked file");
         let sum_of = |page| marked.sum_of(page).map_or_else(|| sums.known().main.get(page), Ok);
         seal.after((marked.database_pages, sums.page_bytes()), sum_of, written)
     }

@@ -26,10 +26,10 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// The most unhealed pages that are remembered. A file with more is replaced as a whole.
 const OPEN_MAX: usize = 10_000;
 
-/// Offers versions of a page, each with words that say where it comes from, until one is taken.
+/// Offers versions of a page, each with a description of its origin, until one is taken.
 pub(crate) type Source = Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
 
-/// Where a node gets good pages, and what it has needed. It outlives each database file.
+/// Where a node gets good pages, and how many it has healed. It outlives each database file.
 #[derive(Clone, Default)]
 pub(crate) struct Healer(Arc<Care>);
 
@@ -40,7 +40,7 @@ struct Care {
     alarm: AtomicBool,
 }
 
-/// The damage of one database.
+/// The corrupt pages of one database.
 #[derive(Debug, Default)]
 pub(super) struct Wounds {
     /// The pages that could not be healed, and when that was last tried.
@@ -72,7 +72,7 @@ impl fmt::Debug for Healer {
 }
 
 impl Sums {
-    /// Puts the page `id` into `bytes`, and at `place`, where a read has found other bytes.
+    /// Puts the page `id` into `bytes`, and at `location`, where a read has found other bytes.
     pub(super) fn heal(&self, place: Place, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
         if self.is_unproven() {
             // The checksum may be the wrong one, and healing would destroy a good page.
@@ -133,8 +133,10 @@ impl Sums {
         let id = PageId { page, sum: seal::sum(bytes) };
         let is_open = os::lock(&self.0.wounds).open.values().any(|(open, _)| *open == id);
         let is_wanted = is_open && bytes.len() == self.page_bytes() as usize;
-        for place in self.places_of(id).into_iter().filter(|_| is_wanted) {
-            self.put(place, id, bytes, origin);
+        if is_wanted {
+            for place in self.places_of(id) {
+                self.put(place, id, bytes, origin);
+            }
         }
         is_wanted
     }
@@ -166,6 +168,7 @@ impl Sums {
 
     /// Writes a good page over a bad one. If that fails, the next read heals it again.
     fn put(&self, place: Place, id: PageId, good: &[u8], origin: &str) {
+        debug_assert_eq!(good.len(), self.page_bytes() as usize, "healing writes exactly one page");
         let write = || -> io::Result<PathBuf> {
             let (file, path) = self.file_of(place)?;
             // A checkpoint changes a page's checksum before it writes the page. So under this lock,

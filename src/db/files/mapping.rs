@@ -53,7 +53,8 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Huge pages begin well behind the first `sparse` bytes, so that little use takes little memory.
+    /// Huge pages begin well behind the first `sparse` bytes, so that little use takes little
+    /// memory.
     pub(in crate::db) fn new(bytes: usize, sparse: usize) -> Option<Self> {
         let access = ProtFlags::READ | ProtFlags::WRITE;
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
@@ -74,8 +75,8 @@ impl Mapping {
         self.start.as_ptr().wrapping_add(offset)
     }
 
-    /// Notes the first use of a slot, in a mapping that is filled from its start. The kernel needs up
-    /// to milliseconds to clear a huge page, so another thread asks for the next ones.
+    /// Notes the first use of a slot, in a mapping that is filled from its start. The kernel needs
+    /// up to milliseconds to clear a huge page, so another thread asks for the next ones.
     pub(in crate::db) fn note_grown(self: &Arc<Self>, offset: usize, slot_bytes: usize) {
         if offset >= PREPARED_FROM_BYTES && offset % HUGE_BYTES < slot_bytes {
             let ahead = (offset / HUGE_BYTES + PREPARED_AHEAD) * HUGE_BYTES;

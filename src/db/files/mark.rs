@@ -197,7 +197,7 @@ impl Mark {
         self.write_sealed(folder, None)
     }
 
-    /// Like `write`, with the seal of the database.
+    /// Like `write`, with the checksum of the database.
     pub(super) fn write_sealed(&self, folder: &Path, seal: Option<Seal>) -> io::Result<()> {
         let text = self.to_text(seal);
         durable::replace(&folder.join(NAME), text.as_bytes())?;

@@ -34,7 +34,7 @@ pub(in crate::db) struct Sums(pub(super) Arc<Shared>);
 pub(super) struct Shared {
     pub(super) database: PathBuf,
     page_bytes: u32,
-    /// Whether the mark's seal has failed to prove them. The file then has damage in an unknown page.
+    /// Whether they contradict the mark. The file then has damage in an unknown page.
     is_unproven: bool,
     known: RwLock<Known>,
     resident: Resident,
@@ -91,7 +91,7 @@ impl Sums {
         &self.0.resident
     }
 
-    /// The page that belongs at a place. A frame that this node has not written has none.
+    /// The page that belongs at a location. A frame that this node has not written has none.
     pub(in crate::db) fn at(&self, place: Place) -> io::Result<Option<PageId>> {
         self.known().at(place)
     }
@@ -99,7 +99,7 @@ impl Sums {
     /// Like `at`, for a frame of the WAL with these salts. That has none once it has started over.
     pub(in crate::db) fn in_wal(&self, salts: [u8; 8], frame: u32) -> Option<PageId> {
         let wal = &self.known().wal;
-        wal.frames.get(frame as usize).copied().filter(|_| wal.salts == salts)
+        if wal.salts == salts { wal.frames.get(frame as usize).copied() } else { None }
     }
 
     /// The sorted numbers of the pages in the first frames of the WAL.
@@ -111,7 +111,7 @@ impl Sums {
         pages
     }
 
-    /// The places that hold this version of a page, or should.
+    /// The locations that hold this version of a page, or should.
     pub(in crate::db) fn places_of(&self, id: PageId) -> Vec<Place> {
         let known = self.known();
         let frames = (0..).zip(&known.wal.frames).filter(|(_, other)| **other == id);
@@ -139,7 +139,7 @@ impl Sums {
         Ok(())
     }
 
-    /// Makes sure that `bytes`, which were read at `place`, are the page that belongs there.
+    /// Makes sure that `bytes`, which were read at `location`, are the page that belongs there.
     pub(in crate::db) fn check(&self, place: Place, bytes: &mut [u8]) -> io::Result<()> {
         let unknown = || io::Error::other("another program has written to the WAL");
         self.check_as(place, self.at(place)?.ok_or_else(unknown)?, bytes)
@@ -158,6 +158,7 @@ impl Sums {
 
     /// Records that SQLite is about to write a page of the main file.
     pub(in crate::db) fn note_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
+        debug_assert_eq!(bytes.len(), self.page_bytes() as usize, "a checksum covers a whole page");
         let sum = seal::sum(bytes);
         self.resident().note_written(PageId { page, sum }, Some(bytes));
         let main = &mut self.change().main;
@@ -178,6 +179,7 @@ impl Sums {
 
     /// Records that SQLite is about to write the page of a frame.
     pub(in crate::db) fn note_frame_page(&self, frame: u32, bytes: &[u8]) {
+        debug_assert_eq!(bytes.len(), self.page_bytes() as usize, "a frame holds a whole page");
         let sum = seal::sum(bytes);
         let wal = &mut self.change().wal;
         if let Some(id) = wal.frames.get_mut(frame as usize) {
@@ -231,8 +233,8 @@ impl Known {
     }
 }
 
-/// Knows where the pages of a database are, as of the start of a read transaction. So it
-/// tells a snapshot which pages it may read straight from the main file, without SQLite.
+/// Tells a snapshot which pages it may read straight from the main file, without SQLite. It is
+/// valid for one read transaction.
 ///
 /// Pages with a version in the WAL are left out. No checkpoint can write the other pages during the
 /// transaction.

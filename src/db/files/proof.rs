@@ -1,7 +1,8 @@
-//! Finds the checksums of a database before SQLite opens it, and proves them by the mark's seal.
+//! Loads the page checksums before SQLite opens the database, and verifies them against the mark.
 //!
-//! The saved ones count if they give the seal. Otherwise the main file is read, and its pages count
-//! if they give it. So one damaged file never hides or causes damage in the other.
+//! The saved ones are used if they add up to the database checksum in the mark. Otherwise they are
+//! computed from the main file, and checked in the same way. So damage in one of the two files
+//! never hides or causes damage in the other.
 
 use std::fs::File;
 use std::io;
@@ -27,70 +28,107 @@ pub(super) struct Proven {
     pub(super) marked: Frames,
 }
 
-/// Returns the checksums for `mark`. Without a seal, as in an older release's mark or for a new
-/// file, what the disk holds is all that can be known.
+/// Returns the checksums for `mark`. Without a database checksum, as in an older release's mark or
+/// for a new file, what the disk holds is all that can be known.
 pub(super) fn prove(folder: &Path, mark: &Mark, sealed: Option<Seal>, healer: Healer) -> Proven {
-    let (database, sealed) = (mark.path(folder), sealed.filter(|_| !planted(Flaw::SumsFromDisk)));
-    // Up to 0.3.0, a checkpoint by another program left a wrong seal for sound pages.
+    let database = mark.path(folder);
+    let sealed = if planted(Flaw::SumsFromDisk) { None } else { sealed };
+    // Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
     let is_older = !folder.join(spare::NAME).exists() && Table::open(&folder.join(NAME)).is_none();
     let (wal, frames) = match mark.state {
-        // Recovery has read these frames. If that fails now, the seal will not match.
+        // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),
         State::Whole(_) => Default::default(),
     };
-    let marked_for = |table: &Table| match mark.state {
-        State::Draining { .. } => frames.clone(),
-        State::Whole(stamp) => {
-            let pages = stamp.bytes.div_ceil(table.page_bytes().into());
-            Frames { pages: Vec::new(), database_pages: pages.try_into().unwrap_or(u32::MAX) }
-        }
-    };
-    let seal_of = |table: &Table| table.seal(&marked_for(table)).ok();
-    let is_proven = |table: &Table| sealed.is_some() && seal_of(table) == sealed;
-    let saved = sealed.and_then(|_| Table::open(&folder.join(NAME))).filter(is_proven);
-    let mut is_unread = false;
-    let mut main = saved.unwrap_or_else(|| {
-        let temporary = durable::Temporary::new(durable::temporary_path(&folder.join(NAME)));
-        let make = |file| -> io::Result<Table> {
-            let mut table = read_main(&database, file)?;
-            if !is_proven(&table) && Mark::read(folder).is_ok_and(|stored| stored == *mark) {
-                add_version_1(&mut table, folder)?;
-            }
-            Ok(table)
-        };
-        let save = || -> io::Result<Table> {
-            let mut options = File::options();
-            let file = options.read(true).write(true).create(true).truncate(true).open(&*temporary);
-            let mut table = make(Some(file?))?;
-            // Checksums that the seal does not prove must not replace the saved ones.
-            if sealed.is_none() || is_older || is_proven(&table) {
-                table.save()?;
-                durable::sync_file(&temporary)?;
-                durable::rename(&temporary, &folder.join(NAME))?;
-            }
-            Ok(table)
-        };
-        // A node must start on a full disk.
-        save().or_else(|_| make(None)).unwrap_or_else(|error| {
-            is_unread = true;
-            log::error!("{}", durable::at(&database, &error));
-            Table::new(None, PAGE_BYTES)
-        })
+    let verifier = SumsVerifier { folder, mark, frames, expected: sealed, is_older };
+    let loaded = verifier.load();
+    let is_unreadable = loaded.is_err();
+    let mut main = loaded.unwrap_or_else(|error| {
+        log::error!("{}", durable::at(&database, &error));
+        Table::new(None, PAGE_BYTES)
     });
-    let (marked, found) = (marked_for(&main), seal_of(&main));
-    if is_older && sealed.is_some_and(|sealed| found != Some(sealed)) {
+    let (marked, found) = (verifier.marked_frames(&main), verifier.checksum_of(&main));
+    let differs = sealed.is_some() && found != sealed;
+    if differs && is_older {
         log::warn!(
             "{} lacks the checksum that an older release has left for it, and is taken as it is: \
              run quorlite scrub",
             database.display()
         );
     }
-    let sealed = sealed.filter(|_| !is_older);
-    let is_unproven = is_unread || sealed.is_some_and(|sealed| found != Some(sealed));
-    let is_unproven = is_unproven || main.cut(marked.database_pages).is_err();
+    let is_corrupt = differs && !is_older;
+    let is_unproven = is_unreadable || is_corrupt || main.cut(marked.database_pages).is_err();
     let sums = Sums::new(&database, Known { main, wal }, is_unproven, healer);
-    // A seal that has failed stays, so that every later start finds the damage too.
-    Proven { sums, seal: sealed.or(found).unwrap_or(Seal(0)), marked }
+    // The mark keeps a checksum that has failed, so that every later start finds the damage too.
+    let seal = if is_corrupt { sealed } else { found };
+    Proven { sums, seal: seal.unwrap_or(Seal(0)), marked }
+}
+
+/// Compares page checksums with the database checksum in a mark.
+struct SumsVerifier<'a> {
+    folder: &'a Path,
+    mark: &'a Mark,
+    /// The frames of the WAL that the mark covers.
+    frames: Frames,
+    expected: Option<Seal>,
+    /// Whether an older release wrote the mark, so that `expected` may be wrong.
+    is_older: bool,
+}
+
+impl SumsVerifier<'_> {
+    /// Returns the saved checksums if they match the mark. Otherwise it reads the main file.
+    fn load(&self) -> io::Result<Table> {
+        let path = self.folder.join(NAME);
+        if self.expected.is_some()
+            && let Some(saved) = Table::open(&path)
+            && self.matches(&saved)
+        {
+            return Ok(saved);
+        }
+        let temporary = durable::Temporary::new(durable::temporary_path(&path));
+        // A node must start on a full disk.
+        self.compute_and_save(&temporary).or_else(|_| self.compute(None))
+    }
+
+    fn compute_and_save(&self, temporary: &Path) -> io::Result<Table> {
+        let file =
+            File::options().read(true).write(true).create(true).truncate(true).open(temporary)?;
+        let mut table = self.compute(Some(file))?;
+        // Checksums that contradict the mark must not replace the saved ones.
+        if self.expected.is_none() || self.is_older || self.matches(&table) {
+            table.save()?;
+            durable::sync_file(temporary)?;
+            durable::rename(temporary, &self.folder.join(NAME))?;
+        }
+        Ok(table)
+    }
+
+    fn compute(&self, file: Option<File>) -> io::Result<Table> {
+        let mut table = read_main(&self.mark.path(self.folder), file)?;
+        if !self.matches(&table) && Mark::read(self.folder).is_ok_and(|stored| stored == *self.mark)
+        {
+            add_version_1(&mut table, self.folder)?;
+        }
+        Ok(table)
+    }
+
+    fn matches(&self, table: &Table) -> bool {
+        self.expected.is_some() && self.checksum_of(table) == self.expected
+    }
+
+    fn checksum_of(&self, table: &Table) -> Option<Seal> {
+        table.seal(&self.marked_frames(table)).ok()
+    }
+
+    fn marked_frames(&self, table: &Table) -> Frames {
+        match self.mark.state {
+            State::Draining { .. } => self.frames.clone(),
+            State::Whole(stamp) => {
+                let pages = stamp.bytes.div_ceil(table.page_bytes().into());
+                Frames { pages: Vec::new(), database_pages: pages.try_into().unwrap_or(u32::MAX) }
+            }
+        }
+    }
 }
 
 fn read_main(database: &Path, mut file: Option<File>) -> io::Result<Table> {

@@ -109,8 +109,8 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
 }
 
 /// Moves a database that cannot be opened to the folder `aside`, and leaves an empty file in its
-/// place. The mark keeps its position in the log and its seal. The empty file does not match that
-/// seal, so the node counts as damaged until it has the leader's database.
+/// place. The mark keeps its position in the log and its database checksum. The empty file does not
+/// match that database checksum, so the node counts as damaged until it has the leader's database.
 ///
 /// Returns false, and changes nothing, for the directory of an older release.
 pub(crate) fn give_up(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
@@ -243,8 +243,11 @@ fn recognize(
     let mut is_as_summed = true;
     let seal = Seal::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
         .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
-    if seal.is_none() || seal == sealed || (is_as_summed && sums.next().is_none()) {
-        return Ok(seal.map(|_| (mark, seal)));
+    if seal.is_none() {
+        return Ok(None);
+    }
+    if seal == sealed || (is_as_summed && sums.next().is_none()) {
+        return Ok(Some((mark, seal)));
     }
     let mut later = spare::texts(folder).filter_map(|text| Mark::from_text(&text).ok());
     let is_it = |(other, sealed): &(Mark, Option<Seal>)| {

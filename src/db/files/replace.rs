@@ -58,13 +58,17 @@ pub fn replace(
     standing: Standing,
 ) -> Result<PathBuf, ReplaceError> {
     let before = marked.mark().clone();
-    let old = old.filter(|_| before.standing.changed.index > 0);
-    let kept = marked.duplicate();
-    let path = switch(marked, file, standing, old.map(|_| before.database.clone()))?;
-    if let Some(Err(error)) = old.map(|_| kept.seal_for_undo()) {
+    let has_data = before.standing.changed.index > 0;
+    let checkpoint = match old {
+        Some(checkpoint) if has_data => checkpoint,
+        _ => return switch(marked, file, standing, None),
+    };
+    let previous = marked.duplicate();
+    let path = switch(marked, file, standing, Some(before.database.clone()))?;
+    if let Err(error) = previous.seal_for_undo() {
         log::warn!("an undo cannot check the previous database: {error}");
     }
-    if old.is_some_and(|old| old.complete) {
+    if checkpoint.complete {
         discard(&wal::path_of(&before.path(marked.folder())));
     }
     Ok(path)

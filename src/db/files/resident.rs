@@ -1,11 +1,14 @@
 //! Keeps checked pages of the main file in memory, for all readers and the draft.
 //!
-//! The pages lie on a [`Shelf`], where none is ever moved or freed. So a read holds the shelf once,
-//! and takes its pages without a lock. A page is kept from its second read on, so a single scan
-//! fills nothing. A full shelf that keeps refusing pages makes way for an empty one.
+//! The pages are in a [`Shelf`], where none is ever moved or freed. So a read holds the arena
+//! once, and takes its pages without a lock. A page is kept from its second read on, so a single
+//! scan fills nothing. A full arena that keeps refusing pages is replaced by an empty one.
 //!
-//! No read meets a page of the main file while a checkpoint writes it, because reads take such a
-//! page from the WAL. So it is enough that each write comes here too.
+//! A checkpoint overwrites pages in the arena as it does in the main file. That is sound only if no
+//! read holds such a page. Two rules elsewhere ensure it, and debug builds count pins to check it:
+//!
+//! * A read of the last commit takes those pages from the WAL (`cache/stored.rs`).
+//! * No checkpoint copies while a read of an earlier commit exists (`write_back`).
 
 #![allow(unsafe_code, reason = "readers share one mapping, as they would share a mapped file")]
 
@@ -18,14 +21,14 @@ use super::seal::PageId;
 /// Entries of the index for each slot, so that few pages share an entry.
 const ENTRIES_PER_SLOT: usize = 4;
 
-/// A shelf makes way after this many refusals for each slot. Filling the next costs less than they.
+/// An arena is replaced after this many refusals for each slot. Filling a new one then costs less.
 const REFUSALS_PER_SLOT: usize = 4;
 
 #[derive(Debug)]
 pub(in crate::db) struct Resident {
     shelves: RwLock<Shelves>,
     page_bytes: usize,
-    /// Slots of a shelf. 0 turns it off.
+    /// Slots of an arena. 0 turns it off.
     slots: usize,
     /// Whether a page was asked for since `release_if_unused`.
     is_used: AtomicBool,
@@ -34,7 +37,7 @@ pub(in crate::db) struct Resident {
 #[derive(Debug, Default)]
 struct Shelves {
     open: Option<Arc<Shelf>>,
-    /// The budget has room for one shelf, so the next waits until all reads have left this one.
+    /// The budget has space for one arena, so the next waits until all reads have left this one.
     closed: Weak<Shelf>,
 }
 
@@ -53,6 +56,8 @@ pub(in crate::db) struct Shelf {
     highest: AtomicU32,
     /// Writes no longer come here, so it has no pages.
     is_closed: AtomicBool,
+    /// For each slot, the reads that hold its address. Only a debug build counts them.
+    pins: Box<[AtomicU32]>,
 }
 
 /// An entry of the index has a page's number, and its slot from 1 on. 0 says that it was read once.
@@ -73,7 +78,9 @@ impl Shelf {
         let index_bytes = slots * ENTRIES_PER_SLOT * size_of::<u64>();
         let mapping = Mapping::new(slots * Self::bytes_per_slot(page_bytes), index_bytes)?;
         let (taken, refused, highest, is_closed) = Default::default();
-        Some(Self { mapping, page_bytes, slots, taken, refused, highest, is_closed })
+        let counted = if cfg!(debug_assertions) { slots } else { 0 };
+        let pins = std::iter::repeat_with(AtomicU32::default).take(counted).collect();
+        Some(Self { mapping, page_bytes, slots, taken, refused, highest, is_closed, pins })
     }
 
     fn index(&self) -> &[AtomicU64] {
@@ -88,28 +95,57 @@ impl Shelf {
     }
 
     fn address(&self, slot: usize) -> *mut u8 {
+        debug_assert!((1..=self.slots).contains(&slot), "slot {slot} is in the arena");
         let at = size_of_val(self.index()) + (slot - 1) * (self.page_bytes + PADDING_BYTES);
         self.mapping.at(at, self.page_bytes + PADDING_BYTES)
     }
 
-    /// The address of a page and its padding. It is valid as long as the shelf.
+    /// The address of a page and its padding. It is valid as long as the arena.
     pub(in crate::db) fn find(&self, page: u32) -> Option<*mut u8> {
         let found = self.entry_of(page).load(Ordering::Acquire);
         let is_kept = found >> 32 == u64::from(page) && slot_in(found) > 0;
         (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| self.address(slot_in(found)))
     }
 
+    /// Notes that a read uses the page at `address` in place. An address elsewhere is ignored.
+    pub(in crate::db) fn pin(&self, address: *const u8) {
+        if let Some(pins) = self.pins_at(address) {
+            pins.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Undoes [`Self::pin`].
+    pub(in crate::db) fn unpin(&self, address: *const u8) {
+        if let Some(pins) = self.pins_at(address) {
+            let before = pins.fetch_sub(1, Ordering::Relaxed);
+            debug_assert!(before > 0, "only a pinned page is unpinned");
+        }
+    }
+
+    fn pins_at(&self, address: *const u8) -> Option<&AtomicU32> {
+        if !cfg!(debug_assertions) {
+            return None;
+        }
+        let offset = address.addr().checked_sub(self.address(1).addr())?;
+        self.pins.get(offset / (self.page_bytes + PADDING_BYTES))
+    }
+
     /// # Safety
     /// `address` must be that of a slot, which nobody else uses meanwhile.
     unsafe fn fill(&self, address: *mut u8, sum: u32, bytes: &[u8]) {
-        // SAFETY: the slot has room for a page and its padding.
+        debug_assert!(
+            self.pins_at(address).is_some_and(|pins| pins.load(Ordering::Relaxed) == 0),
+            "no read holds a page while a checkpoint overwrites it"
+        );
+
+        // SAFETY: the slot has space for a page and its padding.
         unsafe {
             std::slice::from_raw_parts_mut(address, self.page_bytes).copy_from_slice(bytes);
             address.add(self.page_bytes).cast::<u32>().write_unaligned(sum);
         }
     }
 
-    /// Returns whether the shelf should make way.
+    /// Returns whether the arena should be replaced.
     fn note_read(&self, id: PageId, bytes: &[u8]) -> bool {
         let (place, seen) = (self.entry_of(id.page), entry(id.page, 0));
         let found = place.load(Ordering::Relaxed);
@@ -149,7 +185,7 @@ impl Resident {
         self.shelves.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The shelf for a read that takes its pages in place.
+    /// The arena for a read that takes its pages in place.
     pub(in crate::db) fn shelf(&self) -> Option<Arc<Shelf>> {
         self.shelves().open.clone()
     }
@@ -157,33 +193,47 @@ impl Resident {
     /// Copies a page, and returns whether it is kept.
     pub(in crate::db) fn read(&self, page: u32, into: &mut [u8]) -> bool {
         let shelves = self.shelves();
-        let found = shelves.open.as_ref().and_then(|shelf| shelf.find(page));
+        let Some(address) = shelves.open.as_ref().and_then(|shelf| shelf.find(page)) else {
+            return false;
+        };
         // SAFETY: the slot is filled, and the lock keeps writes away.
-        let found = found.map(|it| unsafe { std::slice::from_raw_parts(it, self.page_bytes) });
-        found.map(|bytes| into.copy_from_slice(bytes)).is_some()
+        into.copy_from_slice(unsafe { std::slice::from_raw_parts(address, self.page_bytes) });
+        true
     }
 
     /// Notes a read of the file that has passed its check.
     pub(in crate::db) fn note_read(&self, id: PageId, bytes: &[u8]) {
         let shelves = self.shelves();
-        let is_spent = shelves.open.as_ref().map(|shelf| shelf.note_read(id, bytes));
-        let has_room = self.slots > 0 && shelves.closed.strong_count() == 0;
-        drop(shelves);
-        if is_spent == Some(true) {
-            self.close();
-        } else if is_spent.is_none() && has_room {
-            let mut shelves = self.change();
-            if shelves.open.is_none() && shelves.closed.strong_count() == 0 {
-                shelves.open = Shelf::new(self.page_bytes, self.slots).map(Arc::new);
-                shelves.open.as_ref().map(|shelf| shelf.note_read(id, bytes));
+        if let Some(shelf) = &shelves.open {
+            let should_close = shelf.note_read(id, bytes);
+            drop(shelves);
+            if should_close {
+                self.close();
             }
+        } else if self.slots > 0 && shelves.closed.strong_count() == 0 {
+            drop(shelves);
+            self.open_with(id, bytes);
         }
     }
 
-    /// Notes that the file now has this version of a page. Without its bytes, another is forgotten.
+    /// Opens an arena and notes its first read, unless another thread was faster.
+    fn open_with(&self, id: PageId, bytes: &[u8]) {
+        let mut shelves = self.change();
+        if shelves.open.is_none()
+            && shelves.closed.strong_count() == 0
+            && let Some(shelf) = Shelf::new(self.page_bytes, self.slots)
+        {
+            shelf.note_read(id, bytes);
+            shelves.open = Some(Arc::new(shelf));
+        }
+    }
+
+    /// Notes that the file now has this version of a page. Without `bytes`, a different version is
+    /// evicted.
     pub(super) fn note_written(&self, id: PageId, bytes: Option<&[u8]>) {
         let shelves = self.change();
         let Some(shelf) = &shelves.open else { return };
+        debug_assert!(!shelf.is_closed.load(Ordering::Relaxed), "writes reach the open arena");
         let Some(address) = shelf.find(id.page) else { return };
         // SAFETY: the lock keeps copies away, and no read has this page in place.
         unsafe {
@@ -199,7 +249,9 @@ impl Resident {
     pub(super) fn cut(&self, pages: u32) {
         let Some(shelf) = self.change().open.clone() else { return };
         for page in pages + 1..=shelf.highest.swap(pages, Ordering::Relaxed) {
-            shelf.find(page).inspect(|_| shelf.entry_of(page).store(0, Ordering::Release));
+            if shelf.find(page).is_some() {
+                shelf.entry_of(page).store(0, Ordering::Release);
+            }
         }
     }
 
@@ -207,6 +259,7 @@ impl Resident {
         let mut shelves = self.change();
         let Some(shelf) = shelves.open.take() else { return };
         shelf.is_closed.store(true, Ordering::Release);
+        debug_assert_eq!(shelves.closed.strong_count(), 0, "only one arena takes memory");
         shelves.closed = Arc::downgrade(&shelf);
         // Unmapping takes a while.
         drop(shelves);
@@ -251,6 +304,16 @@ mod tests {
         let resident = with_first_page();
         resident.cut(0);
         assert_eq!(first_byte(&resident, 1), None);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "no read holds a page")]
+    fn overwriting_a_page_under_a_read_is_noticed() {
+        let resident = with_first_page();
+        let shelf = resident.shelf().unwrap();
+        shelf.pin(shelf.find(1).unwrap());
+        resident.note_written(PageId { page: 1, sum: 8 }, Some(&[8; 512]));
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! The seal: one checksum of the whole database that a mark describes.
+//! The checksums of a page and of a whole database. The mark stores the latter as `seal`.
 //!
-//! It proves the checksums of the pages at each start, and tells a copied file from a changed one.
-//! It is part of the mark, so no crash can separate the two. It is a sum with one term for each
-//! page. So a checkpoint updates it from the pages that it writes, whatever the database's size.
+//! The database checksum verifies the page checksums at each start. It also tells a copied file
+//! from a changed one. It is part of the mark, so no crash can separate the two. It is a sum with
+//! one term for each page, so a checkpoint updates it from only the pages that it writes.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
@@ -51,8 +51,8 @@ pub(super) fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) -> io::Res
     read_up_to(file, offset, into).map(|count| into[count..].fill(0))
 }
 
-/// Shows each page of a file to `see`. A file that is no database has none. SQLite must not have the
-/// file open, because closing it here would drop the locks.
+/// Shows each page of a file to `see`. A file that is no database has none. SQLite must not have
+/// the file open, because closing it here would drop the locks.
 pub(super) fn read_pages(
     path: &Path,
     mut see: impl FnMut(u32, &[u8]) -> io::Result<()>,
@@ -93,8 +93,8 @@ impl Seal {
         Ok(sealed.map(|(seal, _)| seal))
     }
 
-    /// Returns the seal after `written` is applied to a database of `pages`. `sum_of` returns the
-    /// checksum that a page had before.
+    /// Returns the database checksum after `written` is applied to a database of `pages`. `sum_of`
+    /// returns the checksum that a page had before.
     pub(super) fn after(
         mut self,
         (pages, page_bytes): (u32, u32),

@@ -2,7 +2,8 @@
 //!
 //! The copy stands in for a mark that is damaged or missing. Each later commit to the WAL appends a
 //! mark of its own, without a sync. A program that opens the database after a crash copies the WAL
-//! into the main file and removes it. The seal then tells at which entry that file stands.
+//! into the main file and removes it. The database checksum then tells at which entry that file
+//! stands.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -36,6 +37,9 @@ pub(super) fn texts(folder: &Path) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
         let (file, mut text) = (file.as_mut()?, Vec::new());
         let mut line = || file.read_until(b'\n', &mut text).ok().filter(|count| *count > 0);
-        line().and_then(|_| line()).map(|_| text)
+        // A mark has a line of JSON and a line with its checksum.
+        line()?;
+        line()?;
+        Some(text)
     })
 }

@@ -1,7 +1,8 @@
 //! The checksums of the main file's pages, and the file `sums` that keeps them.
 //!
 //! The first checksums are in memory too, as many as the budget allows. The file is changed in
-//! place and has no checksum of its own: the seal in the mark proves it at each start.
+//! place and has no checksum of its own: the database checksum in the mark verifies it at each
+//! start.
 //!
 //! | offset | content |
 //! |---|---|
@@ -43,7 +44,7 @@ const HELD_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug)]
 pub(super) struct Table {
-    /// If the disk has no room for the file, all checksums stay in memory.
+    /// If the disk has no space for the file, all checksums stay in memory.
     file: Option<Arc<File>>,
     page_bytes: u32,
     /// The checksum of a page of zeros, which a page has until it is written.
@@ -74,7 +75,7 @@ impl Table {
         }
     }
 
-    /// Opens a saved table, which is yet to be proven.
+    /// Opens a saved table, which is yet to be verified.
     pub(super) fn open(path: &Path) -> Option<Self> {
         let file = File::options().read(true).write(true).open(path).ok()?;
         let mut head = [0; BLOCK_BYTES];
@@ -133,6 +134,7 @@ impl Table {
 
     /// Forgets the pages behind the first `pages`.
     pub(super) fn cut(&mut self, pages: u32) -> io::Result<()> {
+        debug_assert!(self.held.len() <= self.held_max, "the checksums stay within their budget");
         self.held.truncate(pages as usize);
         let length = self.offset(pages as usize);
         match &self.file {
@@ -141,8 +143,12 @@ impl Table {
         }
     }
 
-    /// The seal of the database that the main file and `marked` make together.
+    /// The checksum of the database that the main file and `marked` make together.
     pub(super) fn seal(&self, marked: &Frames) -> io::Result<Seal> {
+        debug_assert!(
+            self.file.is_none() || self.held_max.is_multiple_of(BLOCK_SUMS),
+            "a block is either in memory or only in the file"
+        );
         let mut seal = Seal(0);
         for start in (0..marked.database_pages).step_by(BLOCK_SUMS) {
             let place = start as usize;

@@ -1,6 +1,6 @@
-//! The file `undo.seal`: the seal of the database that the last load has replaced.
+//! The file `undo.seal`: the checksum of the database that the last load has replaced.
 //!
-//! That database has no checksums of its pages any more. Without the seal, an undo would give new
+//! That database has no checksums of its pages any more. Without this file, an undo would give new
 //! checksums to its damaged pages.
 
 use std::fs;
@@ -12,7 +12,7 @@ use crate::storage::durable;
 
 const NAME: &str = "undo.seal";
 
-/// A stream of a database that fails at its end unless it has the seal.
+/// A stream of a database that fails at its end unless its checksum matches.
 struct Sealed {
     file: Box<dyn Read>,
     path: PathBuf,
@@ -22,22 +22,26 @@ struct Sealed {
     pages: u32,
     /// The checksum of a page of zeros.
     empty: u32,
-    /// The seal without the pages so far.
+    /// The expected checksum minus the pages so far.
     left: Seal,
 }
 
-/// Records the seal of the file `database`.
+/// Records the checksum of the file `database`.
 pub(super) fn write(folder: &Path, database: &str, page_bytes: u32, seal: Seal) -> io::Result<()> {
     durable::replace(&folder.join(NAME), format!("{database} {page_bytes} {}\n", seal.0).as_bytes())
 }
 
-/// Checks `file`, the bytes of the database at `path`. An older release has left no seal.
+/// Checks `file`, the bytes of the database at `path`. An older release has left no database
+/// checksum.
 pub(in crate::db) fn check(path: &Path, file: Box<dyn Read>) -> Box<dyn Read> {
     let text = fs::read_to_string(path.with_file_name(NAME)).unwrap_or_default();
     let words: Vec<&str> = text.split_whitespace().collect();
     let [name, page_bytes, seal] = words[..] else { return file };
-    match (path.ends_with(name), page_bytes.parse(), seal.parse()) {
-        (true, Ok(page_bytes @ 512..=65_536), Ok(seal)) => {
+    if !path.ends_with(name) {
+        return file;
+    }
+    match (page_bytes.parse(), seal.parse()) {
+        (Ok(page_bytes @ 512..=65_536), Ok(seal)) => {
             let (path, empty) = (path.to_owned(), seal::sum(&vec![0; page_bytes]));
             let (page, left) = (Vec::new(), Seal(seal));
             Box::new(Sealed { file, path, page_bytes, page, pages: 0, empty, left })

@@ -185,11 +185,12 @@ impl Frames {
         self.pages.extend(kept);
         self.pages.retain(|(page, _)| *page <= self.database_pages);
         self.pages.sort_unstable();
+        debug_assert!(self.pages.is_sorted_by(|a, b| a.0 < b.0), "each page is listed once");
     }
 }
 
-/// Reads zero-based frames, which must exist. One that is corrupt, or that `accepts` refuses, yields
-/// `InvalidData`.
+/// Reads zero-based frames, which must exist. One that is corrupt, or that `accepts` refuses,
+/// yields `InvalidData`.
 pub(super) fn read_frames(
     path: &Path,
     header: &Header,
@@ -259,6 +260,7 @@ pub(in crate::db) fn frame_at(page_bytes: u32, offset: u64) -> Option<u32> {
 
 /// The running checksum over words taken in pairs (SQLite: fileformat2.html, section 4.2).
 pub(super) fn checksum(big_endian: bool, bytes: &[u8], start: [u32; 2]) -> [u32; 2] {
+    debug_assert!(bytes.len().is_multiple_of(8), "the checksum takes words in pairs");
     let [mut first, mut second] = start;
     for pair in bytes.chunks_exact(8) {
         let (one, other) = if big_endian {

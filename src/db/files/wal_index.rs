@@ -1,7 +1,7 @@
 //! Reads SQLite's WAL index, the `-shm` file, and makes its header (SQLite: walformat.html, 2.1).
 //!
-//! Its numbers are in the machine's byte order. No lock is taken, so nothing may commit or checkpoint
-//! meanwhile.
+//! Its numbers are in the machine's byte order. No lock is taken, so nothing may commit or
+//! checkpoint meanwhile.
 
 use std::fs::File;
 use std::io;
@@ -51,7 +51,8 @@ impl Position {
     }
 }
 
-/// Returns how many frames the last checkpoint has set out to copy, because no reader was in the way.
+/// Returns how many frames the last checkpoint has set out to copy, because no reader was in the
+/// way.
 pub(in crate::db) fn attempted(index: &File) -> io::Result<u32> {
     let mut word = [0; 4];
     index.read_exact_at(&mut word, ATTEMPTED_AT).map(|()| u32::from_ne_bytes(word))
