@@ -183,7 +183,9 @@ unsafe extern "C" fn open(
     // SAFETY: SQLite has allocated the size that the VFS asks for. The flags are valid or null.
     unsafe {
         ptr::write(file.cast::<File>(), File { base, shown });
-        out_flags.as_mut().into_iter().for_each(|out| *out = flags);
+        if let Some(out) = out_flags.as_mut() {
+            *out = flags;
+        }
     }
     ffi::SQLITE_OK
 }
@@ -236,7 +238,10 @@ unsafe extern "C" fn fetch(
         let version = shown.version.as_ref().filter(fits)?;
         version.fetch(number, shown.shelf.as_deref()).inspect(|page| {
             shown.fetched += 1;
-            // SAFETY: the version or the shelf keeps the page.
+            if let Some(shelf) = &shown.shelf {
+                shelf.pin(*page);
+            }
+            // SAFETY: the version or the arena keeps the page.
             prefetch(unsafe { std::slice::from_raw_parts(*page, version.page_bytes()) });
         })
     });
@@ -266,8 +271,13 @@ unsafe extern "C" fn unfetch(
     address: *mut c_void,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    if let Some(shown) = unsafe { shown(file) }.filter(|_| !address.is_null()) {
+    if let Some(shown) = unsafe { shown(file) }
+        && !address.is_null()
+    {
         shown.fetched -= 1;
+        if let Some(shelf) = &shown.shelf {
+            shelf.unpin(address.cast());
+        }
     }
     ffi::SQLITE_OK
 }
@@ -300,9 +310,10 @@ unsafe extern "C" fn map_index(
     address: *mut *mut c_void,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    let Some(shown) = unsafe { shown(file) }.filter(|_| block == 0) else {
+    let Some(shown) = (unsafe { shown(file) }) else { return ffi::SQLITE_IOERR_SHMMAP };
+    if block != 0 {
         return ffi::SQLITE_IOERR_SHMMAP;
-    };
+    }
     if shown.index.is_null() {
         // SAFETY: `close` frees the block. SQLite needs zeros behind the header.
         shown.index = unsafe { libc::calloc(1, BLOCK_BYTES) }.cast();
@@ -316,7 +327,8 @@ unsafe extern "C" fn map_index(
     ffi::SQLITE_OK
 }
 
-/// With an empty WAL, a read transaction holds one shared lock. SQLite has mapped the index by then.
+/// With an empty WAL, a read transaction holds one shared lock. SQLite has mapped the index by
+/// then.
 unsafe extern "C" fn lock_index(
     file: *mut ffi::sqlite3_file,
     _: c_int,
@@ -324,9 +336,10 @@ unsafe extern "C" fn lock_index(
     flags: c_int,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    let Some(shown) = unsafe { shown(file) }.filter(|_| flags & ffi::SQLITE_SHM_SHARED != 0) else {
+    let Some(shown) = (unsafe { shown(file) }) else { return ffi::SQLITE_READONLY };
+    if flags & ffi::SQLITE_SHM_SHARED == 0 {
         return ffi::SQLITE_READONLY;
-    };
+    }
     if flags & ffi::SQLITE_SHM_LOCK != 0 {
         shown.begin();
     } else if !shown.is_retrying {

@@ -90,7 +90,7 @@ impl Version {
         }
     }
 
-    /// Returns the address of a page in memory. It is valid as long as this version and the shelf.
+    /// Returns the address of a page in memory. It is valid as long as this version and the arena.
     fn fetch(&self, number: u32, shelf: Option<&Shelf>) -> Option<*const u8> {
         self.changed(number).map_or_else(|| self.stored.fetch(number, shelf?), |it| it.address())
     }

@@ -1,7 +1,7 @@
 //! A map by page number. A clone costs nothing, and a change copies only the nodes on its way.
 //!
-//! Each read of a page asks here first, and mostly waits for memory. So a node holds its numbers and
-//! values itself. The persistent maps of libraries keep each entry behind pointers of its own.
+//! Each read of a page asks here first, and mostly waits for memory. So a node holds its numbers
+//! and values itself. The persistent maps of libraries keep each entry behind pointers of its own.
 
 use std::sync::Arc;
 

@@ -25,7 +25,7 @@ const ENTRY_BYTES: usize = 192;
 /// cache of pages of the usual size.
 const ENTRIES_BYTES_MAX: usize = 8 << 20;
 
-/// A row is cut once this much at its end is free. Steady writes soon reuse a smaller part.
+/// A pool shrinks once this much at its end is free. Steady writes soon reuse a smaller part.
 const UNUSED_BYTES_MAX: u64 = 64 << 20;
 
 /// The memory of all pages. Old reads keep theirs after a database is replaced, so it is one count.
@@ -46,9 +46,9 @@ struct Row<T> {
     store: Option<Arc<T>>,
     /// The slots up to the last one in use.
     count: u32,
-    /// The lowest is used first, so that the end of the row becomes free.
+    /// The lowest is used first, so that the end of the pool becomes free.
     free: BTreeSet<u32>,
-    /// The slots that take room.
+    /// The slots that take memory or disk space.
     length: u32,
 }
 
@@ -67,7 +67,8 @@ impl<T> Row<T> {
 
     /// Calls `cut` with the slots that are left, if much at the end has become free.
     fn give_back(&mut self, slot: u32, page_bytes: usize, cut: impl FnOnce(u32)) {
-        self.free.insert(slot);
+        let was_in_use = self.free.insert(slot);
+        debug_assert!(was_in_use && slot < self.count, "a slot is freed once");
         while self.free.last().is_some_and(|last| last + 1 == self.count) {
             self.free.pop_last();
             self.count -= 1;
@@ -81,7 +82,7 @@ impl<T> Row<T> {
     }
 }
 
-/// One version of a page. Dropping it frees its place.
+/// One version of a page. Dropping it frees its slot.
 pub(in crate::db) struct Page {
     content: Content,
     slots: Arc<Slots>,
@@ -116,7 +117,7 @@ impl Slots {
         self.offset(spill.count) - (spill.free.len() * self.page_bytes) as u64
     }
 
-    /// Stores a page. Returns `None` if there is no room for it.
+    /// Stores a page. Returns `None` if there is no space for it.
     pub(in crate::db) fn keep(self: &Arc<Self>, bytes: &[u8]) -> Option<Page> {
         let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire));
         if left >= self.entries_bytes() + self.slot_bytes() + ENTRY_BYTES
@@ -194,9 +195,12 @@ impl Page {
             Content::File(file, slot, sum) => {
                 file.read_exact_at(into, self.slots.offset(*slot))?;
                 // The writer exits if this lasts, and the next start takes the page from the log.
-                let changed =
-                    || io::Error::other("a page in the cache's temporary file has changed");
-                (seal::sum(into) == *sum).then_some(()).ok_or_else(changed)
+                if seal::sum(into) != *sum {
+                    return Err(io::Error::other(
+                        "a page in the cache's temporary file has changed",
+                    ));
+                }
+                Ok(())
             }
         }
     }

@@ -129,7 +129,9 @@ impl Stored {
             }
             sums.read(wal, Place::Frame(frame), &mut bytes).ok()?;
             let id = PageId { page, sum: seal::sum(&bytes) };
-            sums.in_wal(self.at.salts, frame).filter(|expected| *expected == id)?;
+            if sums.in_wal(self.at.salts, frame) != Some(id) {
+                return None;
+            }
             sums.note_page(page, &bytes).ok()?;
             main.write_all_at(&bytes, sums.offset(Place::Main(page))).ok()?;
             stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
@@ -210,16 +212,19 @@ impl Stored {
         Ok(())
     }
 
-    /// Returns the address of a page that is on the shelf.
+    /// Returns the address of a page that is in the arena.
     pub(super) fn fetch(&self, number: u32, shelf: &Shelf) -> Option<*const u8> {
         let is_in_main = number <= self.pages && self.frame_of(number).is_none();
-        is_in_main.then(|| shelf.find(number).map(<*mut u8>::cast_const))?
+        if is_in_main { shelf.find(number).map(<*mut u8>::cast_const) } else { None }
     }
 
     /// The last frame of a page that the main file may lack.
     fn frame_of(&self, number: u32) -> Option<u32> {
-        let frames = Some(&self.frames).filter(|_| !self.is_copied.load(Ordering::Acquire))?;
-        frames.binary_search_by_key(&number, |(page, _)| *page).ok().map(|at| frames[at].1)
+        if self.is_copied.load(Ordering::Acquire) {
+            return None;
+        }
+        let at = self.frames.binary_search_by_key(&number, |(page, _)| *page).ok()?;
+        Some(self.frames[at].1)
     }
 
     /// Reads a version of a page from wherever the files have it intact. It heals nothing.
