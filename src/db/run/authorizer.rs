@@ -1,4 +1,4 @@
-//! The guard: the SQLite authorizer that decides what user SQL may do.
+//! The SQLite authorizer, which decides what user SQL may do.
 //!
 //! SQLite consults it for every action while compiling, including in triggers and views. A write
 //! must leave no unreplicated state on the connection, and no SQL may access other files. This
@@ -30,7 +30,7 @@ pub(in crate::db) enum Dialect {
     Legacy,
 }
 
-/// The kind of connection being guarded.
+/// The kind of connection that is authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Access {
     /// The write connection, applying entries.
@@ -104,7 +104,8 @@ pub(in crate::db) struct Guard {
     /// Whether the query planner's statistics may have changed.
     pub(in crate::db) analyzed: Flag,
     pub(super) unparsed: Flag,
-    /// Whether the names in the schema were found exact. They stay so, because SQLite writes the rest.
+    /// Whether the names in the schema were found exact. They stay so, because SQLite writes the
+    /// rest.
     has_exact_names: Flag,
     concern: Mutex<Option<Concern>>,
     /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
@@ -238,7 +239,7 @@ impl Guard {
         lock(&self.layout).clone()
     }
 
-    /// Takes over the layout from the guard of a connection that is being replaced.
+    /// Takes over the layout from the authorizer of a connection that is being replaced.
     pub(in crate::db) fn inherit(&self, old: &Self) {
         *lock(&self.layout) = old.layout();
     }
@@ -266,7 +267,9 @@ impl Guard {
             _ if self.is_legacy() && rules::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 let permit = self.judge_pragma(access, context, pragma_name, pragma_value)?;
-                if let Some(value) = pragma_value.filter(|_| permit == Allow) {
+                if permit == Allow
+                    && let Some(value) = pragma_value
+                {
                     self.note_pragma(pragma_name, value);
                 }
                 Ok(permit)
@@ -316,7 +319,7 @@ impl Guard {
         if changed.starts_with("sqlite_stat") {
             self.analyzed.set(true);
         } else if lock(&self.schema).has_shadow(changed) {
-            // A trigger can be compiled while a statement runs, when a concern comes too late.
+            // A trigger can be compiled while a statement runs, when an event comes too late.
             if context.accessor.is_some() && !self.is_legacy() {
                 return Err(Refusal::ShadowInTrigger);
             }

@@ -114,7 +114,7 @@ fn canonical(path: &Path) -> PathBuf {
 /// # Safety
 /// `file` must have the size that this VFS asks for. SQLite aligns it to 8 bytes.
 unsafe fn tail(file: *mut ffi::sqlite3_file) -> *mut Tail {
-    // SAFETY: the caller guarantees the room.
+    // SAFETY: the caller guarantees the space.
     unsafe { file.byte_add(tail_at()).cast() }
 }
 

@@ -17,8 +17,8 @@ const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// Whether `sql` may be cached: it is short and has semicolons only at its end.
 ///
 /// An EXPLAIN may not. It never runs the instruction that detects a new schema, and it would print
-/// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled, or
-/// an ALTER, which SQLite may not know.
+/// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled,
+/// or an ALTER, which SQLite may not know.
 pub(in crate::db) fn is_kept(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
     is_short(sql)

@@ -123,7 +123,7 @@ pub struct WriterSettings {
 }
 
 /// A write connection and the state shared with its hooks. Field order matters: the connection must
-/// drop before its VFS, `clock`.
+/// drop before its VFS.
 pub(in crate::db) struct Writer {
     pub(in crate::db) connection: Keeping,
     pub(in crate::db) clock: Clock,
@@ -134,8 +134,8 @@ pub(in crate::db) struct Writer {
 }
 
 impl Writer {
-    /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and builds
-    /// an index a third faster if that fits the processor's cache.
+    /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and
+    /// builds an index a third faster if that fits the processor's cache.
     pub(in crate::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
         let set = |kib| {
             self.meter.start(0);
@@ -178,7 +178,7 @@ pub(in crate::db) fn without_foreign_keys<T>(
     connection.set_db_config(config, was_on).map(|_| result)
 }
 
-/// The largest value or row that SQL may write. The budget has room to read it again.
+/// The largest value or row that SQL may write. The budget has space to read it again.
 pub(crate) fn written_bytes_max() -> i32 {
     let covered = i32::try_from(memory::shares().value_bytes_max());
     covered.map_or(VALUE_BYTES_MAX, |covered| covered.min(VALUE_BYTES_MAX))

@@ -15,10 +15,10 @@ use super::fault::{self, Fault, FaultKind};
 use super::kept::Keeping;
 use super::outcome::StatementResult;
 use super::refusal::Refusal;
-use super::rows::{Enough, Fetched, Held, Sink, too_large};
+use super::rows::{Held, Sink};
 use super::trail::Trail;
 use super::uncommitted::Uncommitted;
-use super::{compile, raw, redefine, schema};
+use super::{compile, redefine, schema};
 use crate::command::Statement;
 use crate::db::capture::Recorder;
 use crate::db::sql::class::Class;
@@ -55,7 +55,8 @@ impl Stop {
         fault::classify(error).map_or_else(Self::Fault, Self::Failed)
     }
 
-    /// Converts the end of the server's own statement. Whatever its result code, it is a local fault.
+    /// Converts the end of the server's own statement. Whatever its result code, it is a local
+    /// fault.
     pub(in crate::db) fn into_fault(self) -> Fault {
         match self {
             Self::Fault(fault) => fault,
@@ -70,8 +71,8 @@ impl Stop {
 /// connection's previous counts. These values are not visible to SQL.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::db) struct Counts {
-    last_insert_id: i64,
-    rows_affected: u64,
+    pub(super) last_insert_id: i64,
+    pub(super) rows_affected: u64,
 }
 
 impl Counts {
@@ -96,7 +97,8 @@ pub(in crate::db) struct Run<'c> {
     pub(in crate::db) qualify_columns: bool,
     /// Whether values must match the parameters, and declared types keep their case.
     pub(in crate::db) is_exact: bool,
-    /// Whether to cache statements. Must be false if the guard's verdict can change between uses.
+    /// Whether to cache statements. Must be false if the authorizer's verdict can change between
+    /// uses.
     pub(in crate::db) keep_compiled: bool,
     /// Whether statements may change the shadow tables of virtual tables, as dumps do.
     pub(in crate::db) may_write_shadows: bool,
@@ -122,7 +124,7 @@ impl Run<'_> {
         Ok(result.map_rows(|()| held.into_rows()))
     }
 
-    /// Like `text`, but sends rows to `sink`. The sink may receive rows before a failure.
+    /// Like `execute`, but sends rows to `sink`. The sink may receive rows before a failure.
     pub(in crate::db) fn text_into(
         &self,
         statement: &Statement,
@@ -178,7 +180,9 @@ impl Run<'_> {
         if self.access == Access::Write && Class::of(sql) == Class::Vacuum {
             self.ask_for_layout().map_err(|error| self.stop(&error))?;
         }
-        if let Some(wish) = Redefinition::of(sql).filter(|_| !self.guard.is_legacy()) {
+        if !self.guard.is_legacy()
+            && let Some(wish) = Redefinition::of(sql)
+        {
             return self.redefine(sql, &wish);
         }
         let (compiled, concern) = self.compile(sql)?;
@@ -210,7 +214,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Compiles one statement, and deals with the guard's concern about it.
+    /// Compiles one statement, and handles the event that the authorizer has recorded.
     fn compile(
         &self,
         sql: &str,
@@ -229,7 +233,7 @@ impl Run<'_> {
                 self.forget_schema()?;
                 compile()
             }
-            // All virtual tables are connected now, so a second concern is about this statement.
+            // All virtual tables are connected now, so a second event is about this statement.
             (_, Some(Concern::Shadow(_))) if !self.may_write_shadows => match compile()? {
                 (_, Some(Concern::Shadow(table))) => {
                     Err(Stop::Failed(format!("table {table} may not be modified")))
@@ -240,8 +244,8 @@ impl Run<'_> {
         }
     }
 
-    /// EXPLAIN does not notice that another connection has changed the schema. FTS5's check does not
-    /// notice new rows.
+    /// EXPLAIN does not notice that another connection has changed the schema. FTS5's check does
+    /// not notice new rows.
     fn forget_schema(&self) -> Result<(), Stop> {
         self.guard.forget_schema(self.connection).map_err(|error| self.stop(&error))
     }
@@ -350,94 +354,6 @@ impl Run<'_> {
         }
     }
 
-    /// Runs a bound statement to its end.
-    fn step(
-        &self,
-        compiled: &mut rusqlite::Statement<'_>,
-        class: Class,
-        sink: &mut dyn Sink,
-    ) -> Result<StatementResult<()>, Stop> {
-        let reads = compiled.readonly();
-        let counts = !reads && class.changes_rows();
-        let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
-        let row_id_before = self.connection.last_insert_rowid();
-        let (mut is_begun, mut enough) = (false, None);
-        let mut cursor = compiled.raw_query();
-        loop {
-            let row = match cursor.next() {
-                Ok(Some(row)) => row,
-                Ok(None) => break,
-                Err(error) => {
-                    if is_unparsed(&error) && matches!(class, Class::Create | Class::Alter) {
-                        self.guard.note_unparsed();
-                    }
-                    return Err(self.stop(&error));
-                }
-            };
-            if !wanted && reads {
-                break; // One step finds most errors; the rows are not returned.
-            }
-            if !wanted || enough.is_some() {
-                continue; // A write always runs to its end.
-            }
-            if !is_begun {
-                is_begun = true;
-                sink.columns(self.columns(row.as_ref()));
-            }
-            enough = Fetched::pass(row, sink).err();
-            if enough.is_some() && reads {
-                break;
-            }
-        }
-        drop(cursor);
-        if !counts && !reads && self.guard.is_legacy() {
-            // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
-            raw::set_last_insert_rowid(self.connection, row_id_before);
-        }
-        if counts {
-            self.count(class);
-        }
-        match enough.map(|enough| if reads { enough } else { enough.of_write() }) {
-            Some(Enough::TooLarge(bytes_max)) => {
-                let rest = match (reads, self.connection.is_autocommit()) {
-                    (true, _) => "ask for less at a time",
-                    (false, true) => "the change was made",
-                    // Rerun the request alone, so the error can say if the change was made.
-                    (false, false) if self.is_enclosed => return Err(Stop::Lost(None)),
-                    (false, false) => "return fewer columns, or change less at a time",
-                };
-                self.guard.note_code(ffi::SQLITE_TOOBIG);
-                return Err(Stop::Failed(too_large(bytes_max, rest)));
-            }
-            Some(Enough::Unwanted) => return Err(Stop::Interrupted),
-            Some(Enough::Short(short)) => return Err(Stop::short_of(short)),
-            None => {}
-        }
-        if wanted {
-            if !is_begun {
-                sink.columns(self.columns(compiled));
-            }
-            return Ok(StatementResult::Rows(()));
-        }
-        Ok(self.written())
-    }
-
-    fn written(&self) -> StatementResult<()> {
-        let Counts { last_insert_id, rows_affected } = self.counts.get();
-        StatementResult::Written { last_insert_id, rows_affected }
-    }
-
-    /// Records a statement's counts. Later statements that change nothing report them too.
-    fn count(&self, class: Class) {
-        let rows_affected = self.connection.changes();
-        let mut last_insert_id = self.connection.last_insert_rowid();
-        if last_insert_id == 0 && !(rows_affected > 0 && class == Class::Insert) {
-            // The request has inserted nothing so far.
-            last_insert_id = self.counts.get().last_insert_id;
-        }
-        self.counts.set(Counts { last_insert_id, rows_affected });
-    }
-
     fn unbound(&self, unbound: Unbound) -> Stop {
         match unbound {
             Unbound::Mismatch(message) => {
@@ -473,14 +389,8 @@ impl Run<'_> {
     }
 }
 
-/// Whether SQLite could not parse an element of the schema. `CREATE TABLE IF NOT EXISTS if(a)`
-/// writes such an element, and SQLite takes it back.
-fn is_unparsed(error: &Error) -> bool {
-    fault::message(error).starts_with("malformed database schema")
-}
-
 /// Whether a read connection may run the statement. SQLite does not report every harmless PRAGMA as
-/// read-only, but the guard has already rejected those that write.
+/// read-only, but the authorizer has already rejected those that write.
 pub(in crate::db) fn reads_only(compiled: &rusqlite::Statement<'_>, sql: &str) -> bool {
     compiled.readonly() || compiled.is_explain() != 0 || scan::is_pragma(sql)
 }

@@ -18,7 +18,7 @@ const PERIOD: u64 = 1_000;
 /// Default instruction limit per statement: minutes of work, during which other writes wait.
 const DEFAULT_MAX: u64 = 20_000_000_000;
 
-/// Periods between two looks for a client that has gone: about 40 ms. Each is a system call.
+/// Periods between two checks for a disconnected client: about 40 ms. Each is a system call.
 const PERIODS_PER_LOOK: u64 = 4_096;
 
 /// After this many periods a request is long, and those behind it go back to their queue: 40 ms.
@@ -87,8 +87,8 @@ impl Meter {
         *lock(&self.is_gone) = is_gone;
     }
 
-    /// Whether the last `SQLITE_INTERRUPT` came from the instruction limit. That is an outcome, while
-    /// shutdown and other local causes are faults.
+    /// Whether the last `SQLITE_INTERRUPT` came from the instruction limit. That is an outcome,
+    /// while shutdown and other local causes are faults.
     pub(in crate::db) fn take_exceeded(&self) -> bool {
         self.is_exceeded.swap(false, Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! A connection that keeps the compiled statements of user SQL.
+//! A connection that caches the compiled statements of user SQL.
 //!
 //! The cache of `rusqlite` clears a statement's parameters after each use. SQLite then compiles it
 //! anew if its plan may depend on a value, as that of `WHERE customer = ?` does. Here small values
@@ -29,8 +29,9 @@ impl Keeping {
         Self { statements: RefCell::default(), statements_max, connection: Rc::new(connection) }
     }
 
-    /// Lends the compiled form of `sql` to `work`, which returns whether to keep it. The parameters
-    /// may still have their last values, so `work` must bind each one before it runs the statement.
+    /// Passes the compiled form of `sql` to `work`, which returns whether to keep it. The
+    /// parameters may still have their last values, so `work` must bind each one before it runs the
+    /// statement.
     pub(in crate::db) fn with_compiled<T>(
         &self,
         sql: &str,

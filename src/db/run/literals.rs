@@ -44,7 +44,8 @@ impl Run<'_> {
     }
 
     /// Runs the next statements of a script, as long as they differ from `done` only in their
-    /// literals. Counts them in `number`, and returns the result of the last that has changed a row.
+    /// literals. Counts them in `number`, and returns the result of the last that has changed a
+    /// row.
     pub(in crate::db) fn rows_like(
         &self,
         done: &Statement,
@@ -114,14 +115,17 @@ impl Run<'_> {
     /// Whether one INSERT of many rows does the same as an INSERT for each, and is faster.
     ///
     /// Triggers, foreign keys and CDC can tell where a statement ends. For many rows, SQLite also
-    /// checks the keys that refer to the table. An index would copy a random page to the statement's
-    /// journal for each row.
+    /// checks the keys that refer to the table. An index would copy a random page to the
+    /// statement's journal for each row.
     fn may_join(&self, shape: Shape<'_>) -> bool {
         let is_usual = self.recorder.is_none()
             && self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false)
             // A temporary table may hide the table, and a temporary trigger may watch it.
             && !self.guard.session_state.get();
-        let Some(table) = shape.plain_table().filter(|_| is_usual) else { return false };
+        if !is_usual {
+            return false;
+        }
+        let Some(table) = shape.plain_table() else { return false };
         // A trigger or an index is a second row, which makes `query_one` fail.
         let sql = "SELECT lower(sql) FROM main.sqlite_schema WHERE tbl_name=?1 COLLATE NOCASE";
         let query = self.connection.prepare_cached(sql);

@@ -11,8 +11,8 @@ thread_local! {
 
 scoped_tls_hkt::scoped_thread_local!(static mut PAUSE: for<'p> &'p mut (dyn FnMut() + 'p));
 
-/// Runs `work`, and calls `pause` between its statements and their instructions. Unlike the thread's
-/// callback, `pause` is never called from a VFS, so it may use other connections.
+/// Runs `work`, and calls `pause` between its statements and their instructions. Unlike the
+/// thread's callback, `pause` is never called from a VFS, so it may use other connections.
 pub(in crate::db) fn with_pauses<T>(pause: &mut dyn FnMut(), work: impl FnOnce() -> T) -> T {
     PAUSE.set(pause, work)
 }

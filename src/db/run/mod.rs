@@ -8,6 +8,7 @@ mod columns;
 pub(super) mod compile;
 pub mod connection;
 pub(super) mod counters;
+mod cursor;
 pub(super) mod execute;
 pub(crate) mod extensions;
 pub mod fault;

@@ -41,7 +41,8 @@ impl Generator {
     }
 }
 
-/// The SplitMix64 finalizer: every input bit affects every output bit. Stored checksums depend on it.
+/// The SplitMix64 finalizer: every input bit affects every output bit. Stored checksums depend on
+/// it.
 pub(in crate::db) fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

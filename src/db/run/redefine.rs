@@ -103,7 +103,7 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
     let is_free = |name: &&str| !old.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     let row_id = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
     let has_row_ids: bool = connection.query_row(HAS_ROW_IDS, [&table], |row| row.get(0))?;
-    if let Some(row_id) = row_id.filter(|_| has_row_ids) {
+    if has_row_ids && let Some(row_id) = row_id {
         parked.push("rowid".to_owned());
         names.push(row_id.to_owned());
     }
@@ -133,7 +133,9 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
         return Err(failure(ffi::SQLITE_CONSTRAINT_NOTNULL, message));
     }
     others.iter().try_for_each(|sql| execute_one(connection, sql))?;
-    if let Some(counter) = counter.filter(|_| scan::has_word(&sql, "AUTOINCREMENT")) {
+    if let Some(counter) = counter
+        && scan::has_word(&sql, "AUTOINCREMENT")
+    {
         connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [&table])?;
         connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (&table, counter))?;
     }
@@ -148,8 +150,8 @@ impl Keys {
         Ok(Self { column: column.to_owned(), is_unique, orphans })
     }
 
-    /// Fails if the change has broken a key. Orphans from before may stay, unless the new definition
-    /// itself has the key, which `is_restated` says.
+    /// Fails if the change has broken a key. Orphans from before may stay, unless the new
+    /// definition itself has the key, which `is_restated` says.
     fn check(&self, before: &Self, table: &str, is_restated: bool) -> Result<()> {
         let column = &self.column;
         for (key, count) in &self.orphans {
@@ -189,8 +191,10 @@ fn find_table(connection: &Connection, wish: &Redefinition) -> Result<(String, S
     let found: Option<(String, String, bool)> =
         connection.query_row(TABLE, [name], read).optional()?;
     let is_main = wish.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
-    let (table, sql, is_special) =
-        found.filter(|_| is_main).ok_or_else(|| refusal(format!("no such table: {name}")))?;
+    let (table, sql, is_special) = match found {
+        Some(found) if is_main => found,
+        _ => return Err(refusal(format!("no such table: {name}"))),
+    };
     if is_special || Schema::read(connection)?.has_shadow(&table) {
         return Err(refusal(format!("table {table} may not be altered")));
     }
@@ -222,7 +226,8 @@ fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64
 /// Refuses what tools ask for only by mistake, and what would lose the column's values.
 fn check_change(old: &[Column], new: &[Column], place: usize) -> Result<()> {
     let (name, old_column) = (&old[place].name, &old[place]);
-    let why = match new.get(place).filter(|_| new.len() == old.len()) {
+    let new_column = if new.len() == old.len() { new.get(place) } else { None };
+    let why = match new_column {
         Some(it) if !it.name.eq_ignore_ascii_case(name) => {
             "rename it: repeat its name after TO, or use RENAME COLUMN"
         }

@@ -1,4 +1,4 @@
-//! Why the guard refuses a statement, and what the client is told.
+//! Why the authorizer refuses a statement, and what the client is told.
 
 use crate::db::legacy::rules;
 

@@ -24,7 +24,7 @@ pub(in crate::db) enum Enough {
     TooLarge(u64),
     /// The client disconnected or the query was aborted.
     Unwanted,
-    /// The memory budget has no room for a row.
+    /// The memory budget has no space for a row.
     Short(Short),
 }
 

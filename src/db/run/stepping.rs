@@ -26,7 +26,8 @@ pub(crate) struct Results {
 }
 
 impl Run<'_> {
-    /// Sets the session's pragmas. The guard judges them again, because the schema may have changed.
+    /// Sets the session's pragmas. The authorizer checks them again, because the schema may have
+    /// changed.
     pub(in crate::db) fn set_pragmas(&self, context: &Context) -> Result<(), Stop> {
         for (name, value) in &context.pragmas {
             if pragmas::is_of_session(name) {
@@ -37,7 +38,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Runs a step and brings `context` up to date. `Stop::Failed` is never returned.
+    /// Runs a step and brings `context` up to date. `ExecError::Failed` is never returned.
     pub(in crate::db) fn perform(
         &self,
         step: &Step,

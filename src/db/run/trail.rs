@@ -1,4 +1,5 @@
-//! Follows which statements of a request have left something in the database.
+//! Tracks which statements of a request have had a lasting effect. `write/redact` keeps the values
+//! of the others out of the log.
 //!
 //! A text is one element of a request, and may hold several statements. Every write passes through
 //! here, so a statement that changes rows is only counted.
@@ -14,16 +15,16 @@ pub(crate) struct Trail {
     texts: Vec<Text>,
     /// The parameters that the statements of the running text have taken.
     taken: usize,
-    /// The statements before this place are committed.
+    /// The statements before this position are committed.
     settled: usize,
-    /// The open savepoints, each with its place among the statements.
+    /// The open savepoints, each with its position among the statements.
     savepoints: Vec<(String, usize)>,
     has_idle: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Text {
-    /// The place behind its last statement.
+    /// The position behind its last statement.
     end: usize,
     taken: usize,
     has_succeeded: bool,
@@ -43,7 +44,7 @@ impl Fate<'_> {
     pub(in crate::db) const WRITTEN: Self =
         Self { effects: &[], has_succeeded: true, taken: usize::MAX };
 
-    /// Whether the statement at this place of the text has left nothing in the database.
+    /// Whether the statement at this position of the text has left nothing in the database.
     pub(in crate::db) fn is_idle(self, place: usize) -> bool {
         !self.effects.get(place).unwrap_or(&self.has_succeeded)
     }
@@ -67,7 +68,7 @@ impl Trail {
         self.taken += taken;
     }
 
-    /// Follows a statement that steers the others. Returns false for any other.
+    /// Tracks a transaction control statement. Returns false for any other.
     fn follow_control(&mut self, sql: &str) -> bool {
         let class = Class::of(sql);
         let name = if class.names_savepoint() { class::savepoint(sql) } else { String::new() };

@@ -1,11 +1,11 @@
-//! Follows the writes of a request's own transaction, so that none is reported as done after the
+//! Tracks the writes of a request's own transaction, so that none is reported as done after the
 //! node has rolled it back.
 
 use super::outcome::{Outcome, StatementResult};
 
 #[derive(Default)]
 pub(in crate::db) struct Uncommitted {
-    /// The place of the running text in its request.
+    /// The position of the running text in its request.
     text: usize,
     /// The texts that have written in the open transaction.
     writers: Vec<usize>,

@@ -1,0 +1,114 @@
+//! Steps a bound statement to its end, passes its rows to a sink and counts its changes.
+
+use rusqlite::{Error, ffi};
+
+use super::execute::{Counts, RowsOf, Run, Stop};
+use super::outcome::StatementResult;
+use super::rows::{Enough, Fetched, Sink, too_large};
+use super::{fault, raw};
+use crate::db::sql::class::Class;
+
+impl Run<'_> {
+    /// Runs a bound statement to its end.
+    pub(super) fn step(
+        &self,
+        compiled: &mut rusqlite::Statement<'_>,
+        class: Class,
+        sink: &mut dyn Sink,
+    ) -> Result<StatementResult<()>, Stop> {
+        let reads = compiled.readonly();
+        let counts = !reads && class.changes_rows();
+        let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
+        let row_id_before = self.connection.last_insert_rowid();
+        let (mut is_begun, mut enough) = (false, None);
+        let mut cursor = compiled.raw_query();
+        loop {
+            let row = match cursor.next() {
+                Ok(Some(row)) => row,
+                Ok(None) => break,
+                Err(error) => {
+                    if is_unparsed(&error) && matches!(class, Class::Create | Class::Alter) {
+                        self.guard.note_unparsed();
+                    }
+                    return Err(self.stop(&error));
+                }
+            };
+            if !wanted && reads {
+                break; // One step finds most errors; the rows are not returned.
+            }
+            if !wanted || enough.is_some() {
+                continue; // A write always runs to its end.
+            }
+            if !is_begun {
+                is_begun = true;
+                sink.columns(self.columns(row.as_ref()));
+            }
+            enough = Fetched::pass(row, sink).err();
+            if enough.is_some() && reads {
+                break;
+            }
+        }
+        drop(cursor);
+        if !counts && !reads && self.guard.is_legacy() {
+            // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
+            raw::set_last_insert_rowid(self.connection, row_id_before);
+        }
+        if counts {
+            self.count(class);
+        }
+        if let Some(reason) = enough {
+            return Err(self.stop_for_sink(reason, reads));
+        }
+        if wanted {
+            if !is_begun {
+                sink.columns(self.columns(compiled));
+            }
+            return Ok(StatementResult::Rows(()));
+        }
+        Ok(self.written())
+    }
+
+    /// The error of a statement whose rows the sink has refused.
+    fn stop_for_sink(&self, reason: Enough, is_read: bool) -> Stop {
+        let reason = if is_read { reason } else { reason.of_write() };
+        let bytes_max = match reason {
+            Enough::TooLarge(bytes_max) => bytes_max,
+            Enough::Unwanted => return Stop::Interrupted,
+            Enough::Short(short) => return Stop::short_of(short),
+        };
+        let advice = if is_read {
+            "ask for less at a time"
+        } else if self.connection.is_autocommit() {
+            "the change was made"
+        } else if self.is_enclosed {
+            // Rerun the request alone, so the error can say if the change was made.
+            return Stop::Lost(None);
+        } else {
+            "return fewer columns, or change less at a time"
+        };
+        self.guard.note_code(ffi::SQLITE_TOOBIG);
+        Stop::Failed(too_large(bytes_max, advice))
+    }
+
+    pub(super) fn written(&self) -> StatementResult<()> {
+        let Counts { last_insert_id, rows_affected } = self.counts.get();
+        StatementResult::Written { last_insert_id, rows_affected }
+    }
+
+    /// Records a statement's counts. Later statements that change nothing report them too.
+    fn count(&self, class: Class) {
+        let rows_affected = self.connection.changes();
+        let mut last_insert_id = self.connection.last_insert_rowid();
+        if last_insert_id == 0 && !(rows_affected > 0 && class == Class::Insert) {
+            // The request has inserted nothing so far.
+            last_insert_id = self.counts.get().last_insert_id;
+        }
+        self.counts.set(Counts { last_insert_id, rows_affected });
+    }
+}
+
+/// Whether SQLite could not parse an element of the schema. `CREATE TABLE IF NOT EXISTS if(a)`
+/// writes such an element, and SQLite takes it back.
+fn is_unparsed(error: &Error) -> bool {
+    fault::message(error).starts_with("malformed database schema")
+}
