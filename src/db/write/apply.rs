@@ -1,5 +1,5 @@
 //! Runs write requests. Each statement commits on its own, unless its request asks for a
-//! transaction. `sharing` puts requests into one transaction where clients cannot tell.
+//! transaction. `group_commit` puts requests into one transaction where clients cannot tell.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -30,7 +30,7 @@ use crate::db::sql::scan;
 use crate::raft::EntryId;
 use crate::{memory, os};
 
-/// A request that changes this many rows is sweeping. Ordinary transactions stay below it.
+/// A request that changes this many rows is a bulk request. Ordinary transactions stay below it.
 pub(super) const SWEEPING_ROWS: u64 = 100;
 
 /// The same for the rows that one UPDATE or DELETE names, because those are the usual mistakes.
@@ -178,7 +178,7 @@ impl Applier {
         Ok(done)
     }
 
-    /// Runs the server's own `work` between batches, with the guard off. `work` must leave the
+    /// Runs the server's own `work` between batches, with the authorizer off. `work` must leave the
     /// connection in autocommit mode.
     pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
         self.writer.meter.start(0);
@@ -197,7 +197,9 @@ impl Applier {
         let is_sweeping = self.is_sweeping();
         self.rollback()?;
         // An ALTER or a CREATE INDEX that has failed may have changed the planner's row counts.
-        self.schema_version.take_if(|_| result.iter().flatten().any(has_failed));
+        if result.iter().flatten().any(has_failed) {
+            self.schema_version = None;
+        }
         self.clean_up()?;
         let outcomes = result?;
         let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
@@ -231,7 +233,7 @@ impl Applier {
         let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };
         let run = Run {
             qualify_columns: batch.qualify_columns,
-            // Recompile statements whose authorization depends on the guard's state.
+            // Recompile statements whose authorization depends on the authorizer's state.
             keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
             before_each: &|| self.writer.meter.start(shared.unwrap_or(batch.instructions_max)),
             trail: Some(&self.trail),
@@ -268,7 +270,8 @@ impl Applier {
         trail.end_text(statement, has_succeeded);
     }
 
-    /// Notes whether a statement was sweeping. `total` is the connection's count of rows before it.
+    /// Notes whether a statement was a bulk change. `total` is the connection's count of rows
+    /// before it.
     pub(super) fn note_rows(&self, sql: &str, total: u64) {
         let connection = &self.writer.connection;
         let rows = connection.changes().min(connection.total_changes() - total);
@@ -394,8 +397,8 @@ impl Applier {
         self.growth.limit(&self.writer, stamp.database_blocks_max).map(drop)
     }
 
-    /// Gives the connection a session's setting, or with `None` the cluster's. It stays until another
-    /// is needed, because each change makes SQLite compile all statements again.
+    /// Gives the connection a session's setting, or with `None` the cluster's. It stays until
+    /// another is needed, because each change makes SQLite compile all statements again.
     pub(super) fn lend_foreign_keys(&mut self, lent: Option<bool>) -> Result<(), Fault> {
         let now = std::mem::replace(&mut self.lent_foreign_keys, lent);
         let wanted = lent.unwrap_or(self.foreign_keys);

@@ -5,16 +5,15 @@
 //! would use a stale cell list for the new page.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::ops::Range;
 use std::sync::Arc;
 
-use rusqlite::types::Null;
 use rusqlite::{Connection, OptionalExtension as _};
 
-use super::changes::{Chain, Decoder, PAGE_COUNT, without_counters};
+use super::changes::{Chain, PAGE_COUNT, without_counters};
 use super::draft::Step;
+use super::page_writer::Writing;
 use crate::db::cache::{Cache, OldReads, Slots, Stored};
 use crate::db::files::page_sums::Sums;
 use crate::db::run::checked::{self, Watch};
@@ -23,13 +22,14 @@ use crate::db::run::vfs::Clock;
 use crate::db::run::{connection, meanwhile, raw};
 use crate::memory;
 
-/// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section 1.4).
+/// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section
+/// 1.4).
 pub(super) const PENDING_BYTE: usize = 1 << 30;
 
 /// The schema's version in page 1 (SQLite: fileformat2.html, section 1.3.9).
 pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
 
-/// Judges the database's new size in bytes, and may refuse it.
+/// Checks the database's new size in bytes, and may refuse it.
 type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 
 /// The connection that writes pages. It must drop before its VFS and before the cache's files.
@@ -51,16 +51,12 @@ pub(in crate::db) struct Base {
     has_read_tables: bool,
     /// Page counts that the header may have had before SQLite corrected it.
     stale_counts: Vec<[u8; 4]>,
-    /// Bytes of pages written since the disk last had room for a checkpoint.
+    /// Bytes of pages written since the disk last had space for a checkpoint.
     unchecked_bytes: Cell<usize>,
 }
 
 /// Bytes of pages between two checks of the disk, so that small transactions rarely pay for one.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
-
-/// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
-/// many steps change it.
-const HELD_MAX: usize = 1024;
 
 pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
 
@@ -135,7 +131,7 @@ impl Base {
         Ok(([a, b, c, d] != self.pages.to_be_bytes()).then_some([a, b, c, d]))
     }
 
-    /// Lends the connection between transactions. It sees the files, and not the cache.
+    /// Gives access to the connection between transactions. It sees the files, and not the cache.
     pub(in crate::db) fn lend<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
         self.has_read_tables = true;
         let result = work(&mut self.connection);
@@ -320,121 +316,4 @@ pub(super) struct Ending {
     pub(super) pages: u32,
     /// Whether page 1 has changed.
     pub(super) has_first: bool,
-}
-
-/// An open write transaction.
-pub(super) struct Writing<'b> {
-    base: &'b dyn Files,
-    page_bytes: usize,
-    stale_counts: &'b [[u8; 4]],
-    /// Page count before the transaction. `pages` is the count after the steps so far.
-    before: u32,
-    pub(super) pages: u32,
-    /// Pages that are yet to be written.
-    held: BTreeMap<u32, Vec<u8>>,
-    /// Set when no further step may be applied, because `page` could return stale content.
-    pub(super) is_over: bool,
-    has_new_schema: bool,
-}
-
-impl<'b> Writing<'b> {
-    pub(super) fn new(
-        base: &'b dyn Files,
-        page_bytes: usize,
-        pages: u32,
-        stale_counts: &'b [[u8; 4]],
-    ) -> Self {
-        let (held, is_over, has_new_schema) = Default::default();
-        Self { base, page_bytes, stale_counts, before: pages, pages, held, is_over, has_new_schema }
-    }
-
-    /// Applies one step, which must end with the leader's checksum.
-    pub(super) fn take(&mut self, changes: &mut dyn BufRead, step: Step) -> Result<(), Unwritten> {
-        let mut changes = Decoder::new(changes, step.from)?;
-        if changes.page_bytes != self.page_bytes {
-            return Err(Unwritten::Differs);
-        }
-        let mut last = self.pages;
-        while let Some(number) = changes.next_page()? {
-            if number > last {
-                self.add_empty(last + 1..number)?;
-                last = number;
-            }
-            let mut page = self.page(number)?;
-            if number == 1 {
-                let cookie = page[SCHEMA_COOKIE].to_vec();
-                changes.patch_first(&mut page, self.stale_counts)?;
-                self.has_new_schema |= page[SCHEMA_COOKIE] != cookie;
-            } else {
-                changes.patch(&mut page)?;
-            }
-            self.hold(number, page)?;
-        }
-        self.add_empty(last + 1..changes.pages.saturating_add(1))?;
-        if changes.pages < self.pages {
-            self.held.split_off(&(changes.pages + 1));
-            self.is_over = true;
-        }
-        self.is_over |= self.held.len() > HELD_MAX / 2;
-        self.pages = changes.pages;
-        if changes.chain() != step.to {
-            self.held.insert(1, changes.other_first(step.to).ok_or(Unwritten::Differs)?);
-        }
-        Ok(())
-    }
-
-    /// Returns a page with the steps so far applied.
-    fn page(&self, number: u32) -> rusqlite::Result<Vec<u8>> {
-        if let Some(page) = self.held.get(&number) {
-            return Ok(page.clone());
-        }
-        let mut page = vec![0; self.page_bytes];
-        if number <= self.before {
-            self.base.read(number, &mut page)?;
-            without_counters(number, &mut page);
-        }
-        Ok(page)
-    }
-
-    /// Adds zeroed pages, because the file may hold stale data past the end of the database.
-    fn add_empty(&mut self, pages: Range<u32>) -> rusqlite::Result<()> {
-        let unused = PENDING_BYTE / self.page_bytes + 1;
-        for number in pages.filter(|number| *number as usize != unused) {
-            self.hold(number, vec![0; self.page_bytes])?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn hold(&mut self, number: u32, page: Vec<u8>) -> rusqlite::Result<()> {
-        self.held.insert(number, page);
-        if self.held.len() > HELD_MAX {
-            self.is_over = true;
-            self.write_held()?;
-        }
-        Ok(())
-    }
-
-    /// Writes all buffered pages except page 1, which must come last. A schema change in page 1
-    /// makes SQLite reload the schema at once, so the other pages must already be there.
-    fn write_held(&mut self) -> rusqlite::Result<()> {
-        let first = self.held.remove(&1);
-        while let Some((number, page)) = self.held.pop_first() {
-            self.base.insert(number, &page)?;
-        }
-        self.held.extend(first.map(|first| (1, first)));
-        Ok(())
-    }
-
-    /// Writes the remaining pages and returns whether page 1 changed.
-    pub(super) fn finish(mut self) -> rusqlite::Result<bool> {
-        self.write_held()?;
-        let first = self.held.remove(&1);
-        if let Some(first) = &first {
-            self.base.insert(1, first)?;
-        }
-        if self.pages < self.before {
-            self.base.connection().prepare_cached(INSERT)?.execute((self.pages + 1, Null))?;
-        }
-        Ok(first.is_some())
-    }
 }

@@ -30,8 +30,8 @@ pub(in crate::db) struct Flush {
 }
 
 impl Base {
-    /// Applies a step to the cache, if that then has `pages_max` at most. Returns how many pages the
-    /// step has changed, or `None` if it was not applied. It consumes none of the changes.
+    /// Applies a step to the cache, if that then has `pages_max` at most. Returns how many pages
+    /// the step has changed, or `None` if it was not applied. It consumes none of the changes.
     ///
     /// `frames_before` is how many frames the WAL is expected to have before the newer pages.
     pub(in crate::db) fn hold(
@@ -40,8 +40,11 @@ impl Base {
         pages_max: usize,
         frames_before: usize,
     ) -> Option<usize> {
+        if self.has_stale_count {
+            return None;
+        }
         let version = self.cache.version();
-        let room = pages_max.checked_sub(version.cached()).filter(|_| !self.has_stale_count)?;
+        let room = pages_max.checked_sub(version.cached())?;
         let (staged, pages) = self.stage(&version, changed, room)?;
         let count = staged.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;
@@ -97,8 +100,8 @@ impl Base {
         (changes.chain() == step.to).then_some((staged, changes.pages))
     }
 
-    /// Allocates the WAL up to this many frames. A backup needs a flush, also on a disk that another
-    /// program has filled since.
+    /// Allocates the WAL up to this many frames. A backup needs a flush, also on a disk that
+    /// another program has filled since.
     fn reserve(&mut self, version: &Version, frames: usize) -> io::Result<()> {
         let bytes = frames as u64 * (version.page_bytes() + wal::FRAME_HEADER_BYTES) as u64;
         if bytes > self.reserved_bytes {
@@ -126,8 +129,11 @@ impl Base {
         });
         let mut left = Vec::with_capacity(older.size());
         older.for_each(|number, _| left.push(number));
-        // Page 1 comes last, for the reason that `write_held` gives.
-        left.sort_unstable_by_key(|number| (*number != 1, Reverse(*number)));
+        left.sort_unstable_by_key(|number| Reverse(*number));
+        if left.last() == Some(&1) {
+            // Page 1 is written last, because a new schema in it needs the other pages.
+            left.rotate_right(1);
+        }
         Ok(Some(Flush { older, left, pages }))
     }
 

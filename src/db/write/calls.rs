@@ -127,7 +127,7 @@ impl Applier {
     /// Runs a call. Unless it commits or is the whole of a transaction, it stays out of any entry.
     pub(super) fn call(&mut self, call: &Call, stamp: Stamp) -> Result<Committed, Fault> {
         let mut called = call.unanswered(End::Open);
-        if call.continues == self.writer.connection.is_autocommit() {
+        if call.continues != self.is_in_transaction() {
             return Err(Fault::stopped("the draft belongs to another transaction"));
         }
         let entered = if call.continues { Ok(()) } else { self.enter(call, stamp) };
@@ -150,12 +150,18 @@ impl Applier {
         if matches!(called.end, End::RolledBack | End::Aborted) && !call.continues {
             self.forget_written();
         }
-        let is_logged =
-            called.end == End::Committed || (called.end != End::Open && !call.continues);
-        let applied = Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys };
-        let (applied, trails) =
-            is_logged.then(|| (applied, self.trail.get_mut().finish())).into_iter().unzip();
-        Ok(Committed { applied, trails, called: vec![called], is_sweeping })
+        let is_logged = match called.end {
+            End::Committed => true,
+            End::Open => false,
+            End::RolledBack | End::Aborted | End::Stale => !call.continues,
+        };
+        let mut committed = Committed { called: vec![called], is_sweeping, ..Committed::default() };
+        if is_logged {
+            committed.applied =
+                vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
+            committed.trails = vec![self.trail.get_mut().finish()];
+        }
+        Ok(committed)
     }
 
     /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.

@@ -1,8 +1,5 @@
-//! Page replication: the leader runs SQL in its draft, and every node writes the changed pages.
-//!
-//! Each entry carries the chain checksums before and after its changes. If the first does not match
-//! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
-//! do not yield the second, that node is damaged and commits nothing.
+//! The leader's half of page replication: runs requests in the draft, and encodes the changed pages
+//! as log entries. `page_entries` applies those entries on every node.
 
 use std::fs::File;
 use std::io::BufRead;
@@ -10,7 +7,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use super::apply::{Applied, Applier, Committed, Request, Task};
-use super::base::{Changed, Unwritten};
 use super::calls::Called;
 use super::changes::Chain;
 use super::draft::{self, Draft, Scratch, Step};
@@ -131,9 +127,9 @@ impl StateMachine {
 
     /// Like `draft`. Returns up to two entries, and the results of the calls.
     ///
-    /// With `sets_apart`, a request that changes the schema or many rows gets an entry of its own, so
-    /// that it can be taken back alone. A call gets none if its transaction stays open, or if it has
-    /// rolled back what earlier calls did. Either is the last to run.
+    /// With `sets_apart`, a request that changes the schema or many rows gets an entry of its own,
+    /// so that it can be taken back alone. A call gets none if its transaction stays open, or if it
+    /// has rolled back what earlier calls did. Either is the last to run.
     pub(crate) fn draft_entries(
         &mut self,
         requests: &[Request<'_>],
@@ -276,8 +272,11 @@ impl StateMachine {
 
     /// Frees the draft's disk space. Nothing can run on top of its changes until they are applied.
     pub(crate) fn shed_draft(&mut self) {
-        let idle = self.drafting.as_ref().filter(|_| !self.is_in_transaction());
-        idle.inspect(|drafting| os::lock(&drafting.draft).shed());
+        if let Some(drafting) = &self.drafting
+            && !drafting.applier.is_in_transaction()
+        {
+            os::lock(&drafting.draft).shed();
+        }
     }
 
     /// Whether requests can run on top of changes that are not applied yet.
@@ -299,94 +298,6 @@ impl StateMachine {
     /// Discards the draft, when its changes are lost or it is no longer needed.
     pub fn drop_draft(&mut self) {
         self.drafting = None;
-    }
-
-    /// Applies as many entries as fit in one transaction and returns a result for each. On error,
-    /// nothing has changed.
-    ///
-    /// # Panics
-    /// As for [`Self::apply`].
-    pub fn write_pages(&mut self, entries: &mut [PagesTask<'_>]) -> Result<Vec<Written>, Fault> {
-        for (entry, place) in entries.iter().zip(1..) {
-            self.expect(entry.id, place);
-        }
-        let mut chain = self.standing.chain;
-        if let Some(first) = entries.first_mut()
-            && chain == Some(first.pages.from)
-            && self.is_resized_by(first.changes)
-        {
-            return self.resize(first).map(|written| vec![written]);
-        }
-        let mut written = Vec::with_capacity(entries.len());
-        let mut steps = Vec::with_capacity(entries.len());
-        for PagesTask { pages, changes, .. } in &mut *entries {
-            let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
-            if chain == Some(pages.from) {
-                if self.is_resized_by(*changes) {
-                    break;
-                }
-                chain = Some(pages.to);
-                written.push(Written::Done);
-                steps.push(Changed { changes: &mut **changes, step });
-            } else {
-                written.push(Written::Void);
-            }
-        }
-        let mut is_in_wal = false;
-        if !steps.is_empty() {
-            let held = Some(self.hold_steps(&mut steps)).filter(|count| *count > 0);
-            is_in_wal = held.is_none();
-            let count = match held.map_or_else(|| self.write_steps(&mut steps), Ok) {
-                Ok(count) => count,
-                Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
-                // Retrying the entries one by one will show which one differs.
-                Err(Unwritten::Differs) => return Err(Fault::damaged("pages differ")),
-                Err(Unwritten::Fault(fault)) => return Err(fault),
-            };
-            let mut done = 0;
-            written.retain(|one| {
-                let is_reached = done < count;
-                done += usize::from(*one == Written::Done);
-                is_reached
-            });
-        }
-        for (entry, written) in entries.iter().zip(&written) {
-            self.note_written(entry, *written);
-        }
-        if is_in_wal {
-            self.note_commit(&self.standing);
-        }
-        Ok(written)
-    }
-
-    /// Writes steps to the WAL and returns how many. SQLite does not always notice another
-    /// connection's change of the schema, so the readers get new connections after one.
-    pub(in crate::db) fn write_steps(
-        &mut self,
-        steps: &mut [Changed<'_>],
-    ) -> Result<usize, Unwritten> {
-        self.flush().map_err(Unwritten::Fault)?;
-        let check_size = self.growth_check();
-        let written = self.base.write(steps, &check_size)?;
-        if written.has_new_schema {
-            self.readers.switch(&self.marked.database());
-        }
-        Ok(written.count)
-    }
-
-    fn note_written(&mut self, entry: &PagesTask<'_>, written: Written) {
-        let PagesTask { id, stamp, pages, .. } = entry;
-        if written == Written::Void {
-            self.drafting = None;
-            return self.advance(*id, Some(*stamp), false);
-        }
-        let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
-        let is_other = |drafting: &mut Drafting| !os::lock(&drafting.draft).note_applied(step);
-        self.drafting.take_if(is_other);
-        self.standing.chain = Some(pages.to);
-        self.standing.settings.foreign_keys = pages.foreign_keys;
-        self.readers.set_foreign_keys(pages.foreign_keys);
-        self.advance(*id, Some(*stamp), pages.has_changes);
     }
 
     /// Returns the draft, creating one from the current database if needed.
@@ -434,7 +345,9 @@ impl StateMachine {
 impl Drafting {
     /// Adds the latest requests to the kept part of the entry. Returns the bytes of its pages.
     fn keep(&self) -> u64 {
-        self.applier.place.recorder().inspect(|recorder| recorder.keep());
+        if let Some(recorder) = self.applier.place.recorder() {
+            recorder.keep();
+        }
         let mut draft = os::lock(&self.draft);
         draft.keep();
         draft.written_bytes()

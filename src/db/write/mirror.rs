@@ -12,8 +12,8 @@
 //! | to a position | the last entry covered, the last one applied, then steps |
 //! | a step | its entry, the chain after it, the length of its changes, the changes |
 //!
-//! Its weak `ETag` has stretches of the database's lineage: all for checksums, and else the newest.
-//! Followers of every release relay that header. A leader of release 0.4.0 sends none.
+//! Its weak `ETag` has the term ranges of the database's lineage: all for checksums, and else the
+//! newest. Followers of every release relay that header. A leader of release 0.4.0 sends none.
 
 use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions};
@@ -26,9 +26,10 @@ use rusqlite::TransactionBehavior::Immediate;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction};
 
-use super::base::{self, Files, SCHEMA_COOKIE, Unwritten, Writing};
+use super::base::{self, Files, SCHEMA_COOKIE, Unwritten};
 use super::changes::{Chain, without_counters};
 use super::draft::Step;
+use super::page_writer::Writing;
 use crate::db::copies::delta::{self, Patched};
 pub(crate) use crate::db::files::wal::beside;
 use crate::db::run::fault::{Fault, FaultKind};
@@ -129,9 +130,23 @@ pub(crate) struct Mirror {
     traces: Traces,
 }
 
-/// SQLite's count of other connections' commits, the inode, size and time of file and WAL, and the
-/// inode of the WAL index.
-type Traces = (i64, [Option<(u64, u64, i64, i64)>; 2], Option<u64>);
+/// The signs by which a write of another program is noticed.
+#[derive(Default, PartialEq, Eq)]
+struct Traces {
+    /// SQLite's count of the commits of other connections.
+    data_version: i64,
+    main: Option<FileStat>,
+    wal: Option<FileStat>,
+    wal_index_inode: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct FileStat {
+    inode: u64,
+    bytes: u64,
+    /// Seconds and nanoseconds.
+    modified: (i64, i64),
+}
 
 /// An open connection cannot follow a change of the page size or the encoding. A database without
 /// a table may have no encoding yet, and its readers assume UTF-8.
@@ -186,9 +201,15 @@ impl Mirror {
         let commits = self.connection.pragma_query_value(None, "data_version", |row| row.get(0))?;
         let of = |ending| {
             let found = fs::metadata(beside(&self.path, ending)).ok()?;
-            Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
+            let modified = (found.mtime(), found.mtime_nsec());
+            Some(FileStat { inode: found.ino(), bytes: found.size(), modified })
         };
-        Ok((commits, ["", "-wal"].map(of), of("-shm").map(|(inode, ..)| inode)))
+        Ok(Traces {
+            data_version: commits,
+            main: of(""),
+            wal: of("-wal"),
+            wal_index_inode: of("-shm").map(|file| file.inode),
+        })
     }
 
     /// The checksums for a delta.
@@ -253,16 +274,17 @@ impl Mirror {
     pub(crate) fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
         if self.check_untouched().is_ok() {
             self.connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")).ok();
-            let (_, now, _) = self.find_traces()?;
-            if now[0].map(|(inode, ..)| inode) == self.inode() {
-                self.traces.1 = now;
+            let now = self.find_traces()?;
+            if now.main.map(|file| file.inode) == self.inode() {
+                self.traces.main = now.main;
+                self.traces.wal = now.wal;
             }
         }
         Ok(())
     }
 
     fn inode(&self) -> Option<u64> {
-        self.traces.1[0].map(|(inode, ..)| inode)
+        self.traces.main.map(|file| file.inode)
     }
 
     /// Applies the response to a position. Returns whether the node had no later entries.
@@ -289,7 +311,7 @@ impl Mirror {
                 Ok(())
             })?;
             *at = reached;
-            if self.traces.1[1].is_some_and(|(_, bytes, ..)| bytes > WAL_BYTES_KEPT) {
+            if self.traces.wal.is_some_and(|wal| wal.bytes > WAL_BYTES_KEPT) {
                 self.checkpoint("PASSIVE")?;
             }
         }
@@ -312,7 +334,7 @@ impl Mirror {
 
     fn check_untouched(&self) -> Result<(), MirrorError> {
         let is_same = self.find_traces().is_ok_and(|now| now == self.traces);
-        is_same.then_some(()).ok_or(MirrorError::Changed)
+        if is_same { Ok(()) } else { Err(MirrorError::Changed) }
     }
 
     fn transaction(
@@ -333,7 +355,7 @@ impl Mirror {
             transaction.commit()?;
             Ok(pages)
         });
-        self.traces.1[1] = self.find_traces()?.1[1];
+        self.traces.wal = self.find_traces()?.wal;
         self.pages = done.inspect_err(|_| *self.first.borrow_mut() = before)?;
         Ok(())
     }

@@ -9,6 +9,8 @@ pub(super) mod draft;
 pub mod drafting;
 pub(crate) mod mirror;
 pub(crate) mod once;
+mod page_entries;
+mod page_writer;
 pub(super) mod place;
 pub(crate) mod redact;
 mod resize;

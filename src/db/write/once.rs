@@ -1,4 +1,4 @@
-//! Runs a request once for its key.
+//! Idempotency keys: a request that is sent again with the same key runs only once.
 //!
 //! The keys are rows of an ordinary table. A row is written in the draft together with its request,
 //! so both are in one entry. A repeat has an entry too, which changes nothing. So it is answered
@@ -22,13 +22,13 @@ pub(crate) const TABLE: &str = "quorlite_keys";
 /// A key is kept at least this long. A script can then repeat its request on the next morning.
 pub(crate) const AGE_SECONDS: i64 = 24 * 3600;
 
-/// The bytes of an answer that take one place in the table. An ordinary answer takes one.
+/// The bytes of an answer that take one slot in the table. An ordinary answer takes one.
 const PLACE_BYTES: usize = 256;
 
-/// The places of all keys: eleven keys a second for a day. The table then has about 200 MB.
+/// The slots of all keys: eleven keys a second for a day. The table then has about 200 MB.
 pub(crate) const PLACES_MAX: i64 = 1_000_000;
 
-/// The newest places stay whatever their age, because a box's clock may leap when it is set.
+/// The newest slots stay whatever their age, because a machine's clock may jump when it is set.
 const PLACES_KEPT: i64 = 1000;
 
 /// Limit on a kept answer. It holds the counts of about 50,000 statements.
@@ -37,7 +37,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Old keys that each new one removes. More than one lets the table shrink, and few cost little.
 const FORGOTTEN_AT_ONCE: i64 = 4;
 
-/// `place` rises by the places of each row, so the first and the last row give the table's size.
+/// `place` rises by the slots of each row, so the first and the last row give the table's size.
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS main.quorlite_keys(place INTEGER PRIMARY KEY, \
     user TEXT NOT NULL, key TEXT NOT NULL, at INTEGER NOT NULL, request BLOB NOT NULL, \
     answer TEXT NOT NULL, UNIQUE(user, key))";
@@ -226,7 +226,9 @@ fn decode(answer: &str) -> Option<Vec<Outcome>> {
             Kept::Rows { columns, types, values } => {
                 let values: Vec<_> = values.into_iter().map(value).collect::<Option<_>>()?;
                 let is_whole = values.len().is_multiple_of(columns.len());
-                (is_whole && types.len() == columns.len()).then_some(())?;
+                if !is_whole || types.len() != columns.len() {
+                    return None;
+                }
                 StatementResult::Rows(Rows { columns, declared: types, values })
             }
         };

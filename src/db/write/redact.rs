@@ -1,7 +1,8 @@
 //! Takes the values that never reached the database out of what a log entry records of a request.
 //!
-//! Such a value may be a password that was only compared. Parameters give way to a mark, and
-//! literals to `?`. The order and the number of the texts stay, because outcomes refer to them.
+//! Such a value may be a password that was only compared. Parameters are replaced by a
+//! placeholder, and literals by `?`. The order and the number of the texts stay, because outcomes
+//! refer to them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +26,7 @@ pub(crate) fn set_keeps_parameters(keeps: bool) {
     KEEPS_PARAMETERS.store(keeps, Ordering::Relaxed);
 }
 
-/// Redacts a recorded request, which may be cut short. Without a trail, all of it was written.
+/// Redacts a recorded request, which may be cut short. Without `effects`, all of it was written.
 pub(crate) fn request(payload: Vec<u8>, trail: Option<&Trail>) -> Vec<u8> {
     let keeps = KEEPS_PARAMETERS.load(Ordering::Relaxed);
     if keeps && trail.is_none() {
@@ -84,7 +85,7 @@ fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> Fate<'t>) -> Vec<u8> {
 fn text(sql: &str, parameters: &[Value], fate: Fate<'_>) -> Option<Value> {
     let mut taken = fate.taken;
     let shown = without_literals(sql, |place, piece| {
-        // Several statements may share a value, so one that is idle costs the text all of them.
+        // Several statements may share a value, so one without an effect redacts all values.
         if fate.is_idle(place) && Tokens::of(piece).any(is_variable) {
             taken = 0;
         }
@@ -104,7 +105,14 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
         names.retain(|name, _| used.contains(name.as_str()));
         taken = taken.saturating_sub(names.len());
     }
-    kept.retain(|value| value.is_object() || taken.checked_sub(1).map(|it| taken = it).is_some());
+    kept.retain(|value| {
+        if value.is_object() {
+            return true;
+        }
+        let is_bound = taken > 0;
+        taken = taken.saturating_sub(1);
+        is_bound
+    });
     kept
 }
 
@@ -126,7 +134,7 @@ fn cut_text(element: &[u8], fate: Fate<'_>) -> Vec<u8> {
     open
 }
 
-/// Puts `?` for the strings, blobs and numbers of each statement that `is_idle`.
+/// Puts `?` for the strings, blobs and numbers of each statement that `is_no_op`.
 fn without_literals(sql: &str, mut is_idle: impl FnMut(usize, &str) -> bool) -> String {
     let (mut shown, mut rest) = (String::with_capacity(sql.len()), sql);
     for (place, piece) in Splitter::pieces(sql).into_iter().enumerate() {

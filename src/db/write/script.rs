@@ -56,7 +56,7 @@ impl Applier {
         self.lend_foreign_keys(None)?;
         self.defend(false)?;
         let result = self.script(stamp, sql);
-        // The guard would refuse some of a script's statements in a request.
+        // The authorizer would refuse some of a script's statements in a request.
         self.writer.connection.forget_compiled();
         self.rollback()?;
         self.defend(self.writer.guard.is_legacy())?;
@@ -141,10 +141,12 @@ impl Applier {
         Ok(last)
     }
 
-    /// Runs one statement, and the rows like it that follow. Returns the last result that changed rows.
+    /// Runs one statement, and the rows like it that follow. Returns the last result that changed
+    /// rows.
     ///
     /// An export of Cloudflare D1 inserts rows before it creates the table of their parents. With
-    /// foreign keys, SQLite cannot compile that. From there on, the keys of new rows are checked last.
+    /// foreign keys, SQLite cannot compile that. From there on, the keys of new rows are checked
+    /// last.
     fn script_work(
         &self,
         sql: String,

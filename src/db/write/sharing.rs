@@ -2,7 +2,8 @@
 //!
 //! The transaction commits only if every statement in it has succeeded. What SQLite keeps of a
 //! failed statement depends on whether a transaction is open. So a failure rolls everything back,
-//! and its request runs alone. A sweeping request shares with no other.
+//! and its request runs alone. A bulk request, which changes the schema or many rows, always runs
+//! alone.
 
 use std::ops::Range;
 
@@ -20,7 +21,7 @@ const INSTRUCTIONS_MAX: u64 = 100_000;
 /// How an attempt to share a transaction has ended.
 enum Sharing {
     Committed(Committed),
-    /// Everything was rolled back. The requests at these places must run alone.
+    /// Everything was rolled back. The requests at these positions must run alone.
     Refused(Range<usize>),
 }
 
@@ -39,11 +40,12 @@ impl Applier {
                 !**is_alone && self.can_share(**request)
             };
             let count = requests.iter().zip(&*runs_alone).take_while(shares).count();
-            match (count, requests[0]) {
-                (..=1, Request::Batch(task)) => return self.alone(&task),
-                (..=1, Request::Keyed(task, key)) => return self.once(&task, key),
-                (..=1, Request::Call(stamp, call)) => return self.call(call, stamp),
-                _ => {}
+            if count <= 1 {
+                return match requests[0] {
+                    Request::Batch(task) => self.alone(&task),
+                    Request::Keyed(task, key) => self.once(&task, key),
+                    Request::Call(stamp, call) => self.call(call, stamp),
+                };
             }
             match self.together(&requests[..count])? {
                 Sharing::Committed(committed) => return Ok(committed),
@@ -58,21 +60,23 @@ impl Applier {
         let (guard, cluster) = (&self.writer.guard, self.foreign_keys);
         let foreign_keys = request.foreign_keys().unwrap_or(cluster);
         let is_plain = |statement: &Statement| !scan::must_run_alone(&statement.sql);
-        foreign_keys == self.lent_foreign_keys.unwrap_or(cluster)
-            && !(foreign_keys && (guard.is_legacy() || guard.has_deferred_keys()))
-            && !guard.has_virtual_tables()
-            && match request {
-                Request::Batch(Task { batch, .. }) => {
-                    // A long transaction is sweeping, and would only delay those behind it.
-                    let is_long = batch.statements.len() as u64 >= SWEEPING_ROWS;
-                    !(batch.transaction && (is_long || guard.is_legacy()))
-                        && batch.statements.iter().all(is_plain)
-                }
-                Request::Keyed(..) => false,
-                Request::Call(_, call) => {
-                    call.only_write().is_some_and(|it| is_plain(&it.statement))
-                }
+        if foreign_keys != self.lent_foreign_keys.unwrap_or(cluster) {
+            return false;
+        }
+        let may_defer_keys = foreign_keys && (guard.is_legacy() || guard.has_deferred_keys());
+        if may_defer_keys || guard.has_virtual_tables() {
+            return false;
+        }
+        match request {
+            Request::Batch(Task { batch, .. }) => {
+                // A long transaction is a bulk request, and would only delay those behind it.
+                let is_long = batch.statements.len() as u64 >= SWEEPING_ROWS;
+                !(batch.transaction && (is_long || guard.is_legacy()))
+                    && batch.statements.iter().all(is_plain)
             }
+            Request::Keyed(..) => false,
+            Request::Call(_, call) => call.only_write().is_some_and(|it| is_plain(&it.statement)),
+        }
     }
 
     fn together(&mut self, requests: &[Request<'_>]) -> Result<Sharing, Fault> {
@@ -112,13 +116,18 @@ impl Applier {
                 }
                 Request::Keyed(..) => None,
                 Request::Call(_, call) => {
-                    let called = self.shared_call(call, limit(call.instructions_max))?;
-                    let called = called.filter(|_| place == 0 || !self.is_sweeping());
-                    called.map(|called| committed.called.push(called)).map(|()| Vec::new())
+                    match self.shared_call(call, limit(call.instructions_max))? {
+                        Some(called) if place == 0 || !self.is_sweeping() => {
+                            committed.called.push(called);
+                            Some(Vec::new())
+                        }
+                        _ => None,
+                    }
                 }
             };
-            let Some(outcomes) = outcomes.filter(|_| !self.writer.guard.needs_cleanup()) else {
-                return Ok(Sharing::Refused(place..place + 1));
+            let outcomes = match outcomes {
+                Some(outcomes) if !self.writer.guard.needs_cleanup() => outcomes,
+                _ => return Ok(Sharing::Refused(place..place + 1)),
             };
             committed.applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });
             committed.trails.push(self.trail.get_mut().finish());

@@ -9,6 +9,7 @@
 
 mod file;
 mod scratch;
+mod virtual_file;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,8 +19,8 @@ use std::path::Path;
 
 use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use crate::db::cache::Cache;
-use crate::db::cache::Purpose::{self, Change, Lookup};
-use crate::{memory, os};
+use crate::db::cache::Purpose::{self, Change};
+use crate::os;
 
 pub(in crate::db) use file::{FILE_BYTES, Files, open};
 pub(in crate::db) use scratch::Scratch;
@@ -68,7 +69,7 @@ struct Taken {
 struct Kept {
     /// The pages written, each with its previous version.
     written: BTreeMap<u32, Option<Version>>,
-    /// As in `Taken`.
+    /// As in `PendingBatch`.
     pages: u32,
     pages_min: u32,
 }
@@ -86,7 +87,8 @@ pub(in crate::db) struct Draft {
     page_bytes: usize,
     /// Whether a batch has changed the page size. No other batch may follow.
     is_resized: bool,
-    /// Whether the overlay lacks pages of unapplied batches. Nothing may run until they are applied.
+    /// Whether the overlay lacks pages of unapplied batches. Nothing may run until they are
+    /// applied.
     is_shed: bool,
     /// Bytes of the file that SQLite sees. With smaller pages, it can end inside one of ours.
     length: u64,
@@ -199,7 +201,8 @@ impl Draft {
         let shared_before = self.shared_before();
         let mut frames = 0;
         for (number, old) in written.range(..=pages) {
-            // The entry will patch the database's page, so damage there must fail it before the log.
+            // The entry will patch the database's page, so damage there must fail it before the
+            // log.
             let old = old.filter(|version| version.batch >= self.first_unapplied);
             self.read_version(Change, *number, old, shared_before, &mut before)?;
             let overwritten = self.written.get(number).copied();
@@ -282,7 +285,7 @@ impl Draft {
         true
     }
 
-    /// Frees the overlay between two batches. The database has the pages once it is level.
+    /// Frees the overlay between two batches. The database has the pages once it has caught up.
     pub(super) fn shed(&mut self) {
         self.is_shed = !self.is_level() && (self.is_shed || !self.versions.is_empty());
         (self.versions, self.slots, self.free) = (BTreeMap::new(), 0, Vec::new());
@@ -357,99 +360,6 @@ impl Draft {
             into.fill(0);
         }
         Ok(())
-    }
-
-    /// Returns the page that holds byte `at`, and that page's part of `length` bytes from there.
-    fn locate(&self, at: u64, length: usize) -> io::Result<(u32, Range<usize>)> {
-        let size = self.page_bytes as u64;
-        let number = u32::try_from(at / size + 1).map_err(io::Error::other)?;
-        let within = usize::try_from(at % size).map_err(io::Error::other)?;
-        Ok((number, within..self.page_bytes.min(within + length)))
-    }
-
-    fn read_page(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
-        self.read_version(Lookup, number, self.versions.get(&number).copied(), self.shared(), into)
-    }
-
-    /// Reads from the virtual file. Returns the number of bytes read.
-    fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
-        let left = usize::try_from(self.length.saturating_sub(at)).unwrap_or(usize::MAX);
-        let (count, mut done) = (into.len().min(left), 0);
-        while done < count {
-            let (number, part) = self.locate(at + done as u64, count - done)?;
-            let into = &mut into[done..done + part.len()];
-            done += part.len();
-            if part.len() == self.page_bytes {
-                self.read_page(number, into)?;
-            } else {
-                let mut page = vec![0; self.page_bytes];
-                self.read_page(number, &mut page)?;
-                into.copy_from_slice(&page[part]);
-            }
-        }
-        if at == 0 && count >= JOURNAL_BYTES.end {
-            into[JOURNAL_BYTES].copy_from_slice(&WITHOUT_WAL);
-        }
-        Ok(count)
-    }
-
-    /// Writes to the virtual file. That is one whole page, unless the page size changes.
-    fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let (number, part) = self.locate(at, bytes.len())?;
-            let (now, rest) = bytes.split_at(part.len());
-            if now.len() == self.page_bytes {
-                self.write_page(number, now)?;
-            } else {
-                let mut page = vec![0; self.page_bytes];
-                self.read_page(number, &mut page)?;
-                page[part].copy_from_slice(now);
-                self.write_page(number, &page)?;
-            }
-            (bytes, at) = (rest, at + now.len() as u64);
-            self.length = self.length.max(at);
-        }
-        Ok(())
-    }
-
-    fn write_page(&mut self, number: u32, bytes: &[u8]) -> io::Result<()> {
-        let size = self.page_bytes as u64;
-        let known = self.versions.get(&number).copied();
-        if known.is_none() {
-            memory::charge(VERSION_BYTES).map_err(io::Error::other)?;
-        }
-        let slot = match known {
-            Some(version) if self.written.contains_key(&number) => version.slot,
-            _ => self.free.pop().unwrap_or_else(|| {
-                self.slots += 1;
-                self.slots - 1
-            }),
-        };
-        if number == 1 {
-            let mut first = bytes.to_vec();
-            first[JOURNAL_BYTES].copy_from_slice(&WITH_WAL);
-            self.bytes.write_at(&first, slot * size)?;
-        } else {
-            self.bytes.write_at(bytes, slot * size)?;
-        }
-        self.written.entry(number).or_insert(known);
-        self.versions.insert(number, Version { slot, batch: self.batch });
-        self.pages = self.pages.max(number);
-        Ok(())
-    }
-
-    fn truncate(&mut self, length: u64) {
-        self.length = self.length.min(length);
-        let pages = u32::try_from(length.div_ceil(self.page_bytes as u64)).unwrap_or(u32::MAX);
-        for (number, version) in self.versions.split_off(&pages.saturating_add(1)) {
-            match self.written.get(&number) {
-                // The page was written since the last `keep`, so its previous version is recorded.
-                Some(_) => self.free.push(version.slot),
-                None => drop(self.written.insert(number, Some(version))),
-            }
-        }
-        self.pages = self.pages.min(pages);
-        self.pages_min = self.pages_min.min(pages);
     }
 }
 

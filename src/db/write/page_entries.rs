@@ -1,0 +1,105 @@
+//! Applies committed entries with changed pages to the database, on every node.
+//!
+//! Each entry carries the chain checksums before and after its changes. If the first does not match
+//! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
+//! do not yield the second, that node is damaged and commits nothing.
+
+use super::base::{Changed, Unwritten};
+use super::changes::Chain;
+use super::draft::Step;
+use super::drafting::{Drafting, PagesTask, Written};
+use crate::db::run::fault::Fault;
+use crate::db::state_machine::StateMachine;
+use crate::os;
+
+impl StateMachine {
+    /// Applies as many entries as fit in one transaction and returns a result for each. On error,
+    /// nothing has changed.
+    ///
+    /// # Panics
+    /// As for [`Self::apply`].
+    pub fn write_pages(&mut self, entries: &mut [PagesTask<'_>]) -> Result<Vec<Written>, Fault> {
+        for (entry, place) in entries.iter().zip(1..) {
+            self.expect(entry.id, place);
+        }
+        let mut chain = self.standing.chain;
+        if let Some(first) = entries.first_mut()
+            && chain == Some(first.pages.from)
+            && self.is_resized_by(first.changes)
+        {
+            return self.resize(first).map(|written| vec![written]);
+        }
+        let mut written = Vec::with_capacity(entries.len());
+        let mut steps = Vec::with_capacity(entries.len());
+        for PagesTask { pages, changes, .. } in &mut *entries {
+            let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
+            if chain == Some(pages.from) {
+                if self.is_resized_by(*changes) {
+                    break;
+                }
+                chain = Some(pages.to);
+                written.push(Written::Done);
+                steps.push(Changed { changes: &mut **changes, step });
+            } else {
+                written.push(Written::Void);
+            }
+        }
+        let mut is_in_wal = false;
+        if !steps.is_empty() {
+            let cached = self.hold_steps(&mut steps);
+            is_in_wal = cached == 0;
+            let applied = if is_in_wal { self.write_steps(&mut steps) } else { Ok(cached) };
+            let count = match applied {
+                Ok(count) => count,
+                Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
+                // Retrying the entries one by one will show which one differs.
+                Err(Unwritten::Differs) => return Err(Fault::damaged("pages differ")),
+                Err(Unwritten::Fault(fault)) => return Err(fault),
+            };
+            // The entries after the last applied step are left for the next call.
+            let mut done = 0;
+            written.retain(|one| {
+                let is_reached = done < count;
+                done += usize::from(*one == Written::Done);
+                is_reached
+            });
+        }
+        for (entry, written) in entries.iter().zip(&written) {
+            self.note_written(entry, *written);
+        }
+        if is_in_wal {
+            self.note_commit(&self.standing);
+        }
+        Ok(written)
+    }
+
+    /// Writes steps to the WAL and returns how many. SQLite does not always notice another
+    /// connection's change of the schema, so the readers get new connections after one.
+    pub(in crate::db) fn write_steps(
+        &mut self,
+        steps: &mut [Changed<'_>],
+    ) -> Result<usize, Unwritten> {
+        self.flush().map_err(Unwritten::Fault)?;
+        let check_size = self.growth_check();
+        let written = self.base.write(steps, &check_size)?;
+        if written.has_new_schema {
+            self.readers.switch(&self.marked.database());
+        }
+        Ok(written.count)
+    }
+
+    fn note_written(&mut self, entry: &PagesTask<'_>, written: Written) {
+        let PagesTask { id, stamp, pages, .. } = entry;
+        if written == Written::Void {
+            self.drafting = None;
+            return self.advance(*id, Some(*stamp), false);
+        }
+        let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
+        let is_other = |drafting: &mut Drafting| !os::lock(&drafting.draft).note_applied(step);
+        self.drafting.take_if(is_other);
+        self.standing.chain = Some(pages.to);
+        self.standing.settings.foreign_keys = pages.foreign_keys;
+        self.readers.set_foreign_keys(pages.foreign_keys);
+        self.advance(*id, Some(*stamp), pages.has_changes);
+    }
+}
