@@ -13,13 +13,15 @@ use super::stage::{copy_rows, differ, staged};
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::{Counts, DiffError, rows};
-use crate::db::schema::{Element, Formula, Schema, Step, Trigger, name_of};
+use crate::db::schema::{
+    Element, Formula, RowLink, Schema, Step, Trigger, TriggerScope, WriteVerb, name_of,
+};
 use crate::db::sql::lexer::Token;
 
-/// A part of a trigger that derives data. Columns are quoted.
+/// A column, or a whole table, that one statement of a trigger maintains. Columns are quoted.
 pub(super) struct Keeper<'s> {
     pub(super) trigger: &'s Element,
-    pub(super) event: &'static str,
+    pub(super) event: WriteVerb,
     /// The table that it writes to, in lower case.
     pub(super) target: String,
     /// `None` if it adds whole rows there. With [`Formula::Given`], several rows share one of them.
@@ -27,8 +29,8 @@ pub(super) struct Keeper<'s> {
     pub(super) formula: Formula,
     /// The columns of the trigger's own table that it may read.
     pub(super) inputs: Vec<String>,
-    /// It sets only the rows whose first column equals the second of the row that fires it.
-    link: Option<[String; 2]>,
+    /// Limits the rows that it sets.
+    link: Option<RowLink>,
 }
 
 /// What becomes of a column that the entry changed, and later writes too.
@@ -41,7 +43,7 @@ pub(super) enum Rule {
     Latest,
     /// The user decides. No option is advised if the later value was computed from the wrong one.
     Ask { is_computed: bool },
-    /// Only this can be done.
+    /// The revert refuses, with this advice.
     Refuse(String),
 }
 
@@ -72,6 +74,7 @@ impl<'s> Keeper<'s> {
                     continue;
                 }
                 let is_own = own.target == trigger.owner;
+                let scope = TriggerScope { condition, is_on_target: is_own };
                 let feeders: Vec<_> = schema.feeders_of(&own.target).collect();
                 let others = || feeders.iter().flat_map(|it| it.steps_to(&own.target));
                 let kept: Vec<_> =
@@ -81,15 +84,16 @@ impl<'s> Keeper<'s> {
                         if is_view { [&step.rest[..], &[]] } else { [one.value, one.filter] };
                     let (column, mut inputs) = (quote_name(&one.column), inputs(&read));
                     inputs.retain(|input| !(is_own && input.eq_ignore_ascii_case(&column)));
-                    let link = one.link().filter(|_| !is_view);
-                    let is_link = |name: &String| link.iter().any(|link| link[0] == *name);
-                    let mut formula = one.formula(condition, is_own);
+                    let link = if is_view { None } else { one.link() };
+                    let is_link =
+                        |name: &String| link.iter().any(|link| link.target_column == *name);
+                    let mut formula = one.formula_in(scope);
                     // It follows a column that another statement keeps.
                     let is_kept = |it| it != one.column && !is_link(&it) && kept.contains(&it);
                     if formula != Formula::Clock && one.reads().any(is_kept) {
                         formula = Formula::Own;
                     }
-                    let link = link.map(|link| link.map(|it| quote_name(&it)));
+                    let link = link.as_ref().map(quoted);
                     add(own, Some(column), formula, inputs, link);
                 }
                 if let Some(formula) = formula_of_rows(own, others()) {
@@ -110,22 +114,28 @@ impl<'s> Keeper<'s> {
         matches!(self.formula, Formula::Sum | Formula::Own | Formula::Query)
     }
 
-    /// Whether it does, or the last of several rows decides.
+    /// Whether several source rows contribute to a value, or the last of them decides it.
     fn is_shared(&self) -> bool {
-        let is_copy = self.formula == Formula::Copy && self.column.is_none();
-        self.accumulates() || self.formula != Formula::Clock && !is_copy && !self.stays_in_row()
+        match self.formula {
+            Formula::Sum | Formula::Own | Formula::Query => true,
+            Formula::Clock => false,
+            Formula::Copy if self.column.is_none() => false,
+            Formula::Copy | Formula::Given => !self.stays_in_row(),
+        }
     }
 
     /// Whether it sets only the row that fires it.
     pub(super) fn stays_in_row(&self) -> bool {
-        self.target == self.trigger.owner && self.link.as_ref().is_some_and(|[to, from]| to == from)
+        self.target == self.trigger.owner
+            && self.link.as_ref().is_some_and(|link| link.target_column == link.trigger_column)
     }
 
     /// Whether it sets a time at each UPDATE of its row.
     pub(super) fn stamps(&self) -> bool {
-        let is_link =
-            |input: &String| self.link.iter().flatten().any(|it| it.eq_ignore_ascii_case(input));
-        (self.formula, self.event) == (Formula::Clock, "UPDATE")
+        let Some(link) = &self.link else { return false };
+        let is_link = |input: &String| link.target_column.eq_ignore_ascii_case(input);
+        self.formula == Formula::Clock
+            && self.event == WriteVerb::Update
             && self.stays_in_row()
             && self.inputs.iter().all(is_link)
             && !self.trigger.has_word("of")
@@ -144,19 +154,31 @@ impl<'s> Keeper<'s> {
     }
 }
 
+fn quoted(link: &RowLink) -> RowLink {
+    RowLink {
+        target_column: quote_name(&link.target_column),
+        trigger_column: quote_name(&link.trigger_column),
+    }
+}
+
 /// How an INSERT derives whole rows, given `all` statements of triggers that write to its table.
 /// `None` for a log, which only grows or is cut by age.
 fn formula_of_rows<'s>(
     own: &Step<'_>,
     mut all: impl Iterator<Item = &'s Step<'s>>,
 ) -> Option<Formula> {
-    let is_shared = own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS");
-    let is_mirror = all.any(|it| it.verb == "DELETE" && (it.has_word("old") || it.has_word("new")));
-    (own.verb == "INSERT" && (is_shared || is_mirror || own.replaces)).then(|| match () {
-        () if is_shared => Formula::Given,
-        () if own.has_word("SELECT") => Formula::Query,
-        () => Formula::Copy,
-    })
+    if own.verb != WriteVerb::Insert {
+        return None;
+    }
+    if own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS") {
+        return Some(Formula::Given);
+    }
+    let is_mirror =
+        all.any(|it| it.verb == WriteVerb::Delete && (it.has_word("old") || it.has_word("new")));
+    if !is_mirror && !own.replaces {
+        return None;
+    }
+    Some(if own.has_word("SELECT") { Formula::Query } else { Formula::Copy })
 }
 
 /// How the rows of a table differ between two states, if only these columns count.
@@ -212,16 +234,17 @@ impl Script<'_> {
             let (trigger, source) = (keeper.trigger, &keeper.trigger.owner);
             let is_idle = keeper.formula == Formula::Clock
                 || keeper.stays_in_row() && keeper.formula == Formula::Sum;
+            if is_idle {
+                continue;
+            }
             let mut counts = Counts::default();
-            if !is_idle && preview.find("table", source).is_some() {
+            if preview.find("table", source).is_some() {
                 counts = count_in([self.seen, self.wanted], source, &keeper.inputs)?;
             }
             let (moves, returns) =
                 (counts != Counts::default(), preview.counts(&keeper.target).added.rows > 0);
             let then = self.seen.find("trigger", &trigger.name);
-            let keys = if is_idle {
-                continue;
-            } else if is_replaced(&trigger) {
+            let keys = if is_replaced(&trigger) {
                 None
             } else if then.is_none_or(|it| it.sql != trigger.sql) {
                 let only_go = keeper.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
@@ -237,10 +260,13 @@ impl Script<'_> {
                     Formula::Given if keeper.column.is_none() => target.removed.rows > 0,
                     _ => moves,
                 };
-                let swallowed = self.swallowed(keeper, "1").filter(|_| target.changed.rows > 0);
-                let is_swallowed =
-                    swallowed.map(|sql| self.seen.connection.prepare(&sql)?.exists([]));
-                if !moves && !returns && !is_swallowed.transpose()?.unwrap_or(false) {
+                let is_swallowed = match self.swallowed(keeper, "1") {
+                    Some(sql) if target.changed.rows > 0 => {
+                        self.seen.connection.prepare(&sql)?.exists([])?
+                    }
+                    Some(_) | None => false,
+                };
+                if !moves && !returns && !is_swallowed {
                     continue;
                 }
                 self.keys_of(keeper, moves)
@@ -254,8 +280,8 @@ impl Script<'_> {
         Ok(())
     }
 
-    /// Selects `list` from the rows whose sum the entry has made NULL or huge. Nothing that is added
-    /// to such a value shows.
+    /// Selects `list` from the rows whose sum the entry has made NULL or huge. Nothing that is
+    /// added to such a value shows.
     fn swallowed(&self, keeper: &Keeper<'_>, list: &str) -> Option<String> {
         let (table, column) = (quote_name(&keeper.target), keeper.column.clone()?);
         let key = self.seen.columns(&keeper.target, "pk").ok()?;
@@ -271,7 +297,7 @@ impl Script<'_> {
     /// The column of the trigger's table that names the rows to be set, and a query for those rows
     /// that come back. With `moves`, it also has those that the entry's rows name.
     fn keys_of<'k>(&self, keeper: &'k Keeper<'_>, moves: bool) -> Option<(&'k str, String)> {
-        let [to, from] = keeper.link.as_ref()?;
+        let RowLink { target_column: to, trigger_column: from } = keeper.link.as_ref()?;
         let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
             let table = quote_name(table);
             format!("(SELECT {list} FROM {one}.{table} EXCEPT SELECT {list} FROM {other}.{table})")
@@ -280,10 +306,12 @@ impl Script<'_> {
             (&keeper.trigger.owner, [&keeper.inputs[..], std::slice::from_ref(from)].concat());
         let mut query = format!("SELECT * FROM {}", only(to, &keeper.target, ["other", "main"]));
         query += &self.swallowed(keeper, to).map(|sql| format!(" UNION {sql}")).unwrap_or_default();
-        for sides in [["main", "other"], ["other", "main"]].into_iter().filter(|_| moves) {
-            let key = self.seen.columns(source, "pk").ok()?;
-            let rows = only(&[&list[..], &key].concat().join(","), source, sides);
-            query += &format!(" UNION SELECT {from} FROM {rows}");
+        if moves {
+            for sides in [["main", "other"], ["other", "main"]] {
+                let key = self.seen.columns(source, "pk").ok()?;
+                let rows = only(&[&list[..], &key].concat().join(","), source, sides);
+                query += &format!(" UNION SELECT {from} FROM {rows}");
+            }
         }
         self.seen.connection.prepare(&query).is_ok().then_some((from, query))
     }

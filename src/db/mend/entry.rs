@@ -8,7 +8,8 @@ use serde_json::Value;
 use super::error::{Conflict, LISTED_MAX, MendError};
 use super::hidden::{Candidates, Footprint, Hidden};
 use super::later::{Entry, Later};
-use super::script::{Choices, Plan, Script};
+use super::plan::Plan;
+use super::script::{Choices, Script};
 use super::stage::Shape;
 use crate::db::check::load::immutable_uri;
 use crate::db::copies::dump::Rows;
@@ -188,7 +189,9 @@ impl Script<'_> {
             let Difference { kind, name, old_sql, new_sql, .. } = difference;
             let (now, is_kept) =
                 (self.live.find(kind, name), difference.change() == Change::Changed);
-            if let Some(now) = now.filter(|_| kind == "table" && is_kept)
+            if kind == "table"
+                && is_kept
+                && let Some(now) = now
                 && let Some(why) = self.doubt(now, entry)?
             {
                 note(name, why);
@@ -235,8 +238,11 @@ impl Script<'_> {
 
     /// Says why the old values of a changed table may not belong under their names.
     fn doubt(&self, now: &Element, entry: &Entry) -> Result<Option<String>, MendError> {
-        let (after, is_trusted) = (self.seen, self.choices.same_columns);
-        let Some(then) = after.find("table", &now.name).filter(|_| !is_trusted) else {
+        if self.choices.same_columns {
+            return Ok(None);
+        }
+        let after = self.seen;
+        let Some(then) = after.find("table", &now.name) else {
             return Ok(None);
         };
         let passed = entry.later.passed_name(now, [after, self.live])?;

@@ -1,4 +1,4 @@
-//! Why nothing is changed, and what the user can do about it.
+//! Why a revert or a restore of tables is refused, and what the user can do about it.
 
 use serde_json::Value;
 
@@ -69,7 +69,7 @@ pub(crate) struct Conflict {
 }
 
 impl MendError {
-    /// Interprets the error of a script whose rehearsal has passed.
+    /// Interprets the error of a script whose dry run has passed.
     pub(crate) fn since_preview(message: &str) -> Self {
         Self::of_script(message, "The database has changed since the preview, so try again")
     }
@@ -132,7 +132,7 @@ fn explain(why: &str) -> String {
     }
 }
 
-/// A reason to change nothing.
+/// Why a restore of tables is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     /// A row differs under a key that SQLite may have given out again.
@@ -187,7 +187,7 @@ pub(super) enum Obstacle {
     Derived { complaint: String, table: String },
 }
 
-/// How an index can become right.
+/// What the user can do about an index that the restore would leave wrong.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Way {
     /// It comes from the file, with these tables.

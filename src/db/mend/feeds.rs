@@ -1,4 +1,4 @@
-//! Decides how a restore keeps right what triggers fill: full-text indexes, balances and counters.
+//! Decides how a restore updates derived data: full-text indexes, balances and counters.
 //!
 //! An index that mirrors its `content` table is rebuilt. For any other, the statements of the
 //! triggers that write to it run during the restore, and no other statement does. Where that is
@@ -12,7 +12,7 @@ use super::indexes::is_mirror;
 use super::tables::Restore;
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
-use crate::db::schema::{Element, Formula, Table, Trigger};
+use crate::db::schema::{Element, Formula, Table, Trigger, WriteVerb};
 
 /// What a restore does for an index.
 enum Choice {
@@ -69,7 +69,7 @@ impl Restore<'_> {
         let [live, file] = self.all.sides("table", index);
         let (is_named, is_whole) =
             (self.tables.contains(index), self.all.purpose != Purpose::Missing);
-        let element = live.or(file.filter(|_| is_named));
+        let element = if is_named { live.or(file) } else { live };
         let element = element.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
         let Some(rows) = element.map(Element::rows) else { return Ok(Choice::Nothing) };
         // The application fills it, so only the file knows what belongs into it.
@@ -154,7 +154,9 @@ impl Restore<'_> {
         {
             let (source, target) = (&keeper.trigger.owner, &keeper.target);
             let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
-            if has_source == has_target && (is_whole || !has_source) {
+            let restores_neither = !has_source && !has_target;
+            let restores_both = has_source && has_target && is_whole;
+            if restores_neither || restores_both {
                 continue;
             }
             let column = keeper.column.clone();
@@ -163,17 +165,7 @@ impl Restore<'_> {
                 (count_in(sides, source, &keeper.inputs)?, count_in(sides, target, &columns)?);
             let is_in_file = all.new.has(target, &columns);
             let is_stale = if has_source {
-                let Counts { added, removed, changed } = &inputs;
-                let was_fired = match keeper.event {
-                    "DELETE" => added.rows > 0,
-                    // A mirror has only this keeper.
-                    "INSERT" if keeper.column.is_none() => {
-                        keeper.formula != Formula::Given
-                            && (added.rows > 0 || is_whole && inputs != Counts::default())
-                    }
-                    "INSERT" => is_whole && removed.rows > 0,
-                    _ => is_whole && changed.rows > 0,
-                };
+                let was_fired = has_fired(&keeper, &inputs, is_whole);
                 if was_fired
                     && keeper.formula != Formula::Own
                     && source != target
@@ -199,8 +191,25 @@ impl Restore<'_> {
             }
         }
         self.all.pairing.followed.extend(followed);
-        obstacle.into_iter().for_each(|obstacle| self.refuse(obstacle));
+        if let Some(obstacle) = obstacle {
+            self.refuse(obstacle);
+        }
         Ok(())
+    }
+}
+
+/// Whether the restore undoes a write that has fired the trigger. `inputs` counts what the restore
+/// does to the rows that the trigger reads. Unless `is_whole`, it only adds rows.
+fn has_fired(keeper: &Keeper<'_>, inputs: &Counts, is_whole: bool) -> bool {
+    match keeper.event {
+        WriteVerb::Delete => inputs.added.rows > 0,
+        // A table that mirrors whole rows is known only by its INSERT trigger.
+        WriteVerb::Insert if keeper.column.is_none() => {
+            keeper.formula != Formula::Given
+                && (inputs.added.rows > 0 || is_whole && *inputs != Counts::default())
+        }
+        WriteVerb::Insert => is_whole && inputs.removed.rows > 0,
+        WriteVerb::Update => is_whole && inputs.changed.rows > 0,
     }
 }
 
@@ -214,20 +223,32 @@ impl Comparison {
         let is_read = |other: &String| {
             other != table && other != index && own.iter().any(|one| one.mentions(index, other))
         };
-        !self.replaces("table", table)
-            && own.iter().map(texts).collect::<BTreeSet<_>>()
-                == in_file.map(|one| texts(&one)).collect()
-            && ["INSERT", "DELETE"].iter().all(|event| own.iter().any(|one| one.event == *event))
-            && !self.tables().any(|other| is_read(&other.name.to_ascii_lowercase()))
-            // Without such a trigger, the index has never seen the changed values.
-            && (!self.changes_what_is_read(table, index) || own.iter().any(|one| one.event == "UPDATE"))
-            // What another table has added to an entry would be lost, unless the trigger reads it.
-            && others.iter().all(|other| {
-                let owner = &other.element.owner;
-                other.event == "UPDATE"
-                    || !other.steps_to(index).any(|step| step.verb == "UPDATE")
-                    || own.iter().any(|one| one.mentions(index, owner))
-            })
+        let has_event = |event| own.iter().any(|one| one.event == event);
+        if self.replaces("table", table) {
+            return false;
+        }
+        let live_texts: BTreeSet<_> = own.iter().map(texts).collect();
+        let file_texts: BTreeSet<_> = in_file.map(|one| texts(&one)).collect();
+        if live_texts != file_texts {
+            return false;
+        }
+        if !has_event(WriteVerb::Insert) || !has_event(WriteVerb::Delete) {
+            return false;
+        }
+        if self.tables().any(|other| is_read(&other.name.to_ascii_lowercase())) {
+            return false;
+        }
+        // Without such a trigger, the index has never seen the changed values.
+        if self.changes_what_is_read(table, index) && !has_event(WriteVerb::Update) {
+            return false;
+        }
+        // What another table has added to an entry would be lost, unless the trigger reads it.
+        others.iter().all(|other| {
+            let owner = &other.element.owner;
+            other.event == WriteVerb::Update
+                || !other.steps_to(index).any(|step| step.verb == WriteVerb::Update)
+                || own.iter().any(|one| one.mentions(index, owner))
+        })
     }
 
     /// Whether a changed row differs in a column that the triggers of its table pass to `index`.

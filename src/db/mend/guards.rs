@@ -38,7 +38,10 @@ impl Script<'_> {
             let has_parents =
                 before.links(&child.name)?.iter().all(|it| find(&it.parent).is_some());
             let queries = self.orphans(before, child, &find)?;
-            for query in queries.into_iter().filter(|_| has_parents || self.entry.is_some()) {
+            if !has_parents && self.entry.is_none() {
+                continue;
+            }
+            for query in queries {
                 copy_rows(before, &query, "quorlite_orphans", out)?;
             }
         }
@@ -145,7 +148,7 @@ impl Uses {
         let mut uses = BTreeMap::<Use, Vec<String>>::new();
         for element in elements {
             let verb = match Trigger::of(element) {
-                Some(trigger) => trigger.event,
+                Some(trigger) => trigger.event.keyword(),
                 None if element.kind == "view" => "SELECT",
                 None => continue,
             };

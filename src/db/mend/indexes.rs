@@ -12,7 +12,7 @@ use super::stage::differ;
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::DiffError;
-use crate::db::schema::{Element, Schema, Step, Trigger};
+use crate::db::schema::{Element, Schema, Step, Trigger, WriteVerb};
 use crate::db::sql::lexer::Tokens;
 
 const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \
@@ -27,7 +27,8 @@ pub(super) enum Choice {
     /// It is untouched, or taken back like any table.
     Nothing,
     Rebuild,
-    /// No trigger shows what it holds, so a rebuild before or after the changes must give its words.
+    /// No trigger shows what it holds, so a rebuild before or after the changes must give its
+    /// words.
     TestAndRebuild,
     /// The triggers keep it right.
     Follow,
@@ -97,8 +98,10 @@ impl<'p> Script<'p> {
     pub(super) fn choose(&self, element: &Element) -> Choice {
         let (plan, index) = (self.preview, element.owner.as_str());
         let Rows::Rebuilt(content) = element.rows() else { return Choice::Nothing };
-        let source = self.relation(&content).filter(|_| !plan.is_opaque(element));
-        let Some((_, source)) = source else { return Choice::Nothing };
+        if plan.is_opaque(element) {
+            return Choice::Nothing;
+        }
+        let Some((_, source)) = self.relation(&content) else { return Choice::Nothing };
         if plan.pairing.followed.contains(index) {
             return Choice::Follow;
         }
@@ -190,8 +193,11 @@ impl<'p> Script<'p> {
             let feeds =
                 |it: &Element| it.owner == *table || self.wanted.find("view", &it.owner).is_some();
             let was_cut = plan.replaces("table", name) || self.returning_feeders(name).any(feeds);
-            let Some(then) = self.seen.table(table)?.filter(|_| was_cut) else { continue };
-            let id = then.rowid.filter(|_| then.key.is_empty()).map(str::to_owned);
+            let Some(then) = self.seen.table(table)? else { continue };
+            if !was_cut {
+                continue;
+            }
+            let id = if then.key.is_empty() { then.rowid.map(str::to_owned) } else { None };
             let columns = [Vec::from_iter(id), then.columns].concat();
             let test =
                 self.has_later_writes(&format!("{prefix}_{number}"), (table, &columns), None, out)?;
@@ -207,7 +213,7 @@ impl<'p> Script<'p> {
 
 fn is_fed_plainly(index: &str, schemas: &[&Schema]) -> bool {
     let feeders = schemas.iter().flat_map(|schema| schema.feeders_of(index));
-    let mut inserting = feeders.filter(|trigger| trigger.event == "INSERT");
+    let mut inserting = feeders.filter(|trigger| trigger.event == WriteVerb::Insert);
     inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(Step::is_plain))
 }
 
@@ -215,7 +221,7 @@ fn is_fed_plainly(index: &str, schemas: &[&Schema]) -> bool {
 pub(super) fn is_mirror(index: &Element, schemas: &[&Schema]) -> bool {
     let Rows::Rebuilt(content) = index.rows() else { return false };
     let copies = |one: Trigger<'_>| {
-        one.event == "INSERT" && one.element.owner.eq_ignore_ascii_case(&content)
+        one.event == WriteVerb::Insert && one.element.owner.eq_ignore_ascii_case(&content)
     };
     let is_fed = |it: &&Schema| {
         it.find("table", &content).is_some() && it.feeders_of(&index.owner).any(copies)

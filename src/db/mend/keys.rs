@@ -17,8 +17,8 @@ use crate::db::copies::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{DiffError, Purpose, rows};
 use crate::db::schema::{KeyPart, Link, Migration, Schema};
 
-/// The highest rows that are compared, besides those of the entry. One that is unchanged clears all
-/// below.
+/// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
+/// lower key was reused.
 const WITNESSES_MAX: usize = 100;
 
 const CHANGED: &str = "has changed, or is a new row with a reused key";
@@ -27,8 +27,9 @@ const RETURNS: &str = "comes back, and that row may belong to a newer one with i
 const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
 
 impl Work<'_> {
-    /// Tests that `l` may be another row than `s`, which has its key in `stage`. A parent takes no
-    /// witness unless the history shows that SQLite has chosen the keys.
+    /// Tests that `l` may be another row than `s`, which has its key in `stage`. An unchanged row
+    /// with a higher key rules that out. For a parent, it does so only if the history shows that
+    /// SQLite has chosen the keys.
     pub(super) fn may_be_new(
         &mut self,
         stage: &Stage,
@@ -116,7 +117,8 @@ impl Script<'_> {
         table.is_some_and(|it| is_whole || it.old_sql.is_none() || it.new_sql.is_none())
     }
 
-    /// The foreign keys of the result for whose parents the user has not vouched, by their tables.
+    /// The foreign keys of the result with their child tables. It leaves out the parents that
+    /// `--same-rows` covers.
     fn links(&self) -> Result<Vec<(&str, Link)>, DiffError> {
         let mut links = Vec::new();
         for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
@@ -156,7 +158,7 @@ impl Script<'_> {
         work: &mut Work<'_>,
     ) -> Result<(), DiffError> {
         let (old, Some(mut new)) = self.preview.pair(child)? else { return Ok(()) };
-        let old = old.filter(|_| self.seen.has(child, &link.from));
+        let old = if self.seen.has(child, &link.from) { old } else { None };
         // A row of a file may be another one than the live row with its key.
         match self.preview.purpose {
             Purpose::Restore => {}
@@ -211,24 +213,17 @@ impl Script<'_> {
         {
             return Ok(());
         }
-        let compared = Self::comparable([wanted, seen], link)?.filter(|_| overwrites);
-        let is_blind = overwrites && compared.is_none() && seen.find("table", parent).is_some();
-        let compared = compared.unwrap_or_else(|| to.clone());
+        let comparable = Self::comparable([wanted, seen], link)?;
+        let is_blind = overwrites && comparable.is_none() && seen.find("table", parent).is_some();
+        let compared = match comparable {
+            Some(columns) if overwrites => columns,
+            Some(_) | None => to.clone(),
+        };
         let mut lookup =
             (has_keys && !is_blind).then(|| lookup(seen, link, &compared)).transpose()?;
-        let (schema, _) = self.resulting("table", child).expect("the link is of one");
-        let mut shared = schema.columns(child, "hidden = 0")?;
-        shared.retain(|column| wanted.has(child, std::slice::from_ref(column)));
-        let (shared, table) = ([from.clone(), shared].concat(), quote_name(child));
-        let of = |alias: &str, columns: &[String]| {
-            columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
-        };
-        let (mut list, mut tables) = (of("p", &compared), format!("main.{} p", quote_name(parent)));
-        if wanted.has(child, from) {
-            list += &format!(",{}", of("c", &shared));
-            tables +=
-                &format!(" LEFT JOIN main.{table} c ON ({})=({})", of("p", to), of("c", from));
-        }
+        let shared = self.child_columns(child, link)?;
+        let table = quote_name(child);
+        let query = self.select_parents_with_children(child, link, &compared, &shared);
         let (names, key) = (staged("", shared.len()), staged("", to.len()));
         let (all, key) = (names.join(","), key.join(","));
         writeln!(
@@ -236,7 +231,7 @@ impl Script<'_> {
             "CREATE TEMP TABLE {name}({all}); CREATE TEMP TABLE {name}_keys({key},UNIQUE({key}));"
         )?;
         let mut batches = [Batch::new(&format!("{name}_keys")), Batch::new(name)];
-        let mut statement = wanted.connection.prepare(&format!("SELECT {list} FROM {tables}"))?;
+        let mut statement = wanted.connection.prepare(&query)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             let row = values(row);
@@ -246,7 +241,9 @@ impl Script<'_> {
             let found = found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten();
             if found.is_none_or(|found| overwrites && values(found) != own) {
                 batches[0].push(&own[..to.len()], out)?;
-                child.first().map_or(Ok(()), |_| batches[1].push(child, out))?;
+                if !child.is_empty() {
+                    batches[1].push(child, out)?;
+                }
             }
         }
         batches.into_iter().try_for_each(|batch| batch.finish(out))?;
@@ -256,13 +253,43 @@ impl Script<'_> {
             "WITH quorlite_newer({all}) AS (SELECT {} FROM main.{table} c
                WHERE ({}) IN {name}_keys EXCEPT SELECT * FROM {name})
              INSERT OR IGNORE INTO quorlite_conflicts SELECT {},{},{} FROM quorlite_newer;",
-            of("c", &shared),
-            of("c", from),
+            qualified("c", &shared),
+            qualified("c", from),
             literal_of(parent.as_str()),
             listed(&names[..to.len()]),
             literal_of(complaint(child, why).as_str())
         )?)
     }
+
+    /// The columns of the foreign key, then those that the result and the wanted state share.
+    fn child_columns(&self, child: &str, link: &Link) -> rusqlite::Result<Vec<String>> {
+        let (schema, _) = self.resulting("table", child).expect("the link is of one");
+        let mut shared = schema.columns(child, "hidden = 0")?;
+        shared.retain(|column| self.wanted.has(child, std::slice::from_ref(column)));
+        Ok([link.from.clone(), shared].concat())
+    }
+
+    /// The query for the parents in the wanted state, joined with their children if it has those.
+    fn select_parents_with_children(
+        &self,
+        child: &str,
+        link: &Link,
+        parent_columns: &[String],
+        child_columns: &[String],
+    ) -> String {
+        let mut list = qualified("p", parent_columns);
+        let mut tables = format!("main.{} p", quote_name(&link.parent));
+        if self.wanted.has(child, &link.from) {
+            let (to, from) = (qualified("p", &link.to), qualified("c", &link.from));
+            list += &format!(",{}", qualified("c", child_columns));
+            tables += &format!(" LEFT JOIN main.{} c ON ({to})=({from})", quote_name(child));
+        }
+        format!("SELECT {list} FROM {tables}")
+    }
+}
+
+fn qualified(alias: &str, columns: &[String]) -> String {
+    columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
 }
 
 fn complaint(child: &str, why: &str) -> String {

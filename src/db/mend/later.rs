@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::hidden::{Footprint, Hidden};
 use crate::command::history;
 use crate::db::copies::dump::literal::quote_name;
-use crate::db::schema::{Element, Formula, Schema, Step, name_of};
+use crate::db::schema::{Element, Formula, Schema, Step, WriteVerb, name_of};
 use crate::db::sql::lexer::{self, Token};
 
 /// Begins the script of a revert. The number of the entry follows.
@@ -20,7 +20,7 @@ pub(super) const COMMENT: &str = "/* revert of entry ";
 /// Begins the script of a restore of tables.
 pub(super) const RESTORE_COMMENT: &str = "/* restore of tables */";
 
-/// The entry that is taken back.
+/// The entry that is reverted.
 pub(super) struct Entry {
     pub(super) number: u64,
     /// `None` for all its requests.
@@ -72,7 +72,7 @@ struct Writes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reuse {
     None,
-    /// SQLite has chosen the new keys, so a higher one that is unchanged clears those below.
+    /// SQLite has chosen the new keys, so a higher one that is unchanged rules out reuse below it.
     Highest,
     Any,
 }
@@ -114,14 +114,14 @@ impl Writes {
 
     fn note(&mut self, step: &Step<'_>) {
         self.is_replaced |= step.replaces;
-        self.removes |= step.verb == "DELETE";
-        if step.verb == "INSERT" {
+        self.removes |= step.verb == WriteVerb::Delete;
+        if step.verb == WriteVerb::Insert {
             self.adds = true;
             let given = step.columns().map(|all| all.iter().map(|it| quote_name(it)).collect());
             self.given.extend(given.unwrap_or_else(|| vec![String::new()]));
         }
         for one in step.assignments() {
-            self.sets.entry(quote_name(&one.column)).or_default().insert(one.formula(&[], false));
+            self.sets.entry(quote_name(&one.column)).or_default().insert(one.formula());
         }
     }
 }
@@ -174,8 +174,11 @@ impl Later {
         } else if let [drop, kind, .., name] = tokens
             && drop.is_word("drop")
         {
-            self.dropped.extend(name_of(name).filter(|_| kind.is_word("trigger")));
-            replaced.extend(name_of(name).filter(|_| kind.is_word("table")));
+            if kind.is_word("trigger") {
+                self.dropped.extend(name_of(name));
+            } else if kind.is_word("table") {
+                replaced.extend(name_of(name));
+            }
         }
         // Nothing shows what a trigger has done that came and went.
         let head = tokens.iter().take_while(|token| !token.is_word("ON"));
@@ -223,7 +226,10 @@ impl Later {
         let is_removing = |it: &Writes| it.removes || it.is_replaced;
         let cascades = table.has_word("cascade")
             && (self.writes.values().any(is_removing)
-                || triggers.iter().flat_map(|it| &it.steps).any(|step| step.verb == "DELETE"));
+                || triggers
+                    .iter()
+                    .flat_map(|it| &it.steps)
+                    .any(|step| step.verb == WriteVerb::Delete));
         if !self.is_whole
             || self.has_revert
             || writes.is_replaced
@@ -253,8 +259,10 @@ impl Later {
         let (old, new, mut table) = (names(seen)?, names(live)?, &now.owner);
         let mut called: Vec<_> = old.iter().map(Some).collect();
         for alter in self.alters.iter().rev() {
+            if alter.table != *table {
+                continue;
+            }
             match (&alter.column, &alter.to) {
-                _ if alter.table != *table => {}
                 (None, to) => table = to.as_ref().unwrap_or(table),
                 (Some(column), to) => {
                     called.iter_mut().filter(|it| **it == Some(column)).for_each(|it| {

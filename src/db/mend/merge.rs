@@ -1,7 +1,7 @@
 //! Merges by column the rows that the entry changed, and that were changed again since.
 //!
-//! It rewrites the two stages, as if the later change had come before the entry. In the SQL, `s` is
-//! the row after the entry, `g` is the row before it, and `l` is the live row.
+//! It rewrites the two staging tables, as if the later change had come before the entry. In the
+//! SQL, `s` is the row after the entry, `g` is the row before it, and `l` is the live row.
 
 use std::io;
 
@@ -33,7 +33,7 @@ struct Column<'c> {
     now: String,
 }
 
-/// The rows that both stages have, and that are no longer as the entry left them.
+/// The rows that both staging tables have, and that are no longer as the entry left them.
 struct Pairs<'p> {
     name: String,
     /// The rest of a query for `s` and `g`, and one that also has `l`.
@@ -71,7 +71,8 @@ impl<'p> Pairs<'p> {
 }
 
 impl Work<'_> {
-    /// The stages have one key. If the entry has redefined the table, their other columns differ.
+    /// The staging tables have one key. If the entry has redefined the table, their other columns
+    /// differ.
     pub(super) fn merge(&mut self, made: &Stage, gone: &Stage) -> Result<(), DiffError> {
         let (script, indexes) = (self.script, self.script.indexes_around(self.table));
         // An index merges like its table only if it copies the columns one by one.

@@ -1,4 +1,4 @@
-//! Writes the one script that brings rows back: for a revert, and for a restore of tables.
+//! Writes the SQL script that reverts one log entry, or that restores some tables from a backup.
 //!
 //! It knows three states. It applies the difference from `seen` to `wanted` to the `live` database.
 //!
@@ -8,7 +8,7 @@
 //! | a restore | the named tables of the file | the copy that the preview has compared |
 //!
 //! Others write all the time, so the script itself compares the rows, inside its transaction. It
-//! collects every conflict in a temporary table, and then fails with that list. A rehearsal runs the
+//! collects every conflict in a temporary table, and then fails with that list. A dry run runs the
 //! same script on a copy. Only a revert merges later changes of a row.
 //!
 //! The wanted state already holds the effects of triggers and cascades, so neither may run. Only
@@ -16,18 +16,21 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `plan` | the entry point, and the dry run |
 //! | `entry` | what an entry changed, and whether the live schema still fits |
-//! | `separate` | the states around one request of a shared entry |
-//! | `later` | what the statements since an entry may have done |
+//! | `shared_entry` | the states around one request of a shared entry |
+//! | `later_writes` | what the statements since an entry may have done |
 //! | `hidden` | the later writes that changed nothing because of the entry |
-//! | `tables`, `feeds` | which definitions, indexes and sums a restore keeps |
-//! | `script` | puts the statements in order; the entry point, and the rehearsal |
-//! | `stage` | copies rows of a state into a temporary table |
+//! | `restore_tables` | which definitions a restore keeps, and what identifies a row |
+//! | `restore_derived` | how a restore keeps indexes and sums correct |
+//! | `restore_rows` | the statements that restore one table |
+//! | `script` | puts the statements in order |
+//! | `staging` | copies rows of a state into a temporary table |
 //! | `rows` | compares those rows with the live ones, and removes or inserts them |
 //! | `merge` | merges by column the rows that were changed again |
-//! | `derived` | the columns that triggers keep |
+//! | `derived` | the columns that triggers maintain |
 //! | `indexes` | keeps full-text indexes right |
-//! | `keys` | notices a row or a parent whose key may have been reused |
+//! | `key_reuse` | notices a row or a parent whose key may have been reused |
 //! | `guards` | checks foreign keys; finds the views and triggers that the script breaks |
 //! | `error` | why nothing is changed |
 
@@ -41,6 +44,8 @@ mod indexes;
 mod keys;
 mod later;
 mod merge;
+mod plan;
+mod restore_rows;
 mod rows;
 mod script;
 mod separate;
@@ -50,5 +55,6 @@ mod tables;
 mod tests;
 
 pub(crate) use error::{MendError, list_statements};
-pub(crate) use script::{Choices, Plan};
+pub(crate) use plan::Plan;
+pub(crate) use script::Choices;
 pub(crate) use separate::Shared;

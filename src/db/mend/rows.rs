@@ -1,19 +1,17 @@
 //! Writes the statements that change one table from the seen state to the wanted one.
 //!
-//! The rows that were made since the wanted state are compared with the live ones and deleted. Those
-//! that are gone are then inserted. A changed row goes both ways, so rows can swap unique values. In the
-//! SQL, `s` is a row of a stage and `l` is a live row.
+//! The rows that were made since the wanted state are compared with the live ones and deleted.
+//! Those that are gone are then inserted. A changed row goes both ways, so rows can swap unique
+//! values. In the SQL, `s` is a staged row and `l` is a live row.
 
 use std::io::{self, Write};
-
-use rusqlite::types::ValueRef;
 
 use super::script::{Script, refuse};
 use super::stage::{Shape, Stage, Taken, copy_rows, copy_table, same, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::{literal_of, quote_name};
-use crate::db::diff::{DiffError, Purpose, rows};
+use crate::db::diff::DiffError;
 use crate::db::schema::{Element, Schema, Table};
 
 const CHANGED: &str = "it has been changed";
@@ -25,7 +23,7 @@ const PUT_BACK: &str = "it has been deleted and inserted again; --skip-statement
 pub(super) struct Work<'w> {
     pub(super) script: &'w Script<'w>,
     pub(super) table: &'w str,
-    /// Begins the names of its stages.
+    /// Begins the names of its staging tables.
     pub(super) prefix: String,
     pub(super) out: &'w mut dyn Write,
 }
@@ -42,7 +40,9 @@ impl Work<'_> {
         };
         let mut shape = now.clone();
         shape.columns.retain(|column| after.place(column).is_some());
-        shape.rowid = now.rowid.filter(|_| now.rowid == after.rowid);
+        if now.rowid != after.rowid {
+            shape.rowid = None;
+        }
         if before.key.is_empty() || after.key.is_empty() {
             shape.key.clear();
         }
@@ -70,82 +70,15 @@ impl Work<'_> {
         Ok(self.insert(&gone)?)
     }
 
-    /// Gives the table the rows of the file, or only those that it lacks. The seen state is recent,
-    /// so a row without a key is known by its row id.
-    fn restore(&mut self) -> Result<(), DiffError> {
-        let preview = self.script.preview;
-        let (Some(old), Some(new)) = preview.pair(self.table)? else { return self.copy_index() };
-        let (key, is_whole) = (old.key_towards(&new), preview.purpose != Purpose::Missing);
-        let Some(first) = key.first() else {
-            self.guard_answer(&count_sql(self.table))?;
-            writeln!(self.out, "DELETE FROM main.{};", old.name)?;
-            return copy_table(self.script.wanted, &new, self.out);
-        };
-        let by_id = old.rowid.filter(|id| *id == first.column);
-        let shape = |columns: &[String]| Shape {
-            name: old.name.clone(),
-            columns: by_id.map(str::to_owned).into_iter().chain(columns.iter().cloned()).collect(),
-            key: key.clone(),
-            rowid: old.rowid.filter(|_| by_id.is_none()),
-        };
-        let (now, shared) = (shape(&old.columns), new.shared_with(&old));
-        let (made, gone) = (self.stage("made", &now)?, self.stage("gone", &shape(&shared))?);
-        let list = [vec![new.rowid.unwrap_or("NULL").to_owned()], shared.clone()].concat();
-        let keyless = Shape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() };
-        let back = self.stage("back", &keyless)?;
-        let mut batches = [made.batch(), gone.batch(), back.batch()];
-        if is_whole {
-            rows::visit(&old, Some(&new), &now.columns, |values, _| {
-                Ok(batches[0].push_row(ValueRef::Null, &values, self.out)?)
-            })?;
-        }
-        rows::visit(&new, Some(&old), &list, |values, pair| {
-            let id = values[0];
-            let (batch, own) = match pair {
-                Some(_) if !is_whole => return Ok(()),
-                None if old.partners.is_some() => (&mut batches[2], 1),
-                _ => (&mut batches[1], usize::from(by_id.is_none())),
-            };
-            let mut values: Vec<ValueRef<'_>> = values;
-            if let Some(pair) = pair.filter(|_| by_id.is_some()) {
-                values[0] = pair.get_ref(0)?;
-            }
-            Ok(batch.push_row(id, &values[own..], self.out)?)
-        })?;
-        batches.into_iter().try_for_each(|batch| batch.finish(self.out))?;
-        self.guard_copies(&back, &old)?;
-        if is_whole {
-            let kept = self.keep(&gone, &now)?;
-            self.remove_by_key(&made, "0", None)?;
-            self.insert(&kept)?;
-        }
-        self.insert(&gone)?;
-        Ok(old.partners.map_or(Ok(()), |_| self.insert(&back))?)
-    }
-
-    /// Without a key, nothing else stops a row that somebody has put back from coming twice.
-    fn guard_copies(&mut self, back: &Stage, table: &Table<'_>) -> Result<(), DiffError> {
-        let Some((partners, _)) = table.partners else { return Ok(()) };
-        let (name, columns) = (&back.name, staged("", back.shape.columns.len()).join(","));
-        writeln!(self.out, "CREATE INDEX temp.{name}_values ON {name}({columns});")?;
-        let test = format!(
-            "(SELECT count(*) FROM main.{} l WHERE EXISTS(SELECT 1 FROM {name} s WHERE {}))>{}",
-            table.name,
-            is_same(back),
-            partners.copies_of_missing()?
-        );
-        Ok(refuse(self.table, "a row is back already", &test, self.out)?)
-    }
-
     /// The query must give the answer that it gives in the seen state.
-    fn guard_answer(&mut self, sql: &str) -> Result<(), DiffError> {
+    pub(super) fn guard_answer(&mut self, sql: &str) -> Result<(), DiffError> {
         let seen =
             self.script.seen.connection.query_row(sql, [], |row| row.get_ref(0).map(literal_of))?;
         Ok(refuse(self.table, CHANGED, &format!("({sql}) IS NOT {seen}"), self.out)?)
     }
 
     /// Copies an index without content as it is stored.
-    fn copy_index(&mut self) -> Result<(), DiffError> {
+    pub(super) fn copy_index(&mut self) -> Result<(), DiffError> {
         let Script { preview, wanted, .. } = *self.script;
         let Some(index) = wanted.find("table", self.table) else { return Ok(()) };
         if index.rows() == Rows::Unknown {
@@ -157,14 +90,13 @@ impl Work<'_> {
         // Each write changes the structure record in FTS5, and the directory in FTS4.
         let [data, directory] =
             ["data", "segdir"].map(|it| quote_name(&format!("{}_{it}", index.name)));
-        match () {
-            () if preview.replaces("table", self.table) => {}
-            () if index.is_of_module("fts5") => {
-                self.guard_answer(&format!("SELECT block FROM {data} WHERE id=10"))?;
-            }
-            () => self.guard_answer(&format!(
-                "SELECT group_concat(hex(root) ORDER BY level, idx) FROM {directory}"
-            ))?,
+        if !preview.replaces("table", self.table) {
+            let query = if index.is_of_module("fts5") {
+                format!("SELECT block FROM {data} WHERE id=10")
+            } else {
+                format!("SELECT group_concat(hex(root) ORDER BY level, idx) FROM {directory}")
+            };
+            self.guard_answer(&query)?;
         }
         for shadow in index.shadows() {
             writeln!(self.out, "DELETE FROM {};", quote_name(&shadow.name))?;
@@ -269,7 +201,7 @@ impl Work<'_> {
     }
 
     /// Moves the changed rows out of `gone`. They keep their live row id and their newer columns.
-    fn keep(&mut self, gone: &Stage, now: &Shape) -> io::Result<Stage> {
+    pub(super) fn keep(&mut self, gone: &Stage, now: &Shape) -> io::Result<Stage> {
         let (kept, values) = (self.stage("kept", now)?, gone.values());
         let value = |column: &String| {
             gone.shape.place(column).map_or(format!("l.{column}"), |at| values[at].clone())
@@ -289,7 +221,7 @@ impl Work<'_> {
     }
 
     /// `has_values` tests for later values that the deletion loses, unless `kept` has the row.
-    fn remove_by_key(
+    pub(super) fn remove_by_key(
         &mut self,
         made: &Stage,
         has_values: &str,
@@ -350,7 +282,9 @@ impl Work<'_> {
     fn carry(&mut self, now: &Shape, before: Option<&Shape>) -> Result<Option<Stage>, DiffError> {
         let (label, rows) = (now.label(&now.values("l")), format!("main.{} l", now.name));
         let mut shared = before.cloned();
-        shared.iter_mut().for_each(|it| it.columns.retain(|column| now.place(column).is_some()));
+        if let Some(shared) = &mut shared {
+            shared.columns.retain(|column| now.place(column).is_some());
+        }
         let has_key = |it: &Shape| it.key.iter().all(|part| it.place(&part.column).is_some());
         let Some(shared) = shared.filter(|it| !it.columns.is_empty() && has_key(it)) else {
             self.refuse(&label, "it was added later, and would go with the table", &rows)?;
@@ -365,12 +299,12 @@ impl Work<'_> {
     }
 
     /// Inserts the staged rows. A row that a constraint refuses is skipped, so that all are listed.
-    fn insert(&mut self, stage: &Stage) -> io::Result<()> {
+    pub(super) fn insert(&mut self, stage: &Stage) -> io::Result<()> {
         let Stage { name, shape } = stage;
         let (table, mut columns, mut values) = (&shape.name, shape.columns.clone(), stage.values());
         if !shape.key.is_empty() {
             self.refuse_staged(stage, "it is back already", &exists(stage, &is_same(stage)))?;
-            // This says more than a doubt about the same row as a parent.
+            // This says more than a conflict of the same row as a parent.
             writeln!(
                 self.out,
                 "REPLACE INTO quorlite_conflicts SELECT {0},{1},'another row has taken its key'

@@ -1,23 +1,20 @@
-//! The script of a way back: its statements in their order, and its rehearsal.
+//! Puts the statements of a revert or of a restore of tables in order.
 //!
 //! The order is: check the schema; drop triggers, views and indexes; change the tables; fail if
 //! anything conflicts; create indexes, views and triggers; rebuild full-text indexes.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::io::{self, Write};
 
 use rusqlite::config::DbConfig;
 
 use super::derived::Keeper;
-use super::error::{CONFLICTS, LISTED_MAX, MendError, OUTDATED};
+use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
 use super::indexes::Choice;
 use super::later::{COMMENT, Entry, RESTORE_COMMENT};
 use super::rows::Work;
-use crate::db::check::rehearse::{self, RehearsalError};
 use crate::db::copies::dump::literal::{literal_of, quote_name};
-use crate::db::diff::{self, Change, Comparison, DiffError, Number, Purpose};
+use crate::db::diff::{Change, Comparison, DiffError, Number};
 use crate::db::schema::{Element, Schema};
 
 /// Characters shown of a row's key. It is enough for a UUID or an email address.
@@ -71,7 +68,7 @@ pub(super) struct Script<'p> {
     /// `None` for a restore.
     pub(super) entry: Option<&'p Entry>,
     pub(super) choices: &'p Choices,
-    /// Those of the triggers that exist afterwards.
+    /// What the triggers maintain that exist after the script.
     pub(super) keepers: Vec<Keeper<'p>>,
     /// The virtual tables that exist afterwards.
     pub(super) indexes: Vec<(&'p Element, Choice)>,
@@ -258,7 +255,9 @@ impl<'p> Script<'p> {
             if !self.preview.replaces(&one.kind, &one.name) {
                 let last = last.entry((&one.kind, &one.owner)).or_insert(0);
                 *last = place(self.seen, one).filter(|at| at >= last).unwrap_or(usize::MAX);
-                rank = rank.filter(|_| *last != usize::MAX);
+                if *last == usize::MAX {
+                    rank = None;
+                }
             }
             elements.push((rank.unwrap_or(usize::MAX), one));
         }
@@ -269,57 +268,5 @@ impl<'p> Script<'p> {
             }
         }
         Ok(())
-    }
-}
-
-/// The way back from an entry, or to the tables of a file.
-pub(crate) struct Plan {
-    /// The differences from the seen state to the wanted one.
-    pub(crate) preview: Comparison,
-    pub(super) choices: Choices,
-    /// `None` for a restore.
-    pub(super) entry: Option<Entry>,
-}
-
-impl Plan {
-    /// Writes the script into the file `script`, and tries it on `copy`, a scratch copy of the live
-    /// database. Discard all its [`rehearse::files`] afterwards.
-    pub(crate) fn rehearse(&self, copy: &Path, script: &Path) -> Result<(), MendError> {
-        let live = diff::open(copy)?;
-        let writer = Script::new(&self.preview, &live, self.entry.as_ref(), &self.choices)?;
-        writer.check_schema()?;
-        let mut out = BufWriter::new(File::create(script)?);
-        writer.write(&mut out)?;
-        out.flush()?;
-        let (uses, way) = (writer.uses(), writer.way_out()?);
-        drop(live);
-        match rehearse::rehearse_on_copy(&mut File::open(script)?, copy) {
-            Ok(()) => uses.check(copy).and_then(|()| self.check_hidden()),
-            Err(RehearsalError::Failed(why)) => Err(MendError::of_script(&why, way)),
-            Err(RehearsalError::Fault(fault)) => Err(io::Error::other(fault.to_string()).into()),
-        }
-    }
-}
-
-impl Comparison {
-    /// Compares `tables` with their indexes and triggers, or everything if none is named. The
-    /// files must not change while the comparison exists.
-    pub fn of(files: [&Path; 2], tables: &[String], purpose: Purpose) -> Result<Self, DiffError> {
-        if purpose == Purpose::Exact {
-            return Self::exact(files, tables);
-        }
-        Ok(Plan::of_tables(files, tables, purpose, Choices::default())?.preview)
-    }
-
-    /// Writes the SQL that turns the first file into the second. After an error, the output has
-    /// no COMMIT.
-    pub fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        if self.purpose == Purpose::Exact {
-            return self.write_exact(out);
-        }
-        match &self.pairing.obstacle {
-            Some(why) => Err(DiffError::Unreadable(why.clone())),
-            None => Script::new(self, &self.old, None, &Choices::default())?.write(out),
-        }
     }
 }

@@ -1,11 +1,11 @@
-//! Copies rows of a state into a temporary table of the script, a stage.
+//! Copies rows of a state into a temporary table of the script, a staging table.
 //!
-//! A stage has the row id in `id` and the values in `c0`, `c1` and so on. Its columns have no type,
-//! so no value is converted.
+//! A staging table has the row id in `id` and the values in `c0`, `c1` and so on. Its columns have
+//! no type, so no value is converted.
 //!
 //! Row ids are reused, and VACUUM moves them. A row without a key is therefore known only by its
-//! values, and equal rows are counted: `own` in this state, `other` in the other state. The stage
-//! holds the surplus, numbered from 1 in `n`.
+//! values, and equal rows are counted: `own` in this state, `other` in the other state. The staging
+//! table holds the surplus, numbered from 1 in `n`.
 
 use std::io::{self, Write};
 
@@ -58,7 +58,9 @@ impl Shape {
     pub(super) fn read(schema: &Schema, element: &Element) -> rusqlite::Result<Self> {
         let Table { name, mut columns, mut key, mut rowid, .. } = Table::read(schema, element)?;
         // The row ids of a virtual table never move, so they are its key.
-        if let Some(id) = rowid.take_if(|_| element.module.is_some()) {
+        if element.module.is_some()
+            && let Some(id) = rowid.take()
+        {
             columns.insert(0, id.to_owned());
             key = vec![KeyPart::plain(id)];
         }
@@ -104,7 +106,7 @@ impl Shape {
         schema.connection.prepare(&self.select(Taken::Own))?.exists([])
     }
 
-    /// The query whose rows fill a stage.
+    /// The query whose rows fill a staging table.
     pub(super) fn select(&self, taken: Taken) -> String {
         let (name, id, values) = (&self.name, self.id("s"), self.values("s"));
         let is_same = same(&values, &self.values("l"));
@@ -138,7 +140,7 @@ impl Shape {
 }
 
 impl Stage {
-    /// Writes the creation of an empty stage.
+    /// Writes the creation of an empty staging table.
     pub(super) fn new(name: String, shape: Shape, out: &mut dyn Write) -> io::Result<Self> {
         let columns = staged("", shape.columns.len()).join(",");
         writeln!(out, "CREATE TEMP TABLE {name}(id,n,own,other,{columns});")?;
@@ -210,7 +212,7 @@ impl Batch {
         Self { head: self.head.clone(), text: std::mem::take(&mut self.text) }.finish(out)
     }
 
-    /// Adds a row of a stage that has a key.
+    /// Adds a staged row that has a key.
     pub(super) fn push_row(
         &mut self,
         id: ValueRef<'_>,

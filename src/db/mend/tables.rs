@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::error::Obstacle;
-use super::script::{Choices, Plan};
+use super::plan::Plan;
+use super::script::Choices;
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::schema::{Element, Migration, Partners, Table};
@@ -34,9 +35,12 @@ impl Plan {
         if let Some(name) = choices.trusted.iter().find(|name| !is_known(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
-        let both = all.old.elements.iter().chain(&all.new.elements).filter(|_| tables.is_empty());
-        let tables = tables.iter().chain(both.map(|one| &one.owner));
-        let tables = tables.map(|name| name.to_ascii_lowercase()).collect();
+        let tables = if tables.is_empty() {
+            let both = all.old.elements.iter().chain(&all.new.elements);
+            both.map(|one| one.owner.to_ascii_lowercase()).collect()
+        } else {
+            tables.iter().map(|name| name.to_ascii_lowercase()).collect()
+        };
         let mut restore =
             Restore { all, choices: &choices, tables, merged: BTreeSet::new(), obstacle: None };
         restore.plan()?;
@@ -199,7 +203,7 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// SQLite gives a key out again only after all higher keys are gone. So the rows in doubt are
+    /// SQLite gives a key out again only after all higher keys are gone. So the suspect rows are
     /// the changed ones above the last unchanged row.
     fn find_reused_key(&self, name: &str) -> Result<Option<String>, DiffError> {
         let new = self.all.new.find("table", name);

@@ -1,7 +1,7 @@
 //! Tells whether a name still means the same column after a migration.
 //!
-//! ALTER TABLE never reorders columns, and it adds them at the end. What the order leaves open,
-//! the rows that both sides have can witness.
+//! ALTER TABLE never reorders columns, and it adds them at the end. Where the order is ambiguous,
+//! the values of the rows that both sides have decide.
 
 use rusqlite::Result;
 use rusqlite::types::ToSqlOutput;
@@ -10,7 +10,7 @@ use super::table::Table;
 use super::{Element, Schema};
 use crate::db::copies::dump::literal::quote_name;
 
-/// Rows that must have changed in a column before it is doubted. One is an ordinary update.
+/// Rows that must have changed in a column before it counts as replaced. One is an ordinary update.
 const CHANGED_MIN: u64 = 2;
 
 /// One table at two times.
@@ -81,8 +81,11 @@ impl<'s> Migration<'s> {
     /// The last old column, if no row has kept its value there. A column that was dropped and
     /// added again looks like that.
     pub(in crate::db) fn refilled(&self) -> Result<Option<String>> {
+        if self.then.key.is_empty() {
+            return Ok(None);
+        }
         let last = self.old.iter().rfind(|it| self.now.has(&it.0));
-        let Some((name, _)) = last.filter(|_| !self.then.key.is_empty()) else { return Ok(None) };
+        let Some((name, _)) = last else { return Ok(None) };
         let (mut kept, mut changed) = (false, 0);
         self.witness(name, "NULL", |is_own, is_null| {
             kept |= is_own && !is_null;
@@ -93,7 +96,8 @@ impl<'s> Migration<'s> {
         Ok((has_values && !kept && changed >= CHANGED_MIN).then(|| name.clone()))
     }
 
-    /// Tells for each row of both sides whether `column` holds its old value, and that of `rival`.
+    /// Tells for each row of both sides whether `column` holds its old value, and that of
+    /// `candidate`.
     fn witness(&self, column: &str, rival: &str, mut visit: impl FnMut(bool, bool)) -> Result<()> {
         let key = self.then.key_towards(&self.now);
         if key.is_empty() {

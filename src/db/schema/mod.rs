@@ -2,13 +2,21 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `table` | a table's columns and key; pairs rows without a key by their values and order |
+//! | `table` | a table's columns and key |
+//! | `row_pairs` | pairs rows without a key by their values and order |
 //! | `migration` | whether a name still means the same column |
-//! | `step` | what a statement writes; the parts of a trigger |
+//! | `statement` | what a statement writes |
+//! | `assignment` | what the new value of a column depends on |
+//! | `trigger` | the parts of a trigger |
+//! | `tokens` | helpers for those three |
 
+mod assignment;
 mod migration;
+mod row_pairs;
 mod step;
 mod table;
+mod tokens;
+mod trigger;
 
 use std::collections::BTreeMap;
 
@@ -19,15 +27,19 @@ use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
 
-pub(in crate::db) use self::migration::Migration;
-pub(in crate::db) use self::step::{Formula, Step, Trigger, name_of};
-pub(in crate::db) use self::table::{KeyPart, Partners, Table};
+pub(in crate::db) use assignment::{Formula, RowLink, TriggerScope};
+pub(in crate::db) use migration::Migration;
+pub(in crate::db) use row_pairs::Partners;
+pub(in crate::db) use step::{Step, WriteVerb};
+pub(in crate::db) use table::{KeyPart, Table};
+pub(in crate::db) use tokens::name_of;
+pub(in crate::db) use trigger::Trigger;
 
 pub(in crate::db) struct Schema {
     pub(in crate::db) connection: Connection,
     /// In the order of their creation, without shadow tables and SQLite's own.
     pub(in crate::db) elements: Vec<Element>,
-    /// The place of each element, by kind and lower-case name.
+    /// The position of each object, by kind and lower-case name.
     places: BTreeMap<(String, String), usize>,
 }
 
@@ -84,7 +96,8 @@ impl Schema {
         self.find("table", table).is_some() && self.connection.prepare(&sql).is_ok()
     }
 
-    /// The quoted names of the columns that pass a filter. Those of the key come last, in its order.
+    /// The quoted names of the columns that pass a filter. Those of the key come last, in its
+    /// order.
     pub(in crate::db) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
         let sql =
             format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
@@ -97,7 +110,9 @@ impl Schema {
         let mut links: Vec<Link> = Vec::new();
         for part in self.connection.prepare(sql)?.query_map([child], |row| row.try_into())? {
             let (place, parent, from, to): (i64, String, String, Option<String>) = part?;
-            links.extend((place == 0).then(|| Link { from: Vec::new(), parent, to: Vec::new() }));
+            if place == 0 {
+                links.push(Link { from: Vec::new(), parent, to: Vec::new() });
+            }
             if let Some(link) = links.last_mut() {
                 link.from.push(quote_name(&from));
                 link.to.extend(to.map(|to| quote_name(&to)));
@@ -106,14 +121,14 @@ impl Schema {
         Ok(links)
     }
 
-    /// The columns that a link refers to, if this schema has them.
+    /// The columns that a foreign key refers to, if this schema has them.
     pub(in crate::db) fn key_of(&self, link: &Link) -> Result<Option<Vec<String>>> {
-        let named = Some(link.to.clone()).filter(|to| !to.is_empty());
-        let to = named.map_or_else(|| self.columns(&link.parent, "pk"), Ok)?;
+        let to =
+            if link.to.is_empty() { self.columns(&link.parent, "pk")? } else { link.to.clone() };
         Ok((to.len() == link.from.len() && self.has(&link.parent, &to)).then_some(to))
     }
 
-    /// Acts as if the file had `others` in place of the elements that `is_replaced` selects.
+    /// Acts as if the file had `others` in place of the objects that `is_replaced` selects.
     pub(in crate::db) fn replace(
         &mut self,
         is_replaced: impl Fn(&Element) -> bool,

@@ -14,7 +14,7 @@ use super::renames::Renames;
 use crate::command::history::{self, LEFT_OUT};
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
-use crate::db::schema::{Formula, Step, Trigger, name_of};
+use crate::db::schema::{Formula, Step, Trigger, WriteVerb, name_of};
 use crate::db::sql::class::Class;
 use crate::db::sql::lexer::{self, Token};
 use crate::db::sql::splitter::Splitter;
@@ -39,7 +39,7 @@ const VOLATILE: [&str; 7] = [
 pub(in crate::db::mend) struct Candidates<'p> {
     preview: &'p Comparison,
     triggers: Vec<Trigger<'p>>,
-    /// The places of those that a statement may have fired.
+    /// The positions of those that a statement may have fired.
     fired: BTreeSet<usize>,
     /// Whether a revert or a restore has written rows. The history does not say which.
     has_own_script: bool,
@@ -174,7 +174,7 @@ impl<'p> Candidates<'p> {
         self.note_triggers(&step, &write);
         let mut tables = self.tables.iter_mut();
         let Some(table) = tables.find(|it| it.footprint.table == step.target) else { return };
-        table.has_grown |= step.verb == "INSERT";
+        table.has_grown |= step.verb == WriteVerb::Insert;
         write.may_hide = table.footprint.may_hide(&step, write.matched);
         if table.footprint.only_adds(&step) || write.matched == Matched::None && !write.may_hide {
             return;
@@ -220,7 +220,7 @@ impl<'p> Candidates<'p> {
             let mut tables = self.tables.iter_mut();
             let Some(table) = tables.find(|it| it.footprint.table == step.target) else { continue };
             let footprint = table.footprint;
-            table.has_grown |= step.verb == "INSERT";
+            table.has_grown |= step.verb == WriteVerb::Insert;
             let written = footprint.written(&step);
             let used = names(&tokens).chain(written.iter().cloned()).collect();
             let renamed = renames.columns_behind(footprint, &used);
@@ -255,7 +255,7 @@ impl<'p> Candidates<'p> {
     }
 
     /// Whether the entry may hide what a trigger writes. The module `derived`
-    /// judges sums, times, and what triggers make of the rows that the entry changed.
+    /// handles sums, times, and what triggers make of the rows that the entry changed.
     fn has_hidden_write(&self, trigger: &Trigger<'_>) -> bool {
         let footprint =
             |name: &str| self.tables.iter().map(|it| it.footprint).find(|it| it.table == name);
@@ -263,14 +263,14 @@ impl<'p> Candidates<'p> {
             let Some(target) = footprint(&step.target) else { return false };
             let set = step.assignments();
             let is_derived = |formula| matches!(formula, Formula::Sum | Formula::Clock);
-            if !set.is_empty() && set.iter().all(|one| is_derived(one.formula(&[], false))) {
+            if !set.is_empty() && set.iter().all(|one| is_derived(one.formula())) {
                 return false;
             }
             match footprint(&trigger.element.owner) {
                 None => target.may_hide(step, Matched::Perhaps),
                 Some(source) => {
                     source.table == target.table
-                        && trigger.event == "UPDATE"
+                        && trigger.event == WriteVerb::Update
                         && !target.set_again(step).is_empty()
                         && !set.iter().any(|one| source.reads(one.value, &source.changed))
                 }
@@ -278,12 +278,12 @@ impl<'p> Candidates<'p> {
         })
     }
 
-    /// The places of the triggers that a statement may fire, also through others.
+    /// The positions of the triggers that a statement may fire, also through others.
     fn fired_by(&self, first: &Step<'_>) -> BTreeSet<usize> {
         let (mut open, mut fired) = (vec![first], BTreeSet::new());
         while let Some(step) = open.pop() {
             for (place, trigger) in self.triggers.iter().enumerate() {
-                let updates = trigger.event == "UPDATE" && step.has_word("SET");
+                let updates = trigger.event == WriteVerb::Update && step.has_word("SET");
                 let is_event = trigger.event == step.verb || updates;
                 if is_event && trigger.element.owner == step.target && fired.insert(place) {
                     open.extend(&trigger.steps);
@@ -333,7 +333,7 @@ impl<'p> Candidates<'p> {
 }
 
 impl Written<'_> {
-    /// Leaves out the statements at these places, and those that read what they have written.
+    /// Leaves out the statements at these positions, and those that read what they have written.
     pub(super) fn leave_out(&mut self, places: &[usize], doubtful: &mut Named) {
         for place in places {
             self.writes[*place].is_exact = false;
@@ -354,7 +354,7 @@ impl Written<'_> {
             let (written, set_again) = (footprint.written(&step), footprint.set_again(&step));
             let is_needed = write.may_hide
                 || !written.is_disjoint(&needed)
-                || step.verb == "DELETE" && self.has_grown;
+                || step.verb == WriteVerb::Delete && self.has_grown;
             let can_run = write.is_exact && footprint.can_replay && !tokens[0].is_word("WITH");
             match unknown_after(&step, footprint, &unknown) {
                 Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
@@ -381,8 +381,8 @@ fn unknown_after(step: &Step<'_>, footprint: &Footprint, unknown: &Columns) -> O
         |part: &[Token<'_>]| part.iter().any(is_volatile) || footprint.reads(part, unknown);
     let set = step.assignments();
     let finds_others = match step.verb {
-        "DELETE" => is_unknown(&step.rest),
-        "INSERT" if step.rest.iter().any(is_volatile) => true,
+        WriteVerb::Delete => is_unknown(&step.rest),
+        WriteVerb::Insert if step.rest.iter().any(is_volatile) => true,
         _ => set.iter().any(|one| is_unknown(one.filter)),
     };
     if finds_others || has_query(&step.rest) {

@@ -6,7 +6,7 @@ use super::super::stage::{Shape, same};
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
-use crate::db::schema::{Element, Formula, Step, name_of};
+use crate::db::schema::{Element, Formula, Step, WriteVerb, name_of};
 use crate::db::sql::lexer::Token;
 
 /// Quoted names of columns, in lower case.
@@ -119,11 +119,11 @@ impl Footprint {
     /// Whether this is an INSERT that fails if a row is in its way. Its effect always shows.
     pub(super) fn only_adds(&self, step: &Step<'_>) -> bool {
         let has_condition = ["CONFLICT", "WHERE", "EXCEPT"].iter().any(|it| step.has_word(it));
-        step.verb == "INSERT" && !(self.replaces(step) || step.ignores || has_condition)
+        step.verb == WriteVerb::Insert && !(self.replaces(step) || step.ignores || has_condition)
     }
 
     fn replaces(&self, step: &Step<'_>) -> bool {
-        step.verb == "INSERT" && (step.replaces || self.resolves_conflicts)
+        step.verb == WriteVerb::Insert && (step.replaces || self.resolves_conflicts)
     }
 
     /// The columns that a statement may write in a row that exists.
@@ -137,7 +137,7 @@ impl Footprint {
     /// Those of them that the entry changed. A sum is left out, because what was added shows.
     pub(super) fn set_again(&self, step: &Step<'_>) -> Columns {
         let mut set = &self.written(step) & &self.changed;
-        for one in step.assignments().iter().filter(|it| it.formula(&[], false) == Formula::Sum) {
+        for one in step.assignments().iter().filter(|it| it.formula() == Formula::Sum) {
             set.remove(&quote_name(&one.column));
         }
         set
@@ -156,8 +156,8 @@ impl Footprint {
             self.reads(filter, &self.changed) || !self.changed.is_empty() && has_query(filter)
         };
         match (step.verb, matched) {
-            ("INSERT", _) => !self.only_adds(step) && (self.has_inserted || sets_again),
-            ("DELETE", _) => self.has_deleted || is_misled(&step.rest),
+            (WriteVerb::Insert, _) => !self.only_adds(step) && (self.has_inserted || sets_again),
+            (WriteVerb::Delete, _) => self.has_deleted || is_misled(&step.rest),
             (_, Matched::None) => {
                 let was_misled = step.assignments().iter().any(|one| is_misled(one.filter));
                 self.has_deleted || sets_again && was_misled

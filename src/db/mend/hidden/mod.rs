@@ -1,4 +1,4 @@
-//! The later writes that no state shows, because the entry had done their work already.
+//! Finds later writes that changed nothing, because the reverted entry had done their work already.
 //!
 //! After `UPDATE users SET active=0`, the intended statement with its WHERE changes no byte. After
 //! a DELETE of all rows, it finds none. Only the history has such statements. A value that one has
@@ -6,7 +6,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `footprint` | what the entry did to a table, and which statements that may hide |
+//! | `table_changes` | what the entry did to a table, and which statements that may hide |
 //! | `candidates` | picks the statements from the history, and says which can run again |
 //! | `renames` | the other names under which a statement may have written |
 //! | `replay` | runs them on the entry's rows, with the entry and without it |
@@ -55,7 +55,8 @@ struct Kept {
     rows: Listed,
 }
 
-/// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that makes it.
+/// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that makes
+/// it.
 #[derive(PartialEq, Eq)]
 struct Listed {
     name: String,
@@ -63,7 +64,7 @@ struct Listed {
 }
 
 impl Hidden {
-    /// Judges the statements. `scratch` names a file that may be written.
+    /// Analyzes the statements. `scratch` names a file that may be written.
     pub(super) fn find(
         candidates: Candidates<'_>,
         preview: &Comparison,

@@ -30,7 +30,8 @@ use crate::db::sql::lexer;
 use crate::db::write::apply::{Applier, Task};
 use crate::raft::EntryId;
 
-/// Stages with the rows before and after the entry. Their column `other` links a changed row.
+/// Staging tables with the rows before and after the entry. Their column `other` links a changed
+/// row.
 const GONE: &str = "quorlite_gone";
 const MADE: &str = "quorlite_made";
 
@@ -172,7 +173,8 @@ impl Replay<'_> {
         self.run(GONE, &triggers.concat())
     }
 
-    /// Runs all statements on the rows of a stage. Returns the places of those that cannot run.
+    /// Runs all statements on the rows of a staging table. Returns the positions of those that
+    /// cannot run.
     fn run(&mut self, stage: &str, triggers: &str) -> Result<Vec<usize>, MendError> {
         let (name, mut values) = (&self.shape.name, self.values(""));
         let mut columns = self.shape.columns.clone();
@@ -222,7 +224,7 @@ impl Replay<'_> {
         self.name(&writers_of(&rows), &mut hidden.doubtful)
     }
 
-    /// Judges the values that the entry changed, and that still look as it left them.
+    /// Analyzes the values that the entry changed, and that still look as it left them.
     fn judge_columns(&mut self, hidden: &mut Hidden) -> Result<(), MendError> {
         let (shape, table) = (self.shape, self.table);
         let pairs = format!(
@@ -341,7 +343,7 @@ impl Replay<'_> {
     }
 }
 
-/// Copies the rows that only this state has into a stage.
+/// Copies the rows that only this state has into a staging table.
 fn fill(stage: &str, shape: &Shape, state: &Schema, scratch: &Connection) -> rusqlite::Result<()> {
     let mut select = state.connection.prepare(&shape.select(Taken::Own))?;
     let marks = vec!["?"; select.column_count()].join(",");

@@ -1,0 +1,63 @@
+//! The entry point of a revert or a restore of tables: writes the script and dry-runs it.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+
+use super::error::MendError;
+use super::later::Entry;
+use super::script::{Choices, Script};
+use crate::db::check::rehearse::{self, RehearsalError};
+use crate::db::diff::{self, Comparison, DiffError, Purpose};
+
+/// A planned revert of an entry, or a planned restore of tables from a file.
+pub(crate) struct Plan {
+    /// The differences from the seen state to the wanted one.
+    pub(crate) preview: Comparison,
+    pub(super) choices: Choices,
+    /// `None` for a restore.
+    pub(super) entry: Option<Entry>,
+}
+
+impl Plan {
+    /// Writes the script into the file `script`, and tries it on `copy`, a scratch copy of the live
+    /// database. Discard all its [`rehearse::files`] afterwards.
+    pub(crate) fn rehearse(&self, copy: &Path, script: &Path) -> Result<(), MendError> {
+        let live = diff::open(copy)?;
+        let writer = Script::new(&self.preview, &live, self.entry.as_ref(), &self.choices)?;
+        writer.check_schema()?;
+        let mut out = BufWriter::new(File::create(script)?);
+        writer.write(&mut out)?;
+        out.flush()?;
+        let (uses, way) = (writer.uses(), writer.way_out()?);
+        drop(live);
+        match rehearse::rehearse_on_copy(&mut File::open(script)?, copy) {
+            Ok(()) => uses.check(copy).and_then(|()| self.check_hidden()),
+            Err(RehearsalError::Failed(why)) => Err(MendError::of_script(&why, way)),
+            Err(RehearsalError::Fault(fault)) => Err(io::Error::other(fault.to_string()).into()),
+        }
+    }
+}
+
+impl Comparison {
+    /// Compares `tables` with their indexes and triggers, or everything if none is named. The
+    /// files must not change while the comparison exists.
+    pub fn of(files: [&Path; 2], tables: &[String], purpose: Purpose) -> Result<Self, DiffError> {
+        if purpose == Purpose::Exact {
+            return Self::exact(files, tables);
+        }
+        Ok(Plan::of_tables(files, tables, purpose, Choices::default())?.preview)
+    }
+
+    /// Writes the SQL that turns the first file into the second. After an error, the output has
+    /// no COMMIT.
+    pub fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        if self.purpose == Purpose::Exact {
+            return self.write_exact(out);
+        }
+        match &self.pairing.obstacle {
+            Some(why) => Err(DiffError::Unreadable(why.clone())),
+            None => Script::new(self, &self.old, None, &Choices::default())?.write(out),
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Classifies `SET column = value` by what the value depends on.
+//!
+//! A revert can subtract the entry's share from a sum, and can leave a timestamp alone. It needs
+//! this classification to tell them from other values.
+
+use super::tokens::{is_any, name_of, outer, row_of};
+use crate::db::sql::lexer::{Kind, Token};
+
+/// The names under which a trigger reads the row that has fired it.
+const TRIGGER_ROWS: [&str; 2] = ["new", "old"];
+
+/// The words that read the time. The literal `'now'` does too.
+const CLOCK_WORDS: [&str; 4] = ["CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "unixepoch"];
+
+/// Operators that bind less tightly than `+`.
+const LOOSE_WORDS: [&str; 9] =
+    ["AND", "OR", "IS", "NOT", "IN", "LIKE", "BETWEEN", "ISNULL", "NOTNULL"];
+
+/// The words that can stand in a term, and that name no column.
+const KEYWORDS: [&str; 10] =
+    ["CASE", "WHEN", "THEN", "ELSE", "END", "NULL", "AS", "TRUE", "FALSE", "excluded"];
+
+/// `column = value` behind SET.
+pub(in crate::db) struct Assignment<'s, 'e> {
+    /// In lower case.
+    pub(in crate::db) column: String,
+    pub(in crate::db) value: &'s [Token<'e>],
+    /// The clauses that follow the assignments.
+    pub(in crate::db) filter: &'s [Token<'e>],
+}
+
+/// What the new value of a column depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::db) enum Formula {
+    /// Only the time.
+    Clock,
+    /// It is a value of the row that has fired the trigger.
+    Copy,
+    /// Parameters, literals or other columns.
+    Given,
+    /// A query.
+    Query,
+    /// Something is added to the old value, whatever that is.
+    Sum,
+    /// The old value, in any other way.
+    Own,
+}
+
+/// The trigger in which an assignment stands. The default means no trigger.
+#[derive(Clone, Copy, Default)]
+pub(in crate::db) struct TriggerScope<'s> {
+    /// The tokens from WHEN on.
+    pub(in crate::db) condition: &'s [Token<'s>],
+    /// Whether the trigger is defined on the table that the assignment writes to.
+    pub(in crate::db) is_on_target: bool,
+}
+
+/// `WHERE target_column = new.trigger_column`, which limits the rows that a trigger sets.
+pub(in crate::db) struct RowLink {
+    pub(in crate::db) target_column: String,
+    pub(in crate::db) trigger_column: String,
+}
+
+impl Assignment<'_, '_> {
+    /// Classifies the value without regard to any trigger.
+    pub(in crate::db) fn formula(&self) -> Formula {
+        self.formula_in(TriggerScope::default())
+    }
+
+    /// Classifies the value as a part of a trigger.
+    pub(in crate::db) fn formula_in(&self, scope: TriggerScope<'_>) -> Formula {
+        let value = without_parentheses(self.value);
+        let filter_reads_column = self.reads_column(self.filter, scope);
+        let condition_reads_column = self.reads_column(scope.condition, scope);
+        let reads_trigger_row = has_any(value, &TRIGGER_ROWS);
+        let has_query = has_any(value, &["SELECT"]);
+
+        // An addition that runs only for some old values cannot be subtracted again.
+        let adds = addends(value, |term| self.is_column(term, scope)).is_some_and(is_addition);
+        if adds && !filter_reads_column && !condition_reads_column {
+            return Formula::Sum;
+        }
+        if self.reads_column(value, scope) {
+            return Formula::Own;
+        }
+        if reads_clock(value) && !reads_trigger_row && !has_query {
+            return Formula::Clock;
+        }
+        if filter_reads_column || (condition_reads_column && !scope.is_on_target) {
+            return Formula::Own;
+        }
+        if has_query || has_any(scope.condition, &["SELECT"]) {
+            return Formula::Query;
+        }
+        // The three tokens are those of `new.column`.
+        if reads_trigger_row && value.len() == 3 {
+            return Formula::Copy;
+        }
+        Formula::Given
+    }
+
+    /// Whether any token reads the value that the assignment replaces.
+    fn reads_column(&self, tokens: &[Token<'_>], scope: TriggerScope<'_>) -> bool {
+        (0..tokens.len()).any(|at| self.reads_column_at(tokens, at, scope))
+    }
+
+    fn reads_column_at(&self, tokens: &[Token<'_>], at: usize, scope: TriggerScope<'_>) -> bool {
+        if tokens[at].kind == Kind::Text || !self.is_named_by(&tokens[at]) {
+            return false;
+        }
+        match row_of(tokens, at) {
+            Some(row) if is_any(row, &["new", "excluded"]) => false,
+            Some(row) if row.is_word("old") => scope.is_on_target,
+            Some(_) | None => true,
+        }
+    }
+
+    /// Whether a term is the assigned column and nothing else.
+    fn is_column(&self, term: &[Token<'_>], scope: TriggerScope<'_>) -> bool {
+        let Some(column) = column_token(term) else { return false };
+        if scope.is_on_target {
+            // Here `new.column` means that column too.
+            self.is_named_by(column)
+        } else {
+            self.reads_column_at(term, term.len() - 1, scope)
+        }
+    }
+
+    fn is_named_by(&self, token: &Token<'_>) -> bool {
+        name_of(token).is_some_and(|name| name == self.column)
+    }
+
+    /// The names that it reads, without those of the row that has fired the trigger.
+    pub(in crate::db) fn reads(&self) -> impl Iterator<Item = String> {
+        [self.value, self.filter].into_iter().flat_map(|tokens| {
+            (0..tokens.len()).filter_map(|at| match row_of(tokens, at) {
+                Some(row) if is_any(row, &TRIGGER_ROWS) => None,
+                Some(_) | None => name_of(&tokens[at]),
+            })
+        })
+    }
+
+    /// The first test of the WHERE clause, if it is a link that every updated row must pass.
+    pub(in crate::db) fn link(&self) -> Option<RowLink> {
+        let (first, rest) = self.filter.split_first()?;
+        if !first.is_word("WHERE") || outer(rest).any(|at| rest[at].is_word("OR")) {
+            return None;
+        }
+        let test = rest.split(|token| token.is_word("AND")).next()?;
+        // `==` is two tokens, with an empty part between them.
+        let sides: Vec<_> = test.split(|it| it.is_sign("=")).filter(|it| !it.is_empty()).collect();
+        let [left, right] = sides[..] else { return None };
+        RowLink::between(left, right).or_else(|| RowLink::between(right, left))
+    }
+}
+
+impl RowLink {
+    fn between(target: &[Token<'_>], trigger: &[Token<'_>]) -> Option<Self> {
+        if is_of_trigger_row(target) || !is_of_trigger_row(trigger) {
+            return None;
+        }
+        Some(Self {
+            target_column: name_of(column_token(target)?)?,
+            trigger_column: name_of(trigger.last()?)?,
+        })
+    }
+}
+
+/// Whether a term is `new.column` or `old.column`.
+fn is_of_trigger_row(term: &[Token<'_>]) -> bool {
+    matches!(term, [row, _, _] if is_any(row, &TRIGGER_ROWS))
+}
+
+/// The column of a term that is `column` or `row.column`.
+fn column_token<'t, 'e>(term: &'t [Token<'e>]) -> Option<&'t Token<'e>> {
+    match term {
+        [column] => Some(column),
+        [_, dot, column] if dot.is_sign(".") => Some(column),
+        _ => None,
+    }
+}
+
+fn without_parentheses<'t, 'e>(mut value: &'t [Token<'e>]) -> &'t [Token<'e>] {
+    while value.len() > 2 && value[0].is_sign("(") && outer(value).count() == 1 {
+        value = &value[1..value.len() - 1];
+    }
+    value
+}
+
+fn has_any(tokens: &[Token<'_>], words: &[&str]) -> bool {
+    tokens.iter().any(|token| is_any(token, words))
+}
+
+fn reads_clock(value: &[Token<'_>]) -> bool {
+    has_any(value, &CLOCK_WORDS) || value.iter().any(|it| it.text.eq_ignore_ascii_case("'now'"))
+}
+
+/// The rest of a value that begins with a column and `+` or `-`, or that ends with `+` and that
+/// column. The column may stand in `coalesce(column, 0)`.
+fn addends<'t, 'e>(
+    value: &'t [Token<'e>],
+    is_column: impl Fn(&[Token<'e>]) -> bool,
+) -> Option<&'t [Token<'e>]> {
+    let is_it = |term: &[Token<'e>]| match term {
+        [name, _, column @ .., _, zero, _] if is_any(name, &["coalesce", "ifnull"]) => {
+            zero.text == "0" && is_column(column)
+        }
+        column => is_column(column),
+    };
+    outer(value).filter(|at| *at > 0).find_map(|at| {
+        let (before, sign, behind) = (&value[..at], &value[at], &value[at + 1..]);
+        let is_binary = before[at - 1].kind != Kind::Sign || before[at - 1].is_sign(")");
+        match sign.text {
+            "+" | "-" if is_it(before) => Some(behind),
+            "+" if is_binary && is_it(behind) => Some(before),
+            _ => None,
+        }
+    })
+}
+
+/// Whether these terms are only added, and read no column but those of a trigger's row.
+fn is_addition(terms: &[Token<'_>]) -> bool {
+    if (0..terms.len()).any(|at| may_read_table(terms, at)) {
+        return false;
+    }
+    let mut open_cases = 0_usize;
+    for token in outer(terms).map(|at| &terms[at]) {
+        if token.is_word("CASE") {
+            open_cases += 1;
+        } else if token.is_word("END") {
+            open_cases = open_cases.saturating_sub(1);
+        } else if open_cases == 0 && is_other_operator(token) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether the token at `at` may name a column of a table, or begins a query.
+fn may_read_table(terms: &[Token<'_>], at: usize) -> bool {
+    let token = &terms[at];
+    if !matches!(token.kind, Kind::Word | Kind::Quoted) {
+        return false;
+    }
+    if is_any(token, &KEYWORDS) || is_any(token, &LOOSE_WORDS) || is_any(token, &TRIGGER_ROWS) {
+        return false;
+    }
+    let is_function =
+        terms.get(at + 1).is_some_and(|next| next.is_sign("(")) && !token.is_word("SELECT");
+    let is_input = row_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]));
+    let is_type = at > 0 && terms[at - 1].is_word("AS");
+    !(is_function || is_input || is_type)
+}
+
+/// Whether this is an operator that is not arithmetic, so that the value is no sum.
+fn is_other_operator(token: &Token<'_>) -> bool {
+    if token.kind == Kind::Sign {
+        !"+-*/%.(".contains(token.text)
+    } else {
+        is_any(token, &LOOSE_WORDS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Formula::{Clock, Copy, Given, Own, Query, Sum};
+    use crate::db::schema::Step;
+    use crate::db::sql::lexer::Tokens;
+
+    fn step(sql: &str) -> Step<'_> {
+        Step::of(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()
+    }
+
+    #[test]
+    fn only_an_addition_that_reads_nothing_else_of_the_column_is_a_sum() {
+        for (set, expected) in [
+            ("n = n + new.n * 2 - 1", &[Sum][..]),
+            ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Given]),
+            ("n = n - 1 WHERE n > 0", &[Own]),
+            (
+                "n = (\"t\".\"n\" - ?), m = 1 + m, k = coalesce(k, 0) + :k RETURNING n",
+                &[Sum, Sum, Sum],
+            ),
+            ("n = n + m, m = 1 - m, k = 2 * + k, j = ifnull(j, 7) + 1", &[Own, Own, Own, Own]),
+            ("n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2", &[Own, Own, Own, Own]),
+            ("n = n + (SELECT 1), m = (SELECT sum(a), 2 FROM u WHERE b)", &[Own, Query]),
+            ("a = b IS DISTINCT FROM c, n = new.n, m = ?, k = 'k'", &[Given, Copy, Given, Given]),
+            (
+                "a = datetime('NOW'), b = CURRENT_TIMESTAMP, (c, d) = (d, 1)",
+                &[Clock, Clock, Given, Own],
+            ),
+        ] {
+            let sql = format!("WITH w AS (SELECT 1) UPDATE OR IGNORE main.t SET {set}");
+            let found: Vec<_> =
+                step(&sql).assignments().iter().map(super::Assignment::formula).collect();
+            assert_eq!(found, expected, "{set}");
+        }
+    }
+
+    #[test]
+    fn an_upsert_sets_columns_and_a_filter_names_the_row() {
+        let upsert =
+            step("INSERT INTO t(a, n) VALUES(1, 1) ON CONFLICT DO UPDATE SET n = n + excluded.n");
+        assert_eq!(upsert.assignments()[0].formula(), Sum);
+        assert_eq!((upsert.columns().unwrap().concat(), upsert.replaces), ("an".to_owned(), false));
+        for (filter, expected) in [
+            ("id = new.a", "ida"),
+            ("OLD.a == t.id AND b", "ida"),
+            ("id = new.a AND b OR c", ""),
+            ("id = new.a + 1", ""),
+        ] {
+            let sql = format!("UPDATE t SET n = 1 WHERE {filter}");
+            let link = step(&sql).assignments()[0].link();
+            let columns = link.map(|link| link.target_column + &link.trigger_column);
+            assert_eq!(columns.unwrap_or_default(), expected);
+        }
+    }
+}

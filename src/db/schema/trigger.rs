@@ -1,0 +1,85 @@
+//! Parses triggers, and finds those that write to a table.
+
+use std::collections::BTreeSet;
+
+use super::step::{Step, VERBS, WriteVerb};
+use super::tokens::{is_any, name_of, words};
+use super::{Element, Schema};
+use crate::db::sql::lexer::{Token, Tokens};
+
+/// The parts of a `CREATE TRIGGER`.
+pub(in crate::db) struct Trigger<'e> {
+    pub(in crate::db) element: &'e Element,
+    /// The kind of write that fires it.
+    pub(in crate::db) event: WriteVerb,
+    /// The text up to and with BEGIN.
+    head: String,
+    /// The tokens from WHEN on, without blanks.
+    pub(in crate::db) condition: Vec<Token<'e>>,
+    /// The statements that write.
+    pub(in crate::db) steps: Vec<Step<'e>>,
+}
+
+impl<'e> Trigger<'e> {
+    pub(in crate::db) fn of(element: &'e Element) -> Option<Self> {
+        if element.kind != "trigger" {
+            return None;
+        }
+        let mut head: Vec<_> = Tokens::of(&element.sql).collect();
+        // BEGIN can also be a name.
+        let begin = (0..head.len()).find(|&at| {
+            head[at].is_word("BEGIN")
+                && words(&head[at + 1..]).next().is_some_and(|next| is_any(&next, &VERBS))
+                && words(&head[..at]).any(|token| token.is_word("ON"))
+        })?;
+        let body = head.split_off(begin + 1);
+        Some(Self {
+            element,
+            event: words(&head).find_map(|token| WriteVerb::of(&token))?,
+            head: head.iter().map(|token| token.text).collect(),
+            condition: words(&head).skip_while(|token| !token.is_word("WHEN")).collect(),
+            steps: body.split(|token| token.is_sign(";")).filter_map(Step::of).collect(),
+        })
+    }
+
+    pub(in crate::db) fn steps_to(&self, target: &str) -> impl Iterator<Item = &Step<'e>> {
+        self.steps.iter().filter(move |step| step.target == target)
+    }
+
+    /// Whether the condition or a statement that writes to `target` may read `table`.
+    pub(in crate::db) fn mentions(&self, target: &str, table: &str) -> bool {
+        let mut tokens = self.steps_to(target).flat_map(|step| &step.rest).chain(&self.condition);
+        tokens.any(|token| name_of(token).is_some_and(|name| name == table))
+    }
+
+    /// The definition with only some of its statements.
+    pub(in crate::db) fn reduced(&self, keeps: impl Fn(&Step<'e>) -> bool) -> String {
+        let steps = self.steps.iter().filter(|step| keeps(step));
+        let body: String = steps.map(|step| step.text.clone() + ";").collect();
+        format!("{}{body} END", self.head)
+    }
+}
+
+impl Schema {
+    pub(in crate::db) fn triggers(&self) -> impl Iterator<Item = Trigger<'_>> {
+        self.elements.iter().filter_map(Trigger::of)
+    }
+
+    pub(in crate::db) fn feeders_of(&self, target: &str) -> impl Iterator<Item = Trigger<'_>> {
+        self.triggers().filter(move |trigger| trigger.steps_to(target).next().is_some())
+    }
+
+    /// The tables whose triggers write to `target`, directly or through views.
+    pub(in crate::db) fn sources_of(&self, target: &str) -> BTreeSet<String> {
+        let (mut found, mut open) = (BTreeSet::new(), vec![target.to_owned()]);
+        while let Some(target) = open.pop() {
+            for owner in self.feeders_of(&target).map(|trigger| &trigger.element.owner) {
+                if found.insert(owner.clone()) && self.find("view", owner).is_some() {
+                    open.push(owner.clone());
+                }
+            }
+        }
+        found.retain(|owner| self.find("view", owner).is_none());
+        found
+    }
+}
