@@ -5,10 +5,14 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `recorder` | decides which changes become events; finds the changes that have no callback |
-//! | `journal` | holds the events and follows transactions and savepoints; the JSON of one event |
+//! | `recorder` | decides which changes become events |
+//! | `ddl` | finds the changes that have no callback |
+//! | `buffer` | holds the events and follows transactions and savepoints |
+//! | `event` | the JSON of one event |
 //! | `hooks` | SQLite's callbacks |
 
+mod ddl;
+mod event;
 mod hooks;
 mod journal;
 mod recorder;

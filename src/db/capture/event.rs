@@ -1,0 +1,112 @@
+//! Encodes a changed row as an event: one line of JSON, in rqlite's format.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rusqlite::types::ValueRef;
+use serde_json::Value;
+
+use super::hooks::{Change, Operation, Side};
+
+/// A larger event has no values. Every node holds an event in memory several times.
+const EVENT_BYTES_MAX: usize = 8 << 20;
+
+/// The parts of a table's definition that its events need.
+pub(super) struct Table {
+    pub(super) has_rowid: bool,
+    /// The number and the JSON string of each column to report.
+    pub(super) columns: Vec<(i32, String)>,
+}
+
+/// Why an event has no values.
+#[derive(Debug, thiserror::Error)]
+enum NoValues<'a> {
+    #[error("the columns cannot be read: {0}")]
+    Table(&'a rusqlite::Error),
+    #[error("column {name} cannot be read: {error}")]
+    Column { name: &'a str, error: rusqlite::Error },
+    #[error("the values have more than {EVENT_BYTES_MAX} bytes: read the row from the database")]
+    TooLarge,
+}
+
+/// Encodes a change. If its values cannot be reported, the field `error` says why.
+pub(super) fn encode_event(change: &Change<'_>, table: Result<&Table, &rusqlite::Error>) -> String {
+    let (name, sides): (&str, &[Side]) = match change.operation {
+        Operation::Insert => ("INSERT", &[Side::New]),
+        Operation::Update => ("UPDATE", &[Side::Old, Side::New]),
+        Operation::Delete => ("DELETE", &[Side::Old]),
+    };
+    let mut event = format!(r#"{{"op":"{name}","table":{}"#, Value::from(change.table));
+    if table.map_or(true, |table| table.has_rowid) {
+        for side in sides {
+            event += &match side {
+                Side::Old => format!(r#","old_row_id":{}"#, change.old_row_id),
+                Side::New => format!(r#","new_row_id":{}"#, change.new_row_id),
+            };
+        }
+    }
+    let head = event.len();
+    let pushed = table.map_err(NoValues::Table).and_then(|table| {
+        sides.iter().try_for_each(|side| push_row(&mut event, change, table, *side))
+    });
+    if let Err(why) = pushed {
+        event.truncate(head);
+        event += &format!(r#","error":{}"#, Value::from(why.to_string()));
+    }
+    event + "}"
+}
+
+/// Encodes the notice that a statement has changed rows without events. `None` is any table.
+pub(super) fn notice(table: Option<&str>) -> String {
+    let table = table.map(|name| format!(r#","table":{}"#, Value::from(name))).unwrap_or_default();
+    let why = "DROP, ALTER, CREATE or VACUUM has changed rows or their ids: read them again";
+    format!(r#"{{"op":"UNKNOWN"{table},"error":"{why}"}}"#)
+}
+
+fn push_row<'t>(
+    event: &mut String,
+    change: &Change<'_>,
+    table: &'t Table,
+    side: Side,
+) -> Result<(), NoValues<'t>> {
+    if table.columns.is_empty() {
+        return Ok(());
+    }
+    event.push_str(if side == Side::Old { r#","before":{"# } else { r#","after":{"# });
+    for (number, name) in &table.columns {
+        let value = change.value(side, *number);
+        let value = value.map_err(|error| NoValues::Column { name, error })?;
+        check_size(event.len().saturating_add(json_bytes_min(value)))?;
+        event.extend([name, ":", &json(value).to_string(), ","]);
+    }
+    event.pop();
+    event.push('}');
+    check_size(event.len())
+}
+
+fn check_size(bytes: usize) -> Result<(), NoValues<'static>> {
+    if bytes <= EVENT_BYTES_MAX { Ok(()) } else { Err(NoValues::TooLarge) }
+}
+
+/// A lower bound for the size of a value's JSON, so that a huge value is never encoded.
+fn json_bytes_min(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::Text(text) => text
+            .iter()
+            .map(|byte| if matches!(byte, 0..8 | 14..32) { r"\u0000".len() } else { 1 })
+            .sum(),
+        ValueRef::Blob(bytes) => bytes.len() / 3 * 4,
+        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
+    }
+}
+
+fn json(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(integer) => integer.into(),
+        ValueRef::Real(f64::INFINITY) => "Infinity".into(),
+        ValueRef::Real(f64::NEG_INFINITY) => "-Infinity".into(),
+        ValueRef::Real(real) => real.into(),
+        ValueRef::Text(text) => String::from_utf8_lossy(text).into(),
+        ValueRef::Blob(bytes) => STANDARD.encode(bytes).into(),
+    }
+}
