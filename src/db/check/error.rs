@@ -1,4 +1,4 @@
-//! Why a file is rejected, and the sentence that says so.
+//! Why a file is rejected, and the message for the user.
 
 use std::{fmt, io};
 

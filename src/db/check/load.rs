@@ -30,14 +30,14 @@ impl Verdict {
     }
 }
 
-/// Describes [`Verdict::index_damage`] and the way out.
+/// Describes [`Verdict::index_damage`] and how to repair it.
 pub(crate) fn broken_index(how: &str) -> String {
     format!(
         "an index is broken ({how}); `quorlite restore --reindex` builds it anew from its table"
     )
 }
 
-/// Like [`broken_index`], for a copy of the live database.
+/// Like [`broken_index`], for a backup of the live database.
 pub(crate) fn broken_live(how: &str) -> String {
     format!("{}, and the statement REINDEX mends the live database", broken_index(how))
 }

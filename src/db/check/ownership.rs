@@ -160,10 +160,13 @@ impl Pages {
 
     fn check_all(&self, layout: &Layout) -> Result<(), LoadError> {
         for page in 1..=self.count {
-            match (layout.is_kept(page), self.is_claimed(page)) {
-                (true, true) => return damaged(format!("page {page} is reserved but in use")),
-                (false, false) => return damaged(format!("page {page} is never used")),
-                _ => {}
+            let is_reserved = layout.is_kept(page);
+            let is_claimed = self.is_claimed(page);
+            if is_reserved && is_claimed {
+                return damaged(format!("page {page} is reserved but in use"));
+            }
+            if !is_reserved && !is_claimed {
+                return damaged(format!("page {page} is never used"));
             }
         }
         Ok(())

@@ -123,7 +123,10 @@ impl Slice {
 
     /// The checksum that the page should have, if `finding` is about a changed page.
     pub fn expected_sum(&self, finding: &Finding) -> Option<u32> {
-        let page = finding.page.filter(|_| finding.what == CHANGED)?;
+        if finding.what != CHANGED {
+            return None;
+        }
+        let page = finding.page?;
         self.witness.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
     }
 

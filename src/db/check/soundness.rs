@@ -4,8 +4,8 @@
 //! its content table. It fails if the schema needs an application's extension, such as a collation.
 //! These cases are not corruption and become warnings.
 //!
-//! `PRAGMA quick_check` checks the pages while `scan` compares the indexes with their tables.
-//! `PRAGMA integrity_check` then judges the tables for which the scans cannot vouch.
+//! `PRAGMA quick_check` checks the pages while `index_scan` compares the indexes with their tables.
+//! `PRAGMA integrity_check` then checks the tables that the scans leave unproven.
 
 use std::path::Path;
 
@@ -91,7 +91,7 @@ pub(crate) struct Verdict {
 /// The messages from the integrity check.
 #[derive(Default)]
 struct Findings {
-    /// Damage that rebuilding the indexes would not mend.
+    /// Damage that rebuilding the indexes would not repair.
     faults: Vec<String>,
     of_indexes: Vec<String>,
     warnings: Vec<String>,
@@ -106,7 +106,7 @@ impl Findings {
         Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
     }
 
-    /// Files a message, and returns whether it is about damage.
+    /// Records a message, and returns whether it is about damage.
     fn add(&mut self, message: &str) -> bool {
         if let Some(way_out) = self.way_out_of_virtual(message) {
             self.faults.push(format!("{message}; {way_out}"));
@@ -229,7 +229,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
     Ok(())
 }
 
-/// Lets SQLite judge what the scans have left.
+/// Lets SQLite check the unproven tables.
 fn check_indexes(
     connection: &Connection,
     doubts: &Doubts,
@@ -304,7 +304,7 @@ pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(S
 }
 
 /// Returns the name and SQL of the rows of the schema that meet `condition`. It leaves out those
-/// without text, which are for `schema` to judge.
+/// without text, which `schema` checks.
 fn definitions(
     connection: &Connection,
     condition: &str,

@@ -1,6 +1,6 @@
 //! Opens a database whose pages may be damaged and whose schema must not run.
 //!
-//! Lets the caller of a check, or one of its threads, stop all its connections and scans.
+//! Such a file can keep SQLite busy for long, so each connection of a check can be cancelled.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -46,7 +46,7 @@ pub(in crate::db) fn immutable_uri(path: &Path) -> String {
 
 type GoesOn = Box<dyn FnMut() -> bool + Send>;
 
-/// Holds the caller's question until the check is stopped.
+/// Stops all connections and scans of a check when the caller's callback or a thread asks for it.
 #[derive(Clone)]
 pub(super) struct Watch(Arc<Mutex<Option<GoesOn>>>);
 

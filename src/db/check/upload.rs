@@ -275,10 +275,12 @@ pub fn may_be_file(start: &[u8]) -> bool {
 }
 
 fn pack_of(start: &[u8]) -> Option<Pack> {
-    match start {
-        _ if start.starts_with(&GZIP) => Some(Pack::Gzip),
-        _ if start.starts_with(&ZSTD) => Some(Pack::Zstd),
-        _ => None,
+    if start.starts_with(&GZIP) {
+        Some(Pack::Gzip)
+    } else if start.starts_with(&ZSTD) {
+        Some(Pack::Zstd)
+    } else {
+        None
     }
 }
 

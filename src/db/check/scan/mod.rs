@@ -6,14 +6,16 @@
 //! the order does not matter. The key is random, so a wrong index has the right sum with a chance
 //! of one in 2^64. The walk along the index also checks order and uniqueness.
 //!
-//! A scan never condemns a file. Whatever is unusual leaves the table unproven, and
+//! A scan never rejects a file. Whatever is unusual leaves the table unproven, and
 //! `integrity_check` decides. A proof holds only if the pages pass `quick_check`.
 //!
-//! | file   | purpose                                       |
-//! |--------|-----------------------------------------------|
-//! | plan   | what the schema says about each index         |
-//! | record | reads, compares and hashes the entries of an index |
+//! | file | purpose |
+//! |---|---|
+//! | `plan` | what the schema says about each index |
+//! | `btree` | reads the entries of an index from its pages |
+//! | `record` | decodes, compares and hashes those entries |
 
+mod btree;
 mod plan;
 mod record;
 #[cfg(test)]
@@ -28,8 +30,9 @@ use std::thread;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+use self::btree::Trees;
 use self::plan::{Index, Role};
-use self::record::{Record, Trees};
+use self::record::Record;
 use super::error::LoadError;
 use super::untrusted::Watch;
 use crate::db::files::header::Encoding;
@@ -39,7 +42,7 @@ pub(super) use self::plan::filter_of;
 /// A scan reads each page once, so a larger cache would only take memory.
 const SMALL_CACHE: &str = "PRAGMA cache_size=-128";
 
-/// The scans cannot vouch for something.
+/// The scans cannot prove that an index or the schema is intact.
 #[derive(Debug)]
 struct Unproven;
 

@@ -179,16 +179,17 @@ impl Table<'_> {
         stored: Option<&Stored>,
     ) -> Result<Index, Unproven> {
         let keys = parts.iter().filter(|part| part.is_key).count();
-        let (root, role) = match (self.rows_in == Some(&listed.name), stored) {
-            (true, None) => {
-                parts.truncate(keys);
-                (self.stored.root, Role::Table)
+        let (root, role) = if self.rows_in == Some(&listed.name) {
+            // The primary key of a WITHOUT ROWID table has no row of its own in the schema.
+            if stored.is_some() {
+                return Err(Unproven);
             }
-            (false, Some(stored)) => {
-                let select = self.select(listed, &parts, &stored.sql)?;
-                (stored.root, Role::Index { select, ends_with_row_id: self.rows_in.is_none() })
-            }
-            (true, Some(_)) | (false, None) => return Err(Unproven),
+            parts.truncate(keys);
+            (self.stored.root, Role::Table)
+        } else {
+            let stored = stored.ok_or(Unproven)?;
+            let select = self.select(listed, &parts, &stored.sql)?;
+            (stored.root, Role::Index { select, ends_with_row_id: self.rows_in.is_none() })
         };
         let column = |part: &Part| {
             Ok(Column {

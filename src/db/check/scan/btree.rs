@@ -1,0 +1,135 @@
+//! Reads the entries of an index b-tree in their order (SQLite: fileformat2.html, section 1.6).
+//!
+//! The pages may be damaged, because their own check runs at the same time. So a walk has limits
+//! for its depth, for the pages that it reads and for the size of an entry.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use super::Unproven;
+use super::record::varint;
+use crate::db::check::untrusted::Watch;
+use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
+
+/// Header offset of the number of reserved bytes per page.
+const RESERVED_AT: usize = 20;
+
+/// The first byte of an interior page of an index.
+const INTERIOR: u8 = 2;
+
+/// The first byte of a leaf of an index.
+const LEAF: u8 = 10;
+
+/// SQLite's cursors give up at 20 levels. A real tree has far fewer.
+const DEPTH_MAX: usize = 18;
+
+/// Only this much of an entry is read, which bounds the memory. Few keys are longer.
+const ENTRY_BYTES_MAX: usize = 256 << 10;
+
+/// Pages between cancellation checks: a few milliseconds of work.
+const WATCH_PAGES: u64 = 128;
+
+/// Takes the beginning of an entry, and whether that is all of it.
+type Visit<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unproven>;
+
+/// A database file.
+pub(super) struct Trees {
+    file: File,
+    pages: u64,
+    page_bytes: usize,
+    /// Bytes of a page without the reserved ones.
+    usable: usize,
+    pub(super) encoding: Encoding,
+}
+
+impl Trees {
+    pub(super) fn open(path: &Path) -> Result<Self, Unproven> {
+        let file = File::open(path).or(Err(Unproven))?;
+        let mut head = [0; HEADER_BYTES];
+        file.read_exact_at(&mut head, 0).or(Err(Unproven))?;
+        let header = Header::parse(&head).or(Err(Unproven))?;
+        let pages = file.metadata().or(Err(Unproven))?.len() / u64::from(header.page_bytes);
+        let page_bytes = header.page_bytes as usize;
+        let usable = page_bytes - usize::from(head[RESERVED_AT]);
+        Ok(Self { file, pages, page_bytes, usable, encoding: header.encoding })
+    }
+
+    pub(super) fn walk(&self, root: u32, watch: &Watch, visit: Visit<'_>) -> Result<(), Unproven> {
+        Walk { trees: self, watch, visit, pages_read: 0 }.descend(root, 0)
+    }
+}
+
+struct Walk<'a, 'v> {
+    trees: &'a Trees,
+    watch: &'a Watch,
+    visit: Visit<'v>,
+    pages_read: u64,
+}
+
+impl Walk<'_, '_> {
+    fn descend(&mut self, number: u32, depth: usize) -> Result<(), Unproven> {
+        let page = self.read(number)?;
+        let (is_leaf, pointers_at) = match page[0] {
+            LEAF => (true, 8),
+            INTERIOR if depth < DEPTH_MAX => (false, 12),
+            _ => return Err(Unproven),
+        };
+        let cells = usize::from(u16::from_be_bytes([page[3], page[4]]));
+        // SQLite fails at any other page without cells, but `quick_check` lets it pass.
+        if cells == 0 && !(is_leaf && depth == 0) {
+            return Err(Unproven);
+        }
+        let pointers = page.get(pointers_at..pointers_at + 2 * cells).ok_or(Unproven)?;
+        for pointer in pointers.as_chunks().0 {
+            let mut cell = page.get(usize::from(u16::from_be_bytes(*pointer))..).ok_or(Unproven)?;
+            if !is_leaf {
+                self.descend(take_number(&mut cell)?, depth + 1)?;
+            }
+            self.entry(cell)?;
+        }
+        if is_leaf { Ok(()) } else { self.descend(take_number(&mut &page[8..])?, depth + 1) }
+    }
+
+    fn entry(&mut self, mut cell: &[u8]) -> Result<(), Unproven> {
+        let (bytes, usable) = (varint(&mut cell)?, self.trees.usable);
+        let local_max = (usable - 12) * 64 / 255 - 23;
+        if bytes <= local_max {
+            return (self.visit)(cell.get(..bytes).ok_or(Unproven)?, true);
+        }
+        let local_min = (usable - 12) * 32 / 255 - 23;
+        let local = local_min + (bytes - local_min) % (usable - 4);
+        let local = if local <= local_max { local } else { local_min };
+        let (start, mut rest) = cell.split_at_checked(local).ok_or(Unproven)?;
+        let (mut entry, mut next) = (start.to_vec(), take_number(&mut rest)?);
+        let wanted = bytes.min(ENTRY_BYTES_MAX);
+        while entry.len() < wanted {
+            let page = self.read(next)?;
+            let mut rest = &page[..];
+            next = take_number(&mut rest)?;
+            entry.extend_from_slice(&rest[..rest.len().min(wanted - entry.len())]);
+        }
+        (self.visit)(&entry, wanted == bytes)
+    }
+
+    /// Returns the usable bytes of a page, which are at least 480.
+    fn read(&mut self, number: u32) -> Result<Vec<u8>, Unproven> {
+        self.pages_read += 1;
+        let is_stopped = self.pages_read.is_multiple_of(WATCH_PAGES) && !self.watch.goes_on();
+        // Page 1 belongs to the schema.
+        if number < 2 || self.pages_read > self.trees.pages || is_stopped {
+            return Err(Unproven);
+        }
+        let mut page = vec![0; self.trees.usable];
+        let at = u64::from(number - 1) * self.trees.page_bytes as u64;
+        self.trees.file.read_exact_at(&mut page, at).or(Err(Unproven))?;
+        Ok(page)
+    }
+}
+
+/// Takes a page number from the front of `bytes`.
+fn take_number(bytes: &mut &[u8]) -> Result<u32, Unproven> {
+    let (number, rest) = bytes.split_first_chunk().ok_or(Unproven)?;
+    *bytes = rest;
+    Ok(u32::from_be_bytes(*number))
+}
