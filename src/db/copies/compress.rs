@@ -90,7 +90,8 @@ fn pack_all(queue: &Receiver<Job>) {
     }
 }
 
-/// Makes a gzip member. Photos and encrypted data are stored: compressing them is slow and adds 5 %.
+/// Makes a gzip member. Photos and encrypted data are stored: compressing them is slow and adds 5
+/// %.
 fn pack(block: &[u8]) -> io::Result<Vec<u8>> {
     let pieces = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
     let sample = pieces.collect::<Vec<_>>().concat();

@@ -1,4 +1,6 @@
-//! Snapshots, and the copies made from them: pages, files, deltas, SQL dumps and gzip.
+//! Exports a snapshot of the database, for a backup or for another node.
+//!
+//! The formats are pages, files, deltas and SQL dumps, with or without gzip.
 
 pub mod compress;
 pub mod copy;

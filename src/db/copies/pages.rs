@@ -20,7 +20,7 @@ const COUNTERS_AT: [usize; 2] = [24, 92];
 const PAGE_COUNT_AT: usize = 28;
 const VERSION_AT: usize = 96;
 
-/// The journal mode written to the copy's header.
+/// The journal mode written to the header of the exported file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Journal {
     /// A WAL database, as the node's own file.
@@ -52,7 +52,7 @@ impl Pages {
     }
 
     /// Like `starting_at`, but nodes with equal pages and one version of SQLite give equal bytes.
-    /// Entries are never applied to such a copy: those of old releases need the header as it was.
+    /// Entries are never applied to such a backup: those of old releases need the header as it was.
     pub(crate) fn uniform(snapshot: Snapshot, journal: Journal, offset: u64) -> io::Result<Self> {
         Self::open(snapshot, journal, offset, true)
     }

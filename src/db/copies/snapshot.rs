@@ -1,10 +1,10 @@
-//! Snapshots: read transactions pinned to one log entry. Every database copy starts from one.
+//! Snapshots: read transactions pinned to one log entry. Every backup starts from one.
 //!
 //! The writer opens a snapshot between batches in under a millisecond. A snapshot never blocks
 //! writes, but it keeps the WAL from restarting. [`Pins`] therefore tracks all snapshots and aborts
-//! the oldest at a limit. An aborted copy must fail and never look complete.
+//! the oldest at a limit. An aborted backup must fail and never look complete.
 //!
-//! A copy for another member has no age or WAL limit, because on a slow link it would restart
+//! A snapshot for another member has no age or WAL limit, because on a slow link it would restart
 //! forever. Its sender aborts it if it stalls. This module aborts it only for low disk space.
 
 use std::path::Path;
@@ -30,8 +30,8 @@ const CACHE_KIBIBYTES: i32 = 512;
 /// The page at this offset is never used, and SQLite reads it as zeros (fileformat2.html, 1.4).
 const LOCK_BYTE: u32 = 1 << 30;
 
-/// Low disk space aborts a copy only if the WAL is larger than this. Otherwise aborting would free
-/// little, just when a backup may be needed.
+/// Low disk space aborts a snapshot only if the WAL is larger than this. Otherwise aborting would
+/// free little, just when a backup may be needed.
 pub const WAL_BYTES_WORTH_FREEING: u64 = 8 << 20;
 
 /// Limits at which a snapshot is aborted, so that writes can continue.
@@ -131,7 +131,7 @@ pub struct Unpinned {
 }
 
 impl Unpinned {
-    /// Marks the snapshot as a copy for another member, exempt from the age and WAL limits.
+    /// Marks the snapshot as one for another member, exempt from the age and WAL limits.
     #[must_use]
     pub fn for_member(self) -> Self {
         Self { purpose: Purpose::Member, ..self }
@@ -214,7 +214,7 @@ impl Snapshot {
         self.witness.as_deref().filter(|witness| is_used && !witness.is_in_wal(page))
     }
 
-    /// Fails if a page of a copy differs from the main file's checksum.
+    /// Fails if a page of a backup differs from the main file's checksum.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         let Some(witness) = self.witness_of(page) else { return Ok(()) };
         if witness.sums.at(Place::Main(page))?.is_some_and(|id| id.sum == seal::sum(bytes)) {
@@ -234,10 +234,12 @@ impl Snapshot {
             let is_read = raw::read_main_file(connection, offset, bytes).is_ok();
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
                 let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
-                match self.witness_of(page).filter(|_| is_read) {
-                    Some(witness) => witness.sums.check(Place::Main(page), bytes)?,
-                    None => read_page(connection, page, |data| bytes.copy_from_slice(data))
-                        .map_err(failed)?,
+                match self.witness_of(page) {
+                    Some(witness) if is_read => witness.sums.check(Place::Main(page), bytes)?,
+                    Some(_) | None => {
+                        read_page(connection, page, |data| bytes.copy_from_slice(data))
+                            .map_err(failed)?;
+                    }
                 }
             }
             Ok(())
@@ -324,7 +326,7 @@ impl Pins {
         let is_backup = |pin: &&Arc<Pin>| pin.purpose == Purpose::Backup;
         let oldest_backup = Some(oldest).filter(is_backup).or_else(|| live.find(is_backup));
         let (pin, breach) = if is_backup(&oldest) && wal_bytes > limits.wal_bytes_max {
-            // Aborting a backup frees no WAL space while an older member copy is open.
+            // Aborting a backup frees no WAL space while an older snapshot for a member is open.
             (oldest, Breach::WalBytes)
         } else if let Some(backup) = oldest_backup
             && backup.since.elapsed() > limits.age_max
@@ -343,7 +345,7 @@ impl Pins {
         Some(breach)
     }
 
-    /// Whether a copy is being sent to a member. The WAL cannot restart until it finishes.
+    /// Whether a snapshot is being sent to a member. The WAL cannot restart until it finishes.
     pub fn has_member_copy(&self) -> bool {
         let is_live = |pin: &Arc<Pin>| pin.breach.get().is_none();
         self.lock().iter().any(|pin| pin.purpose == Purpose::Member && is_live(pin))

@@ -1,4 +1,4 @@
-//! The facts that let log entries be applied to a copy of the database.
+//! The metadata of a base backup, which point-in-time recovery needs to apply log entries to it.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -18,7 +18,7 @@ use crate::db::write::changes::without_counters;
 /// Pages that are hashed at a time: 4 MiB at the largest page size.
 const PAGES_AT_ONCE: u32 = 64;
 
-/// The state of the database when a copy was taken.
+/// The state of the database when a backup was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
     /// The position in the log.
@@ -41,7 +41,7 @@ impl Start {
         })
     }
 
-    /// Gives an unpacked copy the header that the database had.
+    /// Gives an decompressed backup the header that the database had.
     pub fn restore_header(&self, copy: &Path) -> io::Result<()> {
         OpenOptions::new().write(true).open(copy)?.write_all_at(&self.header, 0)
     }

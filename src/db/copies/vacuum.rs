@@ -1,4 +1,4 @@
-//! Makes a compacted copy of a snapshot with `VACUUM INTO`.
+//! Makes a compacted backup of a snapshot with `VACUUM INTO`.
 //!
 //! SQLite cannot vacuum inside a transaction, so the snapshot is first copied to a file. That takes
 //! about a second per gigabyte and then releases the WAL. The copy is vacuumed into a second file,
@@ -17,7 +17,7 @@ use crate::storage::durable::{self, Temporary};
 
 const COPY_BYTES: usize = 256 << 10;
 
-/// A vacuumed copy. Its file is deleted on drop.
+/// A vacuumed backup. Its file is deleted on drop.
 #[derive(Debug)]
 pub struct Vacuumed {
     file: File,

@@ -17,10 +17,10 @@ const CHECKED_SIZES: Range<f64> = 1e-10..1e15;
 /// Older SQLite misreads smaller reals, however many digits they have.
 const READABLE_SIZE_MIN: f64 = 1e-290;
 
-/// 2^128. It lifts the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
+/// 2^128. It scales the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
 const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
 
-/// From this size, a stand-in has one byte if possible. Shorter texts are far below any limit.
+/// From this size, a placeholder has one byte if possible. Shorter texts are far below any limit.
 const LONG_TEXT_BYTES: usize = 4 << 10;
 
 pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
@@ -154,7 +154,7 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
         if text.contains(char::from(*byte)) {
             let stand_in = stand_in(&text);
             text = text.replace(char::from(*byte), &stand_in);
-            // The last replacement is undone first, because its stand-in may contain the other.
+            // The last replacement is undone first, because its placeholder may contain the other.
             endings.insert_str(0, &format!(",'{stand_in}',{sql})"));
             out.extend_from_slice(b"replace(");
         }
@@ -169,9 +169,12 @@ fn stand_in(text: &str) -> String {
     // SQLite limits the length of a literal, so a long text must not grow.
     // Ctrl-Z is left out because it ends a text file on Windows.
     let bytes = ('\x01'..='~').rev().filter(|sign| !"'\r\n\x1a".contains(*sign));
-    let short = bytes.take_while(|_| text.len() >= LONG_TEXT_BYTES).map(String::from);
-    let numbered = (0_u32..).map(|number| format!("<{number}>"));
-    short.chain(numbered).find(is_free).expect("a text is finite")
+    if text.len() >= LONG_TEXT_BYTES
+        && let Some(short) = bytes.map(String::from).find(is_free)
+    {
+        return short;
+    }
+    (0..=u32::MAX).map(|number| format!("<{number}>")).find(is_free).expect("a text is finite")
 }
 
 /// Appends bytes in hexadecimal.

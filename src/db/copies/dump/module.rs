@@ -1,4 +1,5 @@
-//! Reads from `CREATE VIRTUAL TABLE` its module, where its rows are, and which shadow tables it has.
+//! Reads from `CREATE VIRTUAL TABLE` its module, where its rows are, and which shadow tables it
+//! has.
 
 use std::collections::BTreeSet;
 
@@ -119,14 +120,17 @@ impl Module {
         // FTS3 needs no `=`, and FTS5 accepts a prefix.
         let is_key =
             |key| key == "tokenize" || (argument.contains('=') && "tokenize".starts_with(key));
-        words.next().is_some_and(is_key)
-            && match (words.find(|word| *word != "porter"), self.name == "fts5") {
-                (None | Some("unicode61"), _) | (Some("ascii"), true) | (Some("simple"), false) => {
-                    false
-                }
-                (Some("trigram"), true) => words.any(|word| word == "remove_diacritics"),
-                (Some(_), _) => true,
-            }
+        if !words.next().is_some_and(is_key) {
+            return false;
+        }
+        let is_fts5 = self.name == "fts5";
+        match words.find(|word| *word != "porter") {
+            None | Some("unicode61") => false,
+            Some("ascii") => !is_fts5,
+            Some("simple") => is_fts5,
+            Some("trigram") if is_fts5 => words.any(|word| word == "remove_diacritics"),
+            Some(_) => true,
+        }
     }
 
     pub(in crate::db) fn shadow_suffixes(&self) -> Vec<&'static str> {

@@ -8,10 +8,11 @@ use std::io;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::column::{self, Column, Rule, has_option};
+use super::column::{Column, Rule, has_option};
 use super::literal::{
     is_plain, lost_in_utf16, push_digits, push_doubled, push_encoded, push_value, quote_name,
 };
+use super::loose;
 use super::plan::Element;
 use super::{Writer, at};
 use crate::db::run::raw;
@@ -48,10 +49,11 @@ impl Form {
         let sql = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk')";
         let has_index: bool = connection.query_row(sql, [&table.name], |row| row.get(0))?;
         let has_alias = !has_index && columns.iter().any(|column| column.key > 0);
-        let id = rowid_name(&columns).filter(|_| !has_alias && !has_option(&table.sql, "WITHOUT"));
+        let has_hidden_id = !has_alias && !has_option(&table.sql, "WITHOUT");
+        let free_name = rowid_name(&columns);
         // Generated columns take no value.
         columns.retain(|column| column.hidden == 0);
-        let id = id.filter(|_| columns.len() < COLUMNS_MAX);
+        let id = if has_hidden_id && columns.len() < COLUMNS_MAX { free_name } else { None };
         let is_strict = has_option(&table.sql, "STRICT");
         let rules = columns.iter().map(|column| column.rule(is_strict)).collect();
         let columns = columns.into_iter().map(|column| column.name).collect();
@@ -134,10 +136,10 @@ impl Writer<'_> {
                     && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
                 if !is_kept && !is_loose {
                     let sql =
-                        column::loose_definition(connection, name, &table.sql).map_err(failed)?;
+                        loose::loose_definition(connection, name, &table.sql).map_err(failed)?;
                     self.sink
                         .chunk()
-                        .splice(start..start, column::loosening(name, &sql).into_bytes());
+                        .splice(start..start, loose::loosening(name, &sql).into_bytes());
                     is_loose = true;
                 }
                 match (value, lost.as_ref().and_then(|lost| lost[column].as_ref())) {
@@ -151,7 +153,7 @@ impl Writer<'_> {
             self.sink.turn(self.may_go_on)?;
         }
         if is_loose {
-            self.sink.chunk().extend_from_slice(column::loosening(name, &table.sql).as_bytes());
+            self.sink.chunk().extend_from_slice(loose::loosening(name, &table.sql).as_bytes());
         }
         Ok(())
     }

@@ -1,0 +1,142 @@
+//! Reads a new file from an old file and a delta.
+//!
+//! The last bytes come only after the SHA-256 has matched. So a wrong file never looks complete.
+
+use std::io::{self, Read};
+
+use sha2::{Digest as _, Sha256};
+
+use super::{DELTA_MAGIC, HEAD_BYTES, at_most, damaged, fill, read_end, read_field, read_head};
+
+/// The new file. An error of the kind `InvalidData` means that this delta cannot give it.
+pub struct Patched<O, D> {
+    /// Dropped after the last byte, because it may pin a snapshot.
+    old: Option<O>,
+    delta: D,
+    length: u64,
+    /// Bytes of the new file that are not yet read; at least `kept + fresh`.
+    left: u64,
+    /// Bytes that the current step still takes from the old file, and then from the delta.
+    kept: u64,
+    fresh: u64,
+    /// Bytes of the old file to skip before the next byte that stays.
+    replaced: u64,
+    delta_bytes: u64,
+    hash: Sha256,
+    sha256: Option<[u8; 32]>,
+    is_misfit: bool,
+}
+
+impl<O: Read, D: Read> Patched<O, D> {
+    /// Reads the head of `delta`.
+    pub fn new(old: O, mut delta: D) -> io::Result<Self> {
+        let length = read_head(&mut delta, DELTA_MAGIC)?;
+        Ok(Self {
+            old: Some(old),
+            delta,
+            length,
+            left: length,
+            kept: 0,
+            fresh: 0,
+            replaced: 0,
+            delta_bytes: HEAD_BYTES,
+            hash: Sha256::new(),
+            sha256: None,
+            is_misfit: false,
+        })
+    }
+
+    /// The length of the new file, as the delta announces it.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// The bytes of the delta that were read.
+    pub fn delta_bytes(&self) -> u64 {
+        self.delta_bytes
+    }
+
+    /// The SHA-256 of the new file, once all of it is read and proven.
+    pub fn sha256(&self) -> Option<[u8; 32]> {
+        self.sha256
+    }
+
+    /// Whether a read failed because the delta does not fit the old file.
+    pub fn is_misfit(&self) -> bool {
+        self.is_misfit
+    }
+
+    fn field<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        self.delta_bytes += N as u64;
+        read_field(&mut self.delta)
+    }
+
+    fn begin_step(&mut self) -> io::Result<()> {
+        let kept = u64::from(u32::from_be_bytes(self.field()?));
+        let fresh = u64::from(u32::from_be_bytes(self.field()?));
+        if !(1..=self.left).contains(&(kept + fresh)) {
+            return Err(damaged("a step of the delta is empty or ends behind the file"));
+        }
+        (self.kept, self.fresh) = (kept, fresh);
+        Ok(())
+    }
+
+    fn read_kept(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        let old = self.old.as_mut().expect("no step begins after the last byte");
+        let replaced = std::mem::take(&mut self.replaced);
+        io::copy(&mut old.take(replaced), &mut io::sink())
+            .and_then(|_| fill(old, buffer))
+            .map_err(|error| self.misfit(&format!("the old copy cannot be read: {error}")))?;
+        self.kept -= buffer.len() as u64;
+        Ok(())
+    }
+
+    fn read_fresh(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        fill(&mut self.delta, buffer)?;
+        let count = buffer.len() as u64;
+        self.fresh -= count;
+        self.replaced += count;
+        self.delta_bytes += count;
+        Ok(())
+    }
+
+    fn prove(&mut self) -> io::Result<()> {
+        self.old = None;
+        let announced: [u8; 32] = self.field()?;
+        read_end(&mut self.delta)?;
+        if self.hash.finalize_reset()[..] != announced {
+            return Err(self.misfit("the result does not have the announced SHA-256"));
+        }
+        self.sha256 = Some(announced);
+        Ok(())
+    }
+
+    fn misfit(&mut self, why: &str) -> io::Error {
+        self.is_misfit = true;
+        damaged(why)
+    }
+}
+
+impl<O: Read, D: Read> Read for Patched<O, D> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.sha256.is_some() || buffer.is_empty() {
+            return Ok(0);
+        }
+        if self.kept + self.fresh == 0 {
+            self.begin_step()?;
+        }
+        let is_kept = self.kept > 0;
+        let piece = at_most(buffer, if is_kept { self.kept } else { self.fresh });
+        if is_kept {
+            self.read_kept(piece)?;
+        } else {
+            self.read_fresh(piece)?;
+        }
+        self.hash.update(&*piece);
+        self.left -= piece.len() as u64;
+        if self.left == 0 {
+            self.prove()?;
+        }
+        Ok(piece.len())
+    }
+}

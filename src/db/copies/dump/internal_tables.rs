@@ -1,0 +1,97 @@
+//! Writes SQLite's own tables `sqlite_sequence` and `sqlite_stat1`.
+//!
+//! The target of a load may have other tables, so their counters and statistics are left alone.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+
+use rusqlite::Connection;
+
+use super::literal::{literal_of, push_value};
+use super::plan::Plan;
+use super::{Selection, Writer, at};
+
+/// The start of the name of a table that exists only to make SQLite create `sqlite_sequence`.
+const HELPER: &str = "quorlite_makes_sqlite_sequence";
+
+/// A row as literals. The first one names a table.
+type Literals = Vec<Vec<u8>>;
+
+impl Writer<'_> {
+    /// Replaces the AUTOINCREMENT counters, which the INSERTs before it have changed.
+    pub(super) fn sequence(&mut self, plan: &Plan) -> io::Result<()> {
+        if !plan.has_sequence {
+            return Ok(());
+        }
+        let rows = selected_rows(self.connection, "sqlite_sequence", "name, seq", &plan.selection)?;
+        let mut names = BTreeSet::new();
+        for table in plan.tables.iter().filter(|table| table.says("AUTOINCREMENT")) {
+            names.insert(literal_of(table.name.as_str()).into_bytes());
+        }
+        if names.is_empty() && (plan.selection.is_all() || !rows.is_empty()) {
+            let mut helper = HELPER.to_owned();
+            let tables = plan.tables.iter().chain(plan.virtuals.iter().map(|table| &table.element));
+            while tables.clone().any(|table| table.name.eq_ignore_ascii_case(&helper)) {
+                helper.push('_');
+            }
+            self.line(&format!("CREATE TABLE {helper}(id INTEGER PRIMARY KEY AUTOINCREMENT);"))?;
+            self.line(&format!("DROP TABLE {helper};"))?;
+        }
+        names.extend(rows.iter().map(|row| row[0].clone()));
+        for name in names {
+            self.sink.write_all(b"DELETE FROM \"sqlite_sequence\" WHERE name IS ")?;
+            self.sink.write_all(&name)?;
+            self.line(";")?;
+        }
+        self.inserts("sqlite_sequence", &rows)
+    }
+
+    pub(super) fn statistics(&mut self, plan: &Plan) -> io::Result<()> {
+        if !plan.has_statistics {
+            return Ok(());
+        }
+        self.line("ANALYZE \"sqlite_master\";")?;
+        let rows =
+            selected_rows(self.connection, "sqlite_stat1", "tbl, idx, stat", &plan.selection)?;
+        self.inserts("sqlite_stat1", &rows)
+    }
+
+    fn inserts(&mut self, table: &str, rows: &[Literals]) -> io::Result<()> {
+        for row in rows {
+            let chunk = self.sink.chunk();
+            chunk.extend(format!("INSERT INTO \"{table}\" VALUES(").bytes());
+            chunk.extend(row.join(&b','));
+            chunk.extend_from_slice(b");\n");
+            self.sink.turn(self.may_go_on)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the rows about the selected tables. There is about one for each element of the schema.
+fn selected_rows(
+    connection: &Connection,
+    table: &str,
+    columns: &str,
+    selection: &Selection,
+) -> io::Result<Vec<Literals>> {
+    let read = || {
+        let sql = format!("SELECT {columns} FROM main.{table} ORDER BY rowid");
+        let mut statement = connection.prepare(&sql)?;
+        let count = statement.column_count();
+        let (mut rows, mut found) = (statement.query([])?, Vec::new());
+        while let Some(row) = rows.next()? {
+            let name = row.get_ref(0)?;
+            if !name.as_str().map_or(selection.is_all(), |name| selection.has(name)) {
+                continue;
+            }
+            let mut literals = vec![Vec::new(); count];
+            for (column, literal) in literals.iter_mut().enumerate() {
+                push_value(literal, row.get_ref(column)?);
+            }
+            found.push(literals);
+        }
+        Ok(found)
+    };
+    read().map_err(|error| at(table, &error))
+}

@@ -1,0 +1,144 @@
+//! Lets a dump insert rows that their table would refuse or convert.
+//!
+//! An uploaded file can hold such rows if a program has edited its schema table. The dump gives the
+//! table a loose definition, inserts the rows, and puts the true definition back. Both definitions
+//! describe the same b-trees. A load computes the loose one itself and accepts no other, so its
+//! text must never change.
+
+use rusqlite::{Connection, OptionalExtension as _};
+
+use super::column::{Column, has_option};
+use super::literal::quote_name;
+use super::schema_sql::{on_schema, quote};
+use crate::db::sql::lexer::{Kind, Token, Tokens};
+
+/// The words that end the type of a column that is not generated.
+const CONSTRAINTS: &[&str] = &[
+    "CHECK",
+    "COLLATE",
+    "CONSTRAINT",
+    "DEFAULT",
+    "DEFERRABLE",
+    "NOT",
+    "NULL",
+    "PRIMARY",
+    "REFERENCES",
+    "UNIQUE",
+];
+
+/// The table that a script has made loose.
+#[derive(Default)]
+pub(in crate::db) struct Loosened {
+    name: String,
+    sql: String,
+    loose: String,
+}
+
+impl Loosened {
+    /// Gives a table its loose definition, or the true one back. Returns false for any other
+    /// change, and for a table with a `CREATE INDEX`, whose entries may depend on the types.
+    pub(in crate::db) fn define(
+        &mut self,
+        connection: &Connection,
+        name: &str,
+        sql: &str,
+    ) -> rusqlite::Result<bool> {
+        let find =
+            "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1 AND rootpage > 0
+                    AND NOT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'c')";
+        let found = connection.query_row(find, [name], |row| row.get::<_, String>(0)).optional()?;
+        let Some(current) = found else { return Ok(false) };
+        // The script's text is never stored, so a script cannot choose what the b-trees mean.
+        let next = if self.name == name && self.loose == current {
+            if loose_definition(connection, name, sql)? != current {
+                return Ok(false);
+            }
+            std::mem::take(self).sql
+        } else {
+            let loose = loose_definition(connection, name, &current)?;
+            if loose != sql {
+                return Ok(false);
+            }
+            *self = Self { name: name.to_owned(), sql: current, loose: loose.clone() };
+            loose
+        };
+        connection.execute_batch(&loosening(name, &next)).map(|()| true)
+    }
+}
+
+/// The statements that give a table another definition.
+pub(super) fn loosening(name: &str, sql: &str) -> String {
+    let (name, sql) = (quote(name), quote(sql));
+    on_schema(&format!("UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"))
+}
+
+/// Returns a table's SQL without types, NOT NULL, STRICT and comments.
+pub(super) fn loose_definition(
+    connection: &Connection,
+    name: &str,
+    sql: &str,
+) -> rusqlite::Result<String> {
+    let columns = Column::all(connection, name)?;
+    let keys = columns.iter().filter(|column| column.key > 0).count();
+    // The type decides whether a key is the row id, and what a generated column holds.
+    let loses_type = |column: &Column| {
+        column.hidden == 0 && !(keys == 1 && column.key == 1 && column.declared == "INTEGER")
+    };
+    let tokens: Vec<Token<'_>> = Tokens::of(sql).skip_while(|token| !token.is_sign("(")).collect();
+    // SQLite rewrites what precedes the columns when it loads the dump.
+    let mut text = format!("CREATE TABLE {}", quote_name(name));
+    // `place` counts the tokens of the column, and `column` the commas between columns.
+    let (mut depth, mut column, mut place, mut is_type) = (0_usize, 0, 0, false);
+    for (at, token) in tokens.iter().enumerate() {
+        if token.kind == Kind::Blank {
+            text.push_str(if text.ends_with(' ') { "" } else { " " });
+            continue;
+        }
+        let mut is_dropped = false;
+        if depth == 1 {
+            if token.is_sign(")") {
+                break;
+            }
+            let next = tokens[at + 1..].iter().find(|next| next.kind != Kind::Blank);
+            // What remains is the constraint NULL, which takes the same conflict clause.
+            is_dropped = token.is_word("NOT") && next.is_some_and(|next| next.is_word("NULL"));
+            is_type |= place == 1 && columns.get(column).is_some_and(loses_type);
+            is_type &= !token.is_sign(",") && !CONSTRAINTS.iter().any(|word| token.is_word(word));
+            (column, place) =
+                if token.is_sign(",") { (column + 1, 0) } else { (column, place + 1) };
+        }
+        depth = depth + usize::from(token.is_sign("(")) - usize::from(token.is_sign(")"));
+        if !is_dropped && !is_type {
+            text.push_str(token.text);
+        } else if !text.ends_with(' ') {
+            text.push(' ');
+        }
+    }
+    Ok(text + if has_option(sql, "WITHOUT") { ") WITHOUT ROWID" } else { ")" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TRUE: &str =
+        "CREATE TABLE t(id INTEGER, a VARCHAR(1, 2) NOT NULL ON CONFLICT IGNORE, -- x
+        b INT CHECK(b IS NOT NULL) UNIQUE, c TEXT AS (a), PRIMARY KEY(id)) WITHOUT ROWID";
+    const LOOSE: &str = "CREATE TABLE \"t\"(id INTEGER, a NULL ON CONFLICT IGNORE, \
+        b CHECK(b IS NOT NULL) UNIQUE, c TEXT AS (a), PRIMARY KEY(id)) WITHOUT ROWID";
+
+    #[test]
+    fn a_script_can_only_loosen_a_table_and_undo_that() {
+        let connection = Connection::open_in_memory().unwrap();
+        connection.execute_batch(TRUE).unwrap();
+        assert_eq!(loose_definition(&connection, "t", TRUE).unwrap(), LOOSE);
+        let mut loosened = Loosened::default();
+        let mut define = |name, sql| loosened.define(&connection, name, sql).unwrap();
+        assert!(!define("t", "CREATE TABLE t(a)") && !define("none", LOOSE));
+        assert!(define("t", LOOSE));
+        assert!(!define("t", "CREATE TABLE t(a)"));
+        assert!(define("t", TRUE));
+        connection.execute_batch("CREATE INDEX i ON t(b) WHERE b = '1'").unwrap();
+        assert!(!define("t", LOOSE));
+    }
+}

@@ -1,0 +1,71 @@
+//! Turns the SQL of the schema table into statements that a script reader takes as a whole.
+
+use crate::db::sql::lexer::{Kind, Token, Tokens};
+use crate::db::sql::splitter::Splitter;
+
+/// Returns the SQL of an element with its semicolon. Only its comments may change.
+pub(super) fn closed(sql: &str) -> String {
+    // SQLite ignores what follows the first statement of an element, so a load must not run it.
+    let first = Splitter::pieces(sql).first().copied().unwrap_or(sql);
+    let tokens: Vec<Token<'_>> = Tokens::of(first).collect();
+    let mut text = String::new();
+    for (place, token) in tokens.iter().enumerate() {
+        if ends_a_statement_in_the_shell(&text, token, &tokens[place + 1..]) {
+            text.push_str("/**/");
+        }
+        match token.text.strip_prefix("--").map(str::trim_end) {
+            // A load refuses a comment that continues after a carriage return.
+            Some(inner) if inner.contains('\r') => text.push_str(&token.text.replace('\r', " ")),
+            _ => text.push_str(token.text),
+        }
+    }
+    // An open comment would swallow the semicolon.
+    let last = tokens.last().map_or("", |token| token.text);
+    text.push_str(match last {
+        ";" => "",
+        _ if last.starts_with("--") && !last.ends_with('\n') => "\n;",
+        _ if last.strip_prefix("/*").is_some_and(|inner| !inner.ends_with("*/")) => "*/;",
+        _ => ";",
+    });
+    text
+}
+
+/// The shell takes a line with only `go` or `/` for a semicolon.
+fn ends_a_statement_in_the_shell(before: &str, token: &Token<'_>, after: &[Token<'_>]) -> bool {
+    (token.is_word("GO") || token.is_sign("/"))
+        && before.trim_end_matches([' ', '\t']).ends_with('\n')
+        && after
+            .iter()
+            .take_while(|next| next.kind == Kind::Blank)
+            .any(|next| next.text.contains('\n'))
+}
+
+/// Encloses a statement that writes the schema table. RESET makes SQLite read the schema anew.
+pub(super) fn on_schema(statement: &str) -> String {
+    format!("PRAGMA writable_schema=ON;\n{statement}\nPRAGMA writable_schema=RESET;\n")
+}
+
+/// A text as one literal, which is the only form that a load accepts for the schema table.
+pub(in crate::db) fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_element_becomes_exactly_one_statement() {
+        for (sql, expected) in [
+            ("CREATE INDEX i ON t(a) WHERE a = '--'", "CREATE INDEX i ON t(a) WHERE a = '--';"),
+            ("CREATE VIEW v AS SELECT 1 -- one", "CREATE VIEW v AS SELECT 1 -- one\n;"),
+            ("CREATE VIEW v AS SELECT 1 /* one", "CREATE VIEW v AS SELECT 1 /* one*/;"),
+            ("CREATE TABLE t(a); DROP TABLE log", "CREATE TABLE t(a);"),
+            ("CREATE TABLE t(a,\n go\n)", "CREATE TABLE t(a,\n /**/go\n);"),
+            ("CREATE TABLE t(a,\n go INT\n)", "CREATE TABLE t(a,\n go INT\n);"),
+            ("CREATE TABLE t(a --x\ry\n, b --z\r\n)", "CREATE TABLE t(a --x y\n, b --z\r\n);"),
+        ] {
+            assert_eq!(closed(sql), expected);
+        }
+    }
+}
