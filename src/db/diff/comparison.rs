@@ -48,6 +48,13 @@ pub(in crate::db) struct Pairing {
     pub(in crate::db) obstacle: Option<String>,
 }
 
+/// Lists a table before its indexes and triggers.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ListRank {
+    Table,
+    Dependent,
+}
+
 /// An element in the first and in the second file.
 type Sides<'s> = [Option<&'s Element>; 2];
 
@@ -123,10 +130,14 @@ impl Comparison {
             return Err(DiffError::NoTable(name.clone()));
         }
         let mut pragmas = Vec::new();
-        for pragma in PRAGMAS.into_iter().filter(|_| tables.is_empty()) {
-            let sql = format!("PRAGMA {pragma}");
-            let (old, new) = (old.number(&sql)?, new.number(&sql)?);
-            pragmas.extend((old != new).then_some((pragma, Number { old, new })));
+        if tables.is_empty() {
+            for pragma in PRAGMAS {
+                let sql = format!("PRAGMA {pragma}");
+                let (old, new) = (old.number(&sql)?, new.number(&sql)?);
+                if old != new {
+                    pragmas.push((pragma, Number { old, new }));
+                }
+            }
         }
         let (pairing, differences) = (Pairing::default(), Vec::new());
         Ok(Self { old, new, purpose, pairing, differences, pragmas, spared_rows: 0 })
@@ -155,7 +166,10 @@ impl Comparison {
         let both = self.new.elements.iter().chain(&self.old.elements).filter(is_selected);
         let mut elements: Vec<_> =
             both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
-        crate::sorting::by_key(&mut elements, |one| (&one.owner, one.kind != "table", &one.name));
+        crate::sorting::by_key(&mut elements, |one| {
+            let rank = if one.kind == "table" { ListRank::Table } else { ListRank::Dependent };
+            (&one.owner, rank, &one.name)
+        });
         let mut differences = Vec::new();
         for element in elements {
             let sides = self.sides(&element.kind, &element.name).map(|it| it.filter(is_selected));

@@ -206,7 +206,8 @@ impl<'t> Scan<'t> {
         let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
         let mut values: Vec<String> = (self.key.len()..end).map(|at| literal(row, at)).collect();
         // The other definition may have no row id, or hold its key in it.
-        if let Some(rowid) = rowid.filter(|_| self.other.is_none_or(|other| other.rowid == *rowid))
+        if let Some(rowid) = *rowid
+            && self.other.is_none_or(|other| other.rowid == Some(rowid))
         {
             let id = literal(row, end);
             let is_free = self.other.is_none() || self.key[0].column == rowid;
