@@ -1,8 +1,8 @@
 //! The rule for `PRAGMA foreign_keys` in a text that the server wraps in a transaction.
 //!
-//! SQLite would ignore each such pragma, also the OFF that protects a migration. So OFF always acts.
-//! Inside a transaction, ON only takes back an OFF of that transaction, and never for DROP or ALTER.
-//! Everywhere else, SQLite itself decides.
+//! SQLite would ignore each such pragma, also the OFF that protects a migration. So OFF always
+//! acts. Inside a transaction, ON only takes back an OFF of that transaction, and never for DROP or
+//! ALTER. Everywhere else, SQLite itself decides.
 
 use super::class::Class;
 use super::nesting::Nesting;

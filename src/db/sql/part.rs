@@ -1,5 +1,6 @@
 //! What a load does with each statement. Dumps and schema files have some that must not run as they
-//! are: transaction brackets, pragmas of the program that wrote them, and rows for the schema table.
+//! are: transaction brackets, pragmas of the program that wrote them, and rows for the schema
+//! table.
 
 use super::class::{Class, statement};
 use super::lexer::{Kind, Token};
@@ -69,8 +70,8 @@ pub fn foreign_keys(statement: &str) -> Option<bool> {
     Pragma::of(statement)?.foreign_keys()
 }
 
-/// Reads `INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',NAME,NAME,0,SQL)`, and
-/// the same without the names of the columns.
+/// Reads `INSERT INTO sqlite_schema VALUES('table',NAME,NAME,0,SQL)`, also with the column list
+/// `(type,name,tbl_name,rootpage,sql)`.
 fn virtual_table(sql: &str) -> Option<Part> {
     let tokens: Vec<Token<'_>> = statement(sql).collect();
     let at = tokens.iter().position(|token| token.is_word("VALUES"))?;
@@ -107,7 +108,7 @@ fn definition(sql: &str) -> Option<Part> {
 
 /// The value of a text literal.
 fn text(token: &Token<'_>) -> Option<String> {
-    token.unquoted().filter(|_| token.kind == Kind::Text)
+    if token.kind == Kind::Text { token.unquoted() } else { None }
 }
 
 #[cfg(test)]

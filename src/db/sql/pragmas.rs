@@ -9,10 +9,11 @@ pub(crate) enum Use {
     Ask,
     /// May be read but not set.
     Show,
-    /// Like `Show`, for a setting of the file or its locks. A load passes over it, because dumps and
+    /// Like `ReadOnly`, for a setting of the file or its locks. A load skips it, because dumps and
     /// schema files set it for the program that wrote them.
     Server,
-    /// Like `Server`, for a setting that recovery needs. A request that sets it does not run at all.
+    /// Like `Server`, for a setting that recovery needs. A request that sets it does not run at
+    /// all.
     Recovery,
     /// A setting of the server that affects no row. Setting it is ignored, because many libraries
     /// do so on connect.
@@ -21,11 +22,11 @@ pub(crate) enum Use {
     Set,
     /// A setting that affects writes. A write may set it. Setting it in a query is ignored.
     Keep,
-    /// Like `Keep`, for a setting that the next VACUUM writes into the file.
+    /// Like `WriteSetting`, for a setting that the next VACUUM writes into the file.
     Layout,
     /// Any request may set it, until that request ends.
     Lend,
-    /// Like `Lend`, for a setting that decides which rows a write changes.
+    /// Like `PerRequest`, for a setting that decides which rows a write changes.
     Steer,
     /// Performs an action. Allowed only in writes.
     Act,
@@ -144,7 +145,9 @@ impl<'s> Pragma<'s> {
     /// Reads the first statement.
     pub(crate) fn of(sql: &'s str) -> Option<Self> {
         let mut tokens = solid(sql).skip_while(|token| token.is_sign(";"));
-        tokens.next().filter(|token| token.is_word("PRAGMA"))?;
+        if !tokens.next()?.is_word("PRAGMA") {
+            return None;
+        }
         Self::after_keyword(tokens)
     }
 
@@ -160,7 +163,8 @@ impl<'s> Pragma<'s> {
         }
         let (name, used) = find(name.name()?)?;
         let sets = tokens.next().is_some_and(|token| token.is_sign("=") || token.is_sign("("));
-        let value = tokens.find(|token| !token.is_sign("+")).filter(|_| sets);
+        let argument = tokens.find(|token| !token.is_sign("+"));
+        let value = if sets { argument } else { None };
         is_exact &= tokens.filter(|token| !token.is_sign(")")).count()
             <= usize::from(value.is_some_and(|token| token.is_sign("-")));
         let value = value.map(|token| token.name().unwrap_or(token.text));
@@ -169,7 +173,7 @@ impl<'s> Pragma<'s> {
 
     /// The new value, if it sets `foreign_keys`.
     pub(super) fn foreign_keys(self) -> Option<bool> {
-        self.value.filter(|_| self.is_exact && self.name == "foreign_keys").map(is_on)
+        if self.is_exact && self.name == "foreign_keys" { self.value.map(is_on) } else { None }
     }
 
     /// Whether it only asks for the value of `foreign_keys`.

@@ -42,8 +42,8 @@ impl<'s> Shape<'s> {
     pub(in crate::db) fn plain_table(self) -> Option<String> {
         let tokens: Vec<_> = lexer::solid(self.head).take(4).collect();
         let [verb, into, name, next] = tokens[..] else { return None };
-        name.unquoted()
-            .filter(|_| verb.is_word("INSERT") && into.is_word("INTO") && !next.is_sign("."))
+        let is_plain = verb.is_word("INSERT") && into.is_word("INTO") && !next.is_sign(".");
+        if is_plain { name.unquoted() } else { None }
     }
 
     /// The INSERT with parameters for this many rows.
@@ -51,8 +51,8 @@ impl<'s> Shape<'s> {
         [self.head, &vec![self.row; count].join(",")].concat()
     }
 
-    /// Adds the values of the whole statements of this shape that begin `text`. Returns how many bytes
-    /// they take.
+    /// Adds the values of the whole statements of this shape that begin `text`. Returns how many
+    /// bytes they take.
     pub(in crate::db) fn read_rows(
         self,
         text: &[u8],
@@ -98,9 +98,12 @@ fn split_head(sql: &str) -> Option<(&str, &str)> {
             Kind::Sign => "(),.".contains(token.text),
             Kind::Value => false,
         };
-        length += Some(token.text.len()).filter(|_| is_plain)?;
+        if !is_plain {
+            return None;
+        }
+        length += token.text.len();
         if token.is_word("VALUES") {
-            return Some(sql.split_at(length)).filter(|_| Class::of(sql) == Class::Insert);
+            return if Class::of(sql) == Class::Insert { Some(sql.split_at(length)) } else { None };
         }
     }
     None
