@@ -150,7 +150,8 @@ const CHANGES: Uses = &[
 /// Checks that using an accepted file never reports corruption, which would stop every node.
 fn serves(path: &Path, uses: Uses) {
     let mut elements = inventory::elements(path).unwrap_or_default();
-    // `rusqlite` panics on a type that is not UTF-8. The server catches that, but the fuzzer cannot.
+    // `rusqlite` panics on a type that is not UTF-8. The server catches that, but the fuzzer
+    // cannot.
     if elements.iter().any(|element| element.sql.contains(char::REPLACEMENT_CHARACTER)) {
         elements.clear();
     }

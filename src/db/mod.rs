@@ -23,14 +23,14 @@
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `write/` | requests and scripts in the draft; changed pages into the cache and the WAL |
 //! | `cache/` | committed pages that the files lack; what reads see |
-//! | `session/` | the steps of a session, their results, and its state between requests |
+//! | `session` | the steps of a session, their results, and its state between requests |
 //! | `capture/` | the changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
 //! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
-//! | `copies/` | snapshots and backup formats |
+//! | `export/` | snapshots and backup formats |
 //! | `schema/` | the tables, keys and triggers of a file |
 //! | `diff/` | the differences between two files, and their SQL |
-//! | `mend/` | the SQL that takes back one entry, or restores tables |
+//! | `revert/` | the SQL that reverts one entry, or restores tables |
 //! | `check/` | the check of uploads and backups; the scrub |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!

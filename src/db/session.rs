@@ -1,10 +1,9 @@
 //! What a session sends to SQLite, what it gets back, and what it carries from one request to the
 //! next.
 //!
-//! A session owns no connection. It borrows a reader (`query/view`) or the draft (`write/calls`),
-//! and puts its [`Context`] on it.
-//!
-//! What SQLite keeps on a connection between transactions, as a value that moves between them.
+//! A session owns no connection. It borrows a reader (`query/session_reader`) or the draft
+//! (`write/calls`), and puts its [`Context`] on it. That holds what SQLite keeps on a connection
+//! between transactions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -125,8 +124,8 @@ impl Step {
         self.condition.as_ref().is_none_or(|it| it.holds(succeeded, is_autocommit))
     }
 
-    /// Whether it describes a statement that needs nothing of the session. A pragma acts while it is
-    /// compiled, so it must not be compiled on the session's connection.
+    /// Whether it describes a statement that needs nothing of the session. A pragma acts while it
+    /// is compiled, so it must not be compiled on the session's connection.
     pub(crate) fn is_described_apart(&self) -> bool {
         let sql = &self.statement.sql;
         let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
@@ -205,7 +204,7 @@ impl Failure {
 
     pub(in crate::db) fn of_sqlite(code: i32, message: String) -> Self {
         let name = |wanted| CODES.iter().find(|(code, _)| *code == wanted).map(|(_, name)| *name);
-        let extended_code = name(code).filter(|_| code > 0xff);
+        let extended_code = if code > 0xff { name(code) } else { None };
         Self { code: name(code & 0xff).unwrap_or("SQLITE_ERROR"), extended_code, message }
     }
 
@@ -253,7 +252,8 @@ enum KeysOrigin {
 impl Context {
     /// Foreign keys are on unless the client chooses, as in libSQL.
     pub(crate) fn new(foreign_keys: Option<bool>) -> Self {
-        let keys_origin = foreign_keys.map_or(KeysOrigin::Default, |_| KeysOrigin::Chosen);
+        let keys_origin =
+            if foreign_keys.is_some() { KeysOrigin::Chosen } else { KeysOrigin::Default };
         Self { foreign_keys: foreign_keys.unwrap_or(true), keys_origin, ..Self::default() }
     }
 
@@ -274,8 +274,8 @@ impl Context {
     }
 
     /// Whether a statement runs with foreign keys off although they are on. Clients close their
-    /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP TABLE`
-    /// would then delete the rows of other tables.
+    /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP
+    /// TABLE` would then delete the rows of other tables.
     pub(in crate::db) fn spares_keys(&self, class: Class) -> bool {
         let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
         is_default && !Enforced::ForRows.covers(class)

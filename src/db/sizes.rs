@@ -58,7 +58,8 @@ impl StateMachine {
     }
 
     /// Frees the part of the WAL file behind its last commit. A failed transaction can leave so
-    /// much there that the checkpoint has no room. The cache first takes what is reserved for it.
+    /// much there that the checkpoint has no disk space. The cache first takes what is reserved for
+    /// it.
     pub(crate) fn trim_wal(&mut self) -> Result<(), Fault> {
         self.on_base(|_| Ok(()))?;
         self.base.reserved_bytes = 0;
@@ -116,7 +117,7 @@ impl StateMachine {
         let free = os::free_bytes(self.marked.folder()).ok()?;
         let (bytes, main) = self.sizes()?;
         let free = free.saturating_sub(bytes.saturating_sub(main));
-        // Below the limit, more growth would take the room that writes to freed pages need.
+        // Below the limit, more growth would take the space that writes to freed pages need.
         let extra = free_bytes_min / if free < free_bytes_min { 64 } else { 4 };
         let half = free.saturating_sub(free_bytes_min) / 2 + extra;
         Some(bytes + half.min(free / 2))

@@ -169,7 +169,7 @@ impl StateMachine {
         self.standing.clone().after_change(id, stamp)
     }
 
-    /// Installs a copy of another node's database and deletes the outdated local one.
+    /// Installs a snapshot of another node's database and deletes the outdated local one.
     ///
     /// # Errors
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
@@ -212,8 +212,8 @@ impl StateMachine {
         self.standing.begins_log = false;
     }
 
-    /// Copies all changes into the main file as far as readers allow, and updates the mark. Waits up to
-    /// `patience` for readers so that the WAL can restart. The mark stays valid on error.
+    /// Copies all changes into the main file as far as readers allow, and updates the mark. Waits
+    /// up to `timeout` for readers so that the WAL can restart. The mark stays valid on error.
     pub fn checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
         self.checkpoint_with(patience, &mut || ())
     }

@@ -1,8 +1,8 @@
 //! The pool of read-only connections.
 //!
 //! A read never waits for the writer. It sees the last commit as of its first step. One thread at a
-//! time borrows a connection. Each connection has a `Watch`, which its progress handler polls to
-//! cancel queries.
+//! time borrows a connection. Each connection has a `QueryCancellation`, which its progress handler
+//! polls to cancel queries.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -103,7 +103,8 @@ struct Pool {
     path: PathBuf,
     /// Set if the file is a node's database, which lacks the pages of its cache.
     cache: Option<Cache>,
-    /// Incremented when the file or its schema changes. Connections of older generations are not reused.
+    /// Incremented when the file or its schema changes. Connections of older generations are not
+    /// reused.
     generation: u64,
     replaced_at: Option<Instant>,
     idle: Vec<Reader>,
@@ -309,7 +310,7 @@ impl Readers {
 }
 
 impl Shared {
-    /// Waits until one more connection may be lent.
+    /// Waits until one more connection may be borrowed.
     fn wait_for_turn(&self, beyond: usize) -> Result<MutexGuard<'_, Pool>, ReadError> {
         let mut pool = lock(&self.pool);
         let mut waited = Duration::ZERO;
@@ -402,7 +403,8 @@ impl Lent {
         self.reader.as_mut().expect("filled before it is lent")
     }
 
-    /// Takes it out of this job and the pool's limit. The table of sessions limits such connections.
+    /// Takes it out of this job and the pool's limit. The table of sessions limits such
+    /// connections.
     pub(super) fn set_aside(&mut self) {
         self.measure();
         self.used_before = u64::MAX;

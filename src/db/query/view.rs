@@ -77,7 +77,8 @@ impl View {
             Ok(_) if is_write && step.kind == Kind::Describe => {
                 Ok(Some(Done::Described(Description::default())))
             }
-            Ok(done) => Ok(Some(done).filter(|_| !is_write)),
+            Ok(_) if is_write => Ok(None),
+            Ok(done) => Ok(Some(done)),
             Err(Stop::Interrupted) => {
                 let message = reader.watch.interrupted()?;
                 Ok(Some(Done::Failed(Failure::new("SQLITE_INTERRUPT", &message))))

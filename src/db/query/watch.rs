@@ -1,6 +1,6 @@
 //! Cancels queries on timeout, client disconnect, an overlong read transaction or shutdown.
 //!
-//! The progress handler polls the watch while a query runs. The sender polls it while blocked.
+//! The progress handler polls this state while a query runs. The sender polls it while blocked.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ const GONE_INTERVAL: Duration = Duration::from_millis(50);
 
 const TIMED_OUT_MESSAGE: &str = "query timeout";
 
-/// Values of `Watch::ended`.
+/// Values of `QueryCancellation::ended`.
 const NOT_ENDED: u8 = 0;
 const TIMED_OUT: u8 = 1;
 const CLIENT_GONE: u8 = 2;

@@ -1,11 +1,11 @@
 //! Brings the cache's pages into the files, in slices between entries.
 //!
-//! A flush writes them to the WAL. A checkpoint goes on from there, with the steps that `checkpoint`
-//! lists. Meanwhile entries go to the cache alone, so nothing here holds up a write for long. The
-//! writer makes every call to SQLite. A thread beside it waits for the syncs, and copies the frames
-//! that SQLite has found free of readers.
+//! A flush writes them to the WAL. A checkpoint goes on from there, with the steps that
+//! `checkpoint` lists. Meanwhile entries go to the cache alone, so nothing here holds up a write
+//! for long. The writer makes every call to SQLite. A background thread waits for the syncs, and
+//! copies the frames that SQLite has found free of readers.
 //!
-//! Whatever else needs the files or the mark first calls `settle`, which finishes this work.
+//! Whatever else needs the files or the mark first calls `finish_write_back`.
 
 use std::time::{Duration, Instant};
 
@@ -60,7 +60,8 @@ pub(super) struct WriteBack {
     changed: usize,
     /// The end of the last checkpoint, or the failure of a flush, until the writer takes it.
     ended: Option<Result<Checkpoint, Fault>>,
-    /// Set after a failed checkpoint, whose mark may have to be written before the next transaction.
+    /// Set after a failed checkpoint, whose mark may have to be written before the next
+    /// transaction.
     pub(super) owed: Option<Standing>,
     assistant: Assistant,
 }
@@ -77,7 +78,7 @@ struct Copying {
     draining: Draining,
     slices: Slices,
     since: Instant,
-    /// Whether the thread beside the writer has had its turn.
+    /// Whether the background thread has had its turn.
     was_aside: bool,
 }
 
@@ -220,8 +221,8 @@ impl StateMachine {
         marked.map(|()| self.write_back.owed = None).map_err(|error| error.fault())
     }
 
-    /// Does one slice, or with `None` ends the stage however long that takes. Returns false if there
-    /// was nothing to do.
+    /// Does one slice, or with `None` ends the phase however long that takes. Returns false if
+    /// there was nothing to do.
     fn take_step(&mut self, pace: Option<Pace>) -> bool {
         let brake = pace.unwrap_or_default().brake;
         let is_waiting = match &self.write_back.run {
@@ -236,8 +237,10 @@ impl StateMachine {
                     && !self.is_cache_full()
             }
         };
-        let run = self.write_back.run.take_if(|_| !is_waiting || pace.is_none());
-        let Some((stage, standing)) = run else { return false };
+        if is_waiting && pace.is_some() {
+            return false;
+        }
+        let Some((stage, standing)) = self.write_back.run.take() else { return false };
         match self.stage_after(stage, &standing, pace.map_or(usize::MAX, |pace| pace.pages)) {
             Ok(next) => self.write_back.run = next.map(|next| (next, standing)),
             Err(fault) => self.write_back.ended = Some(Err(fault)),
@@ -258,8 +261,13 @@ impl StateMachine {
                 if !flush.as_mut().map_or(Ok(true), write)? {
                     return Ok(Some(Stage::Flushing(flush, goal)));
                 }
-                flush.iter().for_each(|_| self.note_commit(standing));
-                (goal == Goal::Checkpoint).then(|| self.mark_aside(standing, flush)).transpose()?
+                if flush.is_some() {
+                    self.note_commit(standing);
+                }
+                match goal {
+                    Goal::Flush => None,
+                    Goal::Checkpoint => Some(self.mark_aside(standing, flush)?),
+                }
             }
             Stage::Marking(aside) => {
                 let draining;
@@ -280,7 +288,8 @@ impl StateMachine {
         })
     }
 
-    /// Lets SQLite copy a slice. It sorts all frames for each, so the other thread does what it may.
+    /// Lets SQLite copy a slice. It sorts all frames for each, so the other thread does what it
+    /// may.
     fn copy_some(
         &mut self,
         mut copying: Copying,

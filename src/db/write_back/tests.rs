@@ -1,5 +1,5 @@
-//! Mixes entries with slices of checkpoints, old reads, failed writes and crashes. Plain SQLite runs
-//! the same statements and is the judge.
+//! Mixes entries with slices of checkpoints, old reads, failed writes and crashes. Plain SQLite
+//! runs the same statements and is the judge.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -127,7 +127,7 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
             }
             30..82 => world.slice(),
             82..90 if !world.machine.is_writing_back() => {
-                let goal = if random.chance(700) { Goal::Checkpoint } else { Goal::Flush };
+                let goal = random_goal(&mut random);
                 world.machine.begin_write_back(goal).unwrap();
             }
             90 | 91 => {
@@ -172,6 +172,14 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
         assert_eq!(content(&reader), world.expected(), "seed {seed}, step {step}");
     }
     drop(old_reads);
+    assert_main_file_is_complete(&mut world, seed);
+}
+
+fn random_goal(random: &mut Random) -> Goal {
+    if random.chance(700) { Goal::Checkpoint } else { Goal::Flush }
+}
+
+fn assert_main_file_is_complete(world: &mut World, seed: u64) {
     assert!(world.machine.checkpoint(Duration::ZERO).unwrap().complete, "seed {seed}");
     let main = format!("file:{}?immutable=1", world.machine.marked.database().display());
     let main = Connection::open(main).unwrap();
