@@ -4,10 +4,10 @@
 //! `damage` file names the damaged database file and the problem. It does not apply to a
 //! replacement.
 //!
-//! What a scrub without findings must also show before a damaged database counts as sound again.
-//!
-//! Such a scrub alone proves too little. It may have skipped the malformed table or reached no other
-//! node. Up to 0.3.0, a write to a changed page gave the wrong bytes a valid checksum.
+//! The file also lists the failed checks, which a later scrub must repeat to clear the damage. A
+//! scrub without findings alone proves too little. It may have skipped the malformed table or
+//! reached no other node. Up to 0.3.0, a write to a changed page gave the wrong bytes a valid
+//! checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,8 @@ const NAME: &str = "damage";
 /// Bytes of the description that are stored.
 const WORDS_MAX: usize = 1000;
 
-/// Changed pages that are remembered, so that the record stays small. A scrub finds the others again.
+/// Changed pages that are remembered, so that the record stays small. A scrub finds the others
+/// again.
 pub(super) const PAGES_MAX: usize = 100;
 
 /// Stands for the checksum that the node itself has for a page. No page has this one.
@@ -55,14 +56,14 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
     None
 }
 
-/// Returns the doubts behind the damage `what`. Damage of unknown origin is final.
+/// Returns the failed checks behind the damage `what`. Damage of unknown origin is final.
 pub(super) fn doubts(directory: &Path, database: &str, what: &str) -> Doubts {
     let recorded = || {
         let value: Value = serde_json::from_slice(&std::fs::read(path(directory)).ok()?).ok()?;
         if value["database"] != database || value["what"] != shortened(what) {
             return None;
         }
-        // A record without doubts may come from a program whose SQLite could read no page.
+        // A record without failed checks may come from a program whose SQLite could read no page.
         let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
         Doubts::deserialize(&value["doubts"]).ok().or_else(|| is_unfounded.then(Doubts::default))
     };

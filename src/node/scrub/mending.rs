@@ -1,4 +1,4 @@
-//! Declares the database damaged and sound again, and acts on damage that no page has healed.
+//! Records and clears damage, and decides whether to heal pages or to replace the database.
 //!
 //! A node gives up its database only if its own checksums have failed, or a majority holds other
 //! data. Being the leader proves nothing. It waits until a leader without damage can send one.
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::damage::{self, Doubts};
-use super::{Scrub, Tally};
+use super::{PageMismatch, Scrub, Tally};
 use crate::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
 use crate::node::status::Comparison;
@@ -43,9 +43,11 @@ impl Scrub {
 
     /// Plans the next attempt, if the node is damaged.
     pub(super) fn mend_soon(&mut self) {
-        let is_wanted = self.handle.inner.board.damage().is_some();
-        let planned = self.mend_at.unwrap_or_else(|| Instant::now() + MEND_EVERY);
-        self.mend_at = is_wanted.then_some(planned);
+        if self.handle.inner.board.damage().is_none() {
+            self.mend_at = None;
+        } else if self.mend_at.is_none() {
+            self.mend_at = Some(Instant::now() + MEND_EVERY);
+        }
     }
 
     /// Heals the pages that have failed. If that is not enough, it replaces the database.
@@ -97,15 +99,15 @@ impl Scrub {
     }
 
     fn is_outvoted(&mut self) -> bool {
-        let Some((index, is_told)) = self.differs_at else { return false };
+        let Some(PageMismatch { index, was_checked }) = self.differs_at else { return false };
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let applied: Vec<_> = voters.map(|voter| self.ask_sound(voter, "applied")).collect();
         let is_outvoted = is_outvoted(&applied, index);
-        if !is_outvoted && !is_told {
+        if !is_outvoted && !was_checked {
             log::error!("no majority has applied entry {index}, so this node keeps its database");
         }
-        self.differs_at = Some((index, true));
+        self.differs_at = Some(PageMismatch { index, was_checked: true });
         is_outvoted
     }
 
@@ -115,7 +117,7 @@ impl Scrub {
         leader.is_some_and(|leader| self.ask_sound(leader, "applied").is_some())
     }
 
-    /// An index that a member tells, if it answers and is sound. This node is not.
+    /// Asks a member for a log index. Returns `None` if it does not answer, or is damaged.
     fn ask_sound(&self, member: &Member, field: &str) -> Option<Index> {
         let answer = self.handle.desk().caller.call(&member.raft_address, "sound", &Value::Null);
         answer.ok()?[field].as_u64()
@@ -148,7 +150,7 @@ impl Scrub {
         None
     }
 
-    /// Lifts the verdict `what` after a scrub without findings, if that scrub disproves it.
+    /// Clears the damage `what` after a scrub without findings, if that scrub disproves it.
     pub(super) fn reconsider(
         &mut self,
         what: &str,
@@ -174,20 +176,22 @@ impl Scrub {
         self.with_slice(has_all).unwrap_or(false)
     }
 
-    /// Ends the verdict `what`, unless something still supports it. Returns whether it has.
+    /// Clears the damage `what`, unless something still supports it. Returns whether it has.
     pub(super) fn lift(&self, what: &str, why: &str) -> bool {
         let board = &self.handle.inner.board;
         let readers = &self.handle.inner.readers;
         let is_sound = !readers.is_unproven() && readers.unhealed().is_empty();
         // The writer reports its own findings as a fault.
-        let is_over = is_sound && board.writer.fault.get().is_none();
-        let is_over = is_over && board.damage().as_deref() == Some(what);
-        if is_over {
-            damage::clear(self.handle.folder());
-            board.set_damage(None);
-            log::warn!("{why} ({what}); check the hardware");
+        if !is_sound || board.writer.fault.get().is_some() {
+            return false;
         }
-        is_over
+        if board.damage().as_deref() != Some(what) {
+            return false;
+        }
+        damage::clear(self.handle.folder());
+        board.set_damage(None);
+        log::warn!("{why} ({what}); check the hardware");
+        true
     }
 
     pub(super) fn database_name(&self) -> String {

@@ -2,7 +2,7 @@
 //!
 //! It verifies each page's checksum, has SQLite check each table, and compares the content with the
 //! other nodes. It reads at low priority and a limited rate, in transactions of a few milliseconds.
-//! Reading heals what a peer can supply. A node with other damage refuses to copy its database,
+//! Reading heals what a peer can supply. A node with other damage refuses backups and snapshots,
 //! gives up leadership and reports that it is not ready.
 //!
 //! Repairs run on the same thread, so they never overlap with a scrub.
@@ -10,9 +10,9 @@
 //! | file | purpose |
 //! |---|---|
 //! | `compare` | comparing digests across nodes |
-//! | `damage` | persisting known damage across restarts; what a later scrub must show to lift the verdict |
+//! | `damage` | persisting known damage across restarts, with the checks that failed |
 //! | `error` | why a scrub, a repair or a request of a peer fails |
-//! | `mending` | declaring the database damaged and sound again; what the node does about damage |
+//! | `healing` | recording and clearing damage; what the node does about it |
 //! | `repair` | replacing a damaged database with the leader's; pages and bodies for the peers |
 
 mod compare;
@@ -75,8 +75,15 @@ struct Scrub {
     is_alarmed: bool,
     /// When the node next tries to get rid of its damage.
     mend_at: Option<Instant>,
-    /// The entry that was made from other pages than this node has, and whether that was logged.
-    differs_at: Option<(Index, bool)>,
+    differs_at: Option<PageMismatch>,
+}
+
+/// An entry that was made from other pages than this node has.
+#[derive(Clone, Copy)]
+struct PageMismatch {
+    index: Index,
+    /// Whether the node has asked the voters about it. Only the first attempt logs an error.
+    was_checked: bool,
 }
 
 /// Running totals of a scrub.
@@ -111,7 +118,9 @@ impl Scrub {
                 Task::Stop => return,
                 Task::FetchBody(sha256) => self.fetch_body(&sha256),
                 Task::Compare => self.compare_and_tell(),
-                Task::Differs(index) => self.differs_at = Some((index, false)),
+                Task::Differs(index) => {
+                    self.differs_at = Some(PageMismatch { index, was_checked: false });
+                }
                 Task::Skipped => self.check_skipped(),
                 Task::Mend => self.mend(),
                 // A disk that has damaged one page may have damaged others.
@@ -285,7 +294,9 @@ impl Scrub {
                 // A page that cannot be read causes other findings. They only name its table.
                 let is_news = tally.doubts.pages.is_empty();
                 for finding in found {
-                    tally.doubts.tables.extend(is_news.then(|| table.to_owned()));
+                    if is_news {
+                        tally.doubts.tables.insert(table.to_owned());
+                    }
                     let same = |known: &&mut Finding| {
                         known.page.is_some() && known.page == finding.page && known.table.is_none()
                     };
@@ -330,10 +341,12 @@ impl Scrub {
     fn rest(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
         // A damaged node must soon know all pages that it lacks.
         let is_urgent = self.handle.inner.board.damage().is_some();
-        let rate = self.settings.rate.filter(|_| !is_urgent).map(|rate| rate.max(1));
-        let time = rate.map_or(Duration::ZERO, |rate| {
-            Duration::from_millis(bytes.saturating_mul(1000) / rate)
-        });
+        let time = match self.settings.rate {
+            Some(rate) if !is_urgent => {
+                Duration::from_millis(bytes.saturating_mul(1000) / rate.max(1))
+            }
+            Some(_) | None => Duration::ZERO,
+        };
         self.wait(time.saturating_sub(began.elapsed()))
     }
 
@@ -346,7 +359,7 @@ impl Scrub {
                 Ok(Task::FetchBody(sha256)) => self.fetch_body(&sha256),
                 Ok(Task::Compare) => self.compare_and_tell(),
                 Ok(Task::Differs(index)) => {
-                    self.differs_at = Some((index, false));
+                    self.differs_at = Some(PageMismatch { index, was_checked: false });
                     self.mend_soon();
                 }
                 Ok(Task::Skipped) => self.check_skipped(),

@@ -2,8 +2,8 @@
 //!
 //! The node's log and vote are intact and are kept, so it cannot vote twice. A leader first
 //! transfers leadership. The writer then stops applying, the leader sends its database as it would
-//! to a lagging follower, and the writer resumes from the copy's entry (`replacing`). Finally the
-//! content is compared with the other nodes again.
+//! to a lagging follower, and the writer resumes from the snapshot's entry (`replacing`). Finally
+//! the content is compared with the other nodes again.
 //!
 //! A peer may also ask for a single page, and whether this node is sound. A node of an older
 //! release refuses both calls, which counts as no answer.
@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Longest wait for another node to lead.
 const LEAD_MAX: Duration = Duration::from_secs(30);
 
-/// Polling interval while waiting for a new leader or for the copy.
+/// Polling interval while waiting for a new leader or for the snapshot.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
@@ -148,7 +148,7 @@ impl Scrub {
         Err(why)
     }
 
-    /// Polls the leader until the copy is installed.
+    /// Polls the leader until the snapshot is installed.
     fn fetch(
         &self,
         stands_at: EntryId,
