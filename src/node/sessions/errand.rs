@@ -1,4 +1,4 @@
-//! What a session and the writer share.
+//! A session's request to the writer thread, and the token that identifies its write transaction.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -22,7 +22,7 @@ pub(in crate::node) struct Errand {
 }
 
 impl Errand {
-    /// Whether it takes the right to write and keeps it.
+    /// Whether it takes the write lease and keeps it.
     pub(in crate::node) fn opens(&self) -> bool {
         let rest = self.call.rest();
         rest[0].class().begins() && !rest.iter().any(|step| step.class().commits())

@@ -3,14 +3,15 @@
 //! | file | purpose |
 //! |---|---|
 //! | `session` | one session, and where each step runs; it never blocks on another thread |
-//! | `visit` | the permissions, limits and memory of one request |
-//! | `errand` | a call on its way to the writer, and the ticket of a write transaction |
-//! | `tenure` | how long a transaction may hold the right to write; pure |
+//! | `batch` | how far a batch of statements has got, and what it waits for |
+//! | `request_state` | the permissions, limits and memory of one request |
+//! | `request` | a call on its way to the writer, and the token of a write transaction |
+//! | `write_lease` | how long a transaction may hold the write lease; pure |
 //! | `table` | the sessions that wait for their next request on the leader |
 //!
 //! A transaction that has only read has a snapshot. With its first write it moves into the draft
-//! (`writer/transactions`), unless the database has changed since. It then holds the right to
-//! write, and other writes wait in the order of their arrival.
+//! (`writer/transactions`), unless the database has changed since. It then holds the write lease,
+//! and other writes wait in the order of their arrival.
 //!
 //! # Invariants
 //!
@@ -19,6 +20,7 @@
 //! * **A lost transaction stays lost.** Every statement fails until the client ends it.
 //! * **A COMMIT whose outcome is unknown is reported as that.**
 
+mod batch;
 pub(super) mod errand;
 pub(super) mod session;
 pub(super) mod table;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
+pub(crate) use super::batch::SessionError;
+pub(in crate::node) use super::batch::{Need, Progress};
 use super::errand::{Errand, LOST, Ticket, lost};
 pub(crate) use super::visit::Visit;
 use crate::db::calls::{Call, Called, End};
@@ -14,10 +16,11 @@ use crate::db::class::Class;
 use crate::db::readers::Readers;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
 use crate::db::view::View;
+use crate::error_code::NOT_PERMITTED;
 use crate::flaw::{Flaw, planted};
-use crate::memory::{Job, Short};
+use crate::memory::Job;
 use crate::node::board::{Board, Pass};
-use crate::node::requests::{ProposeError, ReadError};
+use crate::node::requests::ProposeError;
 use crate::os;
 use crate::raft::EntryId;
 
@@ -147,7 +150,7 @@ impl Session {
         steps.iter().map(answer).collect()
     }
 
-    /// Whether it holds the right to write, as far as it knows.
+    /// Whether it holds the write lease, as far as it knows.
     pub(crate) fn is_writing(&self) -> bool {
         matches!(&self.transaction, Transaction::Writing(ticket) if ticket.loss.get().is_none())
     }
@@ -276,9 +279,11 @@ impl Session {
         if matches!(&self.transaction, Transaction::Reading(reading) if reading.is_read_only) {
             return Some(Done::Failed(Failure::read_only()));
         }
-        let message = "not authorized: this statement needs the permission execute";
-        let is_refused = !visit.may_write && step.class() != Class::Rollback;
-        is_refused.then(|| Done::Failed(Failure::new("SQLITE_AUTH", message)))
+        if visit.may_write || step.class() == Class::Rollback {
+            return None;
+        }
+        let message = format!("not authorized: this statement {NOT_PERMITTED} execute");
+        Some(Done::Failed(Failure::new("SQLITE_AUTH", &message)))
     }
 
     /// Runs a step on a reader. Returns `None` if it needs the draft.
@@ -371,7 +376,7 @@ impl Session {
         Errand { call, recorded_bytes, ticket, read_at, called: Mutex::new(None) }
     }
 
-    /// Takes in the writer's answer to an errand.
+    /// Takes in the writer's answer to a request.
     pub(in crate::node) fn absorb(
         &mut self,
         (progress, visit): (&mut Progress, &mut Visit),
@@ -423,48 +428,12 @@ impl Session {
     }
 }
 
-/// A batch, and how far it has got.
-pub(in crate::node) struct Progress {
-    steps: Arc<[Step]>,
-    pub(in crate::node) done: Vec<Done>,
-    succeeded: Vec<bool>,
-}
-
-/// What a batch needs to go on.
-pub(in crate::node) enum Need {
-    /// All steps are done.
-    Nothing,
-    /// A read index, after which the caller sets [`Visit::is_fresh`].
-    Freshness,
-    /// The writer's answer, for [`Session::absorb`].
-    Writer(Arc<Errand>),
-}
-
-/// Why a batch has no results. The session cannot go on.
-#[derive(Debug)]
-pub(crate) enum SessionError {
-    Read(ReadError),
-    Write(ProposeError),
-    Memory(Short),
-}
-
 /// Where a step runs.
 enum Route {
     /// It needs no connection.
     Done(Done),
     Reader,
     Writer,
-}
-
-impl Progress {
-    pub(in crate::node) fn new(steps: Vec<Step>) -> Self {
-        Self { done: Vec::with_capacity(steps.len()), steps: steps.into(), succeeded: Vec::new() }
-    }
-
-    fn push(&mut self, done: Done) {
-        self.succeeded.push(done.has_succeeded());
-        self.done.push(done);
-    }
 }
 
 /// Whether a step writes before the transaction may end.

@@ -1,4 +1,4 @@
-//! Decides when a transaction loses the right to write.
+//! Decides when a transaction loses the write lease, its exclusive right to write.
 //!
 //! A running statement is never cut short here, and a COMMIT that follows it at once still counts.
 //! Otherwise no long migration could succeed beside other writes.
@@ -55,7 +55,7 @@ pub(in crate::node) enum Next {
     End,
 }
 
-/// The times of the transaction that holds the right to write.
+/// The times of the transaction that holds the write lease.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Tenure {
     /// When its client got the last answer.
@@ -86,12 +86,21 @@ impl Tenure {
         let since = |then: Instant| now.saturating_duration_since(then);
         let beyond = |limit: Option<Duration>, time| limit.filter(|limit| time >= *limit);
         let idle = if next == Next::Nothing { since(self.answered_at) } else { Duration::ZERO };
-        let overrun = beyond(limits.idle_max, idle).map(Overrun::Idle);
-        let Some(blocking) = self.blocks_since.map(since) else { return overrun };
-        let has_grace = next == Next::End || (next == Next::Nothing && idle < COMMIT_GRACE);
-        overrun
-            .or(beyond(limits.blocking_idle_max, idle.min(blocking)).map(Overrun::BlockingIdle))
-            .or(beyond(limits.blocking_max, blocking).filter(|_| !has_grace).map(Overrun::Blocking))
+        if let Some(limit) = beyond(limits.idle_max, idle) {
+            return Some(Overrun::Idle(limit));
+        }
+        // The other limits apply only while another write waits.
+        let blocking = since(self.blocks_since?);
+        if let Some(limit) = beyond(limits.blocking_idle_max, idle.min(blocking)) {
+            return Some(Overrun::BlockingIdle(limit));
+        }
+        match next {
+            Next::End => None,
+            Next::Nothing if idle < COMMIT_GRACE => None,
+            Next::Nothing | Next::Statement => {
+                beyond(limits.blocking_max, blocking).map(Overrun::Blocking)
+            }
+        }
     }
 }
 

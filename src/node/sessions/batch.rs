@@ -1,0 +1,44 @@
+//! The progress of a session's batch of statements, and why it pauses or fails.
+
+use std::sync::Arc;
+
+use super::errand::Errand;
+use crate::db::session::{Done, Step};
+use crate::memory::Short;
+use crate::node::requests::{ProposeError, ReadError};
+
+/// A batch, and how far it has got.
+pub(in crate::node) struct Progress {
+    pub(super) steps: Arc<[Step]>,
+    pub(in crate::node) done: Vec<Done>,
+    pub(super) succeeded: Vec<bool>,
+}
+
+/// What a batch needs to go on.
+pub(in crate::node) enum Need {
+    /// All steps are done.
+    Nothing,
+    /// A read index, after which the caller sets the request's `is_fresh`.
+    Freshness,
+    /// The writer's answer to this request.
+    Writer(Arc<Errand>),
+}
+
+/// Why a batch has no results. The session cannot go on.
+#[derive(Debug)]
+pub(crate) enum SessionError {
+    Read(ReadError),
+    Write(ProposeError),
+    Memory(Short),
+}
+
+impl Progress {
+    pub(in crate::node) fn new(steps: Vec<Step>) -> Self {
+        Self { done: Vec::with_capacity(steps.len()), steps: steps.into(), succeeded: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, done: Done) {
+        self.succeeded.push(done.has_succeeded());
+        self.done.push(done);
+    }
+}
