@@ -190,6 +190,14 @@ fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader()
         eventually("it runs", WORK_MAX, || known(&cluster, number)["damage"].as_str().map(drop));
         let read = cluster.node(number).get("/db/query?level=none&q=SELECT%20*%20FROM%20quiet");
         assert!(read.text().contains("is damaged"), "{}", read.text());
+        let node = cluster.node(number);
+        assert_eq!(node.get("/readyz").status(), 503, "it is not ready");
+        // Entries that are not yet applied refuse a backup with 503, before the damage does.
+        let backup = node.get("/db/backup?noleader");
+        assert!(matches!(backup.status(), 500 | 503), "{}", backup.text());
+        let backup = node.get("/db/backup?noleader&incomplete");
+        assert_eq!(backup.status(), 500, "{}", backup.text());
+        assert!(backup.text().contains("is damaged"), "{}", backup.text());
     }
     cluster.spawn(sound);
     cluster.converge(2 * WORK_MAX);
