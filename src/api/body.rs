@@ -25,7 +25,7 @@ pub(super) const WEIGHT_FREE: u64 = 4 * 1024;
 
 /// The body formats that an endpoint accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum BodyFormat {
     /// JSON, regardless of `Content-Type`.
     Json,
     /// JSON, or with `Content-Type: text/plain` one statement.
@@ -33,7 +33,7 @@ pub(super) enum Form {
 }
 
 /// A fully received request body.
-pub(super) struct Body {
+pub(super) struct BufferedBody {
     pub(super) bytes: Vec<u8>,
     /// Memory reservation, kept while the bytes or anything derived from them are in use.
     pub(super) held: Held,
@@ -54,20 +54,20 @@ impl Submission {
     }
 }
 
-impl Body {
+impl BufferedBody {
     /// Waits for the memory that parsing takes. `outlives` is for a request that is kept after its
     /// response.
-    pub(super) fn weighed(
+    pub(super) fn reserve_for_parsing(
         self,
-        form: Form,
-        patience: &Patience,
+        form: BodyFormat,
+        timeout: &Patience,
         outlives: bool,
     ) -> Result<Self, Reply> {
         let mut body = decoded(self).map_err(|bad| refuse(&bad))?;
-        let weigh = if form == Form::Json { memory::of_json } else { memory::of_text };
+        let weigh = if form == BodyFormat::Json { memory::of_json } else { memory::of_text };
         let bytes = weigh(&body.bytes);
         if outlives || bytes > WEIGHT_FREE {
-            body.held.grow_to(bytes, patience).map_err(refusal)?;
+            body.held.grow_to(bytes, timeout).map_err(refusal)?;
             body.held.shrink_to(bytes);
         }
         Ok(body)
@@ -88,11 +88,11 @@ pub(super) fn read_small(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
 pub(super) fn read_up_to(
     request: &mut Request<'_>,
     bytes_max: u64,
-    way_out: &str,
+    advice: &str,
     mut admit: impl FnMut(u64) -> Result<(), Reply>,
 ) -> Result<Vec<u8>, Reply> {
     let too_large =
-        || reply::text(413, &format!("request body exceeds {bytes_max} bytes{way_out}"));
+        || reply::text(413, &format!("request body exceeds {bytes_max} bytes{advice}"));
     let announced = request.body.length().unwrap_or(PIECE_BYTES);
     if announced > bytes_max {
         return Err(too_large());
@@ -117,17 +117,17 @@ pub(super) fn read_up_to(
 }
 
 /// Converts UTF-16 to UTF-8 and strips a byte order mark. Uploaded files may have either.
-fn decoded(body: Body) -> Result<Body, BadBody> {
+fn decoded(body: BufferedBody) -> Result<BufferedBody, BadBody> {
     if !body.bytes.starts_with(b"\xef\xbb\xbf") && !text::is_utf16(&body.bytes) {
         return Ok(body);
     }
     let mut bytes = Vec::new();
     let read = Utf8::new(&body.bytes[..]).read_to_end(&mut bytes);
-    read.map(|_| Body { bytes, ..body }).map_err(|_| BadBody::NotUtf8)
+    read.map(|_| BufferedBody { bytes, ..body }).map_err(|_| BadBody::NotUtf8)
 }
 
-pub(super) fn parse_json(body: Body, limits: &Limits) -> Result<Submission, BadBody> {
-    let Body { bytes: mut payload, held } = decoded(body)?;
+pub(super) fn parse_json(body: BufferedBody, limits: &Limits) -> Result<Submission, BadBody> {
+    let BufferedBody { bytes: mut payload, held } = decoded(body)?;
     let parsed = parse_statements_up_to(&payload, limits.statements_max);
     let (statements, used) = parsed.map_err(|bad| match bad {
         BadBody::InvalidJson if str::from_utf8(&payload).is_err() => BadBody::NotUtf8,
@@ -137,8 +137,8 @@ pub(super) fn parse_json(body: Body, limits: &Limits) -> Result<Submission, BadB
     Ok(Submission { statements, payload, held })
 }
 
-pub(super) fn parse_text(body: Body) -> Result<Submission, BadBody> {
-    let Body { bytes, held } = decoded(body)?;
+pub(super) fn parse_text(body: BufferedBody) -> Result<Submission, BadBody> {
+    let BufferedBody { bytes, held } = decoded(body)?;
     if bytes.is_empty() {
         return Ok(Submission { statements: Vec::new(), payload: b"[]".to_vec(), held });
     }
@@ -150,7 +150,7 @@ pub(super) fn parse_text(body: Body) -> Result<Submission, BadBody> {
 }
 
 #[cfg(any(test, fuzzing))]
-impl From<&[u8]> for Body {
+impl From<&[u8]> for BufferedBody {
     fn from(bytes: &[u8]) -> Self {
         Self { bytes: bytes.to_vec(), held: crate::memory::work().hold() }
     }
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn the_payload_is_the_array_as_it_came() {
-        let body = Body::from(&b" [\"a\", \"\"] and more"[..]);
+        let body = BufferedBody::from(&b" [\"a\", \"\"] and more"[..]);
         let submission = parse_json(body, &Limits::default()).ok().unwrap();
         assert_eq!(submission.payload, b" [\"a\", \"\"]");
         assert_eq!(submission.statements, [Statement::plain("a".to_owned())]);
@@ -187,9 +187,9 @@ mod tests {
         let submission = parse_text(sql.as_bytes().into()).ok().unwrap();
         assert_eq!(submission.statements, [Statement::plain(sql.to_owned())]);
         assert_eq!(parse_statements(&submission.payload).unwrap().0, submission.statements);
-        assert_eq!(parse_text(Body::from(&b""[..])).ok().unwrap().statements, []);
-        assert_eq!(parse_text(Body::from(&b"\xff"[..])).err(), Some(BadBody::NotUtf8));
-        let saved_as_ansi = parse_json(Body::from(&b"[\"Z\xfcrich\"]"[..]), &Limits::default());
+        assert_eq!(parse_text(BufferedBody::from(&b""[..])).ok().unwrap().statements, []);
+        assert_eq!(parse_text(BufferedBody::from(&b"\xff"[..])).err(), Some(BadBody::NotUtf8));
+        let saved_as_ansi = parse_json(BufferedBody::from(&b"[\"Z\xfcrich\"]"[..]), &Limits::default());
         assert_eq!(saved_as_ansi.err(), Some(BadBody::NotUtf8));
     }
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::Api;
-use super::body::{self, Body, Submission, WEIGHT_FREE};
-use super::encode::errors::Failure;
+use super::body::{self, BufferedBody, Submission, WEIGHT_FREE};
+use super::encode::errors::ApiError;
 use super::encode::json::indent;
 use super::encode::reply::{self, NOT_DONE};
-use super::encode::results::{self, Envelope, Form};
+use super::encode::results::{self, ResponseEnvelope, ResultOptions};
 use super::guards::memory::{BODY_COPIES, refusal};
-use super::params::{Flag, Params};
+use super::params::{QueryFlag, Params};
 use crate::command::Statement;
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
@@ -26,10 +26,10 @@ use crate::memory::{Job, Patience};
 use crate::node::Handle;
 
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
-const NO_ROOM: u16 = 507;
+const NO_SPACE: u16 = 507;
 
 /// What a route is given. Its methods for forwarding are in `remote`.
-pub(super) struct Call<'a, 'c> {
+pub(super) struct RouteCall<'a, 'c> {
     pub(super) api: &'a Api,
     pub(super) node: &'a Handle,
     pub(super) request: &'a mut Request<'c>,
@@ -37,29 +37,29 @@ pub(super) struct Call<'a, 'c> {
 }
 
 /// What a route returns.
-pub(super) type Routed = Result<Reply, Early>;
+pub(super) type RouteResult = Result<Reply, EarlyReturn>;
 
 /// Ends a route before its last line.
-pub(super) enum Early {
+pub(super) enum EarlyReturn {
     /// A refusal, or the leader's response.
     Reply(Reply),
-    Failure(Failure),
+    Failure(ApiError),
 }
 
-impl From<Reply> for Early {
+impl From<Reply> for EarlyReturn {
     fn from(reply: Reply) -> Self {
         Self::Reply(reply)
     }
 }
 
-impl<E: Into<Failure>> From<E> for Early {
+impl<E: Into<ApiError>> From<E> for EarlyReturn {
     fn from(error: E) -> Self {
         Self::Failure(error.into())
     }
 }
 
-impl Call<'_, '_> {
-    pub(super) fn has(&self, flag: Flag) -> bool {
+impl RouteCall<'_, '_> {
+    pub(super) fn has(&self, flag: QueryFlag) -> bool {
         self.params.has(flag)
     }
 
@@ -69,17 +69,17 @@ impl Call<'_, '_> {
         Arc::new(move || client.is_gone())
     }
 
-    pub(super) fn patience(&self) -> Patience {
-        patience(self.node.clone(), self.request.client.clone(), self.params)
+    pub(super) fn memory_timeout(&self) -> Patience {
+        memory_timeout(self.node.clone(), self.request.client.clone(), self.params)
     }
 
     /// Waits for the memory that the work begins with.
     pub(super) fn job(&self, base: u64) -> Result<Job, Reply> {
-        Job::begin(base, self.patience()).map_err(refusal)
+        Job::begin(base, self.memory_timeout()).map_err(refusal)
     }
 
     /// Reads a whole body of statements.
-    pub(super) fn body(&mut self) -> Result<Body, Reply> {
+    pub(super) fn body(&mut self) -> Result<BufferedBody, Reply> {
         let (limits, mut held) = (&self.api.settings.limits, self.api.requests.hold());
         let flagged = limits.body_bytes_max.min(limits.held_bytes_max);
         let covered = held.pool().size_for_one() / BODY_COPIES;
@@ -89,22 +89,22 @@ impl Call<'_, '_> {
             ": send fewer statements at once, or use /db/load"
         };
         let client = self.request.client.clone();
-        let patience = LazyCell::new(|| patience(self.node.clone(), client, self.params));
+        let patience = LazyCell::new(|| memory_timeout(self.node.clone(), client, self.params));
         let bytes = body::read_up_to(self.request, flagged.min(covered), way_out, |length| {
             if length * BODY_COPIES <= WEIGHT_FREE {
                 return Ok(());
             }
             held.grow_to(length * BODY_COPIES, &patience).map_err(refusal)
         })?;
-        Ok(Body { bytes, held })
+        Ok(BufferedBody { bytes, held })
     }
 
     /// Parses the statements in a body.
-    pub(super) fn parse(&self, body: Body, form: body::Form) -> Result<Submission, Reply> {
-        let is_text = form == body::Form::JsonOrText
+    pub(super) fn parse(&self, body: BufferedBody, form: body::BodyFormat) -> Result<Submission, Reply> {
+        let is_text = form == body::BodyFormat::JsonOrText
             && self.request.header("Content-Type").is_some_and(|it| it.starts_with("text/plain"));
-        let form = if is_text { form } else { body::Form::Json };
-        let body = body.weighed(form, &self.patience(), false)?;
+        let form = if is_text { form } else { body::BodyFormat::Json };
+        let body = body.reserve_for_parsing(form, &self.memory_timeout(), false)?;
         let limits = &self.api.settings.limits;
         let parsed = if is_text { body::parse_text(body) } else { body::parse_json(body, limits) };
         parsed.map_err(|bad| body::refuse(&bad))
@@ -117,19 +117,19 @@ impl Call<'_, '_> {
     }
 
     /// Rejects the whole request if it contains a disallowed pragma.
-    pub(super) fn check_pragmas(&self, statements: &[Statement], form: Form) -> Result<(), Reply> {
+    pub(super) fn check_pragmas(&self, statements: &[Statement], form: ResultOptions) -> Result<(), Reply> {
         let is_refused = statements.iter().any(|statement| disallowed_pragma(&statement.sql));
         if is_refused { Err(self.disallowed(form)) } else { Ok(()) }
     }
 
-    pub(super) fn disallowed(&self, form: Form) -> Reply {
+    pub(super) fn disallowed(&self, form: ResultOptions) -> Reply {
         form.failed(self.without_results("disallowed pragma", form))
     }
 
     /// Builds a 200 response with JSON, indented if `pretty` is set.
     pub(super) fn json(&self, value: &Value) -> Reply {
         let compact = value.to_string().into_bytes();
-        reply::bytes(if self.has(Flag::Pretty) { indent(&compact) } else { compact })
+        reply::bytes(if self.has(QueryFlag::Pretty) { indent(&compact) } else { compact })
     }
 
     /// Says that this node has served the request.
@@ -138,56 +138,56 @@ impl Call<'_, '_> {
     }
 
     /// Returns the response of a route, however it ends.
-    pub(super) fn run(&mut self, route: impl FnOnce(&mut Self) -> Routed) -> Reply {
+    pub(super) fn run(&mut self, route: impl FnOnce(&mut Self) -> RouteResult) -> Reply {
         match route(self) {
-            Ok(reply) | Err(Early::Reply(reply)) => reply,
-            Err(Early::Failure(failure)) => self.fail(failure),
+            Ok(reply) | Err(EarlyReturn::Reply(reply)) => reply,
+            Err(EarlyReturn::Failure(failure)) => self.fail(failure),
         }
     }
 
     /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.
-    pub(super) fn fail(&self, failure: Failure) -> Reply {
+    pub(super) fn fail(&self, failure: ApiError) -> Reply {
         match failure {
-            Failure::NotLeader => self.not_leader(),
-            Failure::InResults(error) => reply::text(500, &error),
-            Failure::Unknown(error) => reply::text(500, &error).of_unknown_outcome(),
-            Failure::NotDone(why) => reply::text(NOT_DONE, &why),
-            Failure::NotDoneBecause(code, why) => reply::text(NOT_DONE, &why).with_code(code),
-            Failure::MemoryLimit(why) => reply::text(413, &why).with_code(ErrorCode::MemoryLimit),
-            Failure::NoRoom(why) => reply::text(NO_ROOM, &why),
-            Failure::Text(status, sentence) => reply::text(status, &sentence),
-            Failure::Busy(sentence) => reply::busy(&sentence),
+            ApiError::NotLeader => self.not_leader(),
+            ApiError::InResults(error) => reply::text(500, &error),
+            ApiError::Unknown(error) => reply::text(500, &error).of_unknown_outcome(),
+            ApiError::NotDone(why) => reply::text(NOT_DONE, &why),
+            ApiError::NotDoneBecause(code, why) => reply::text(NOT_DONE, &why).with_code(code),
+            ApiError::MemoryLimit(why) => reply::text(413, &why).with_code(ErrorCode::MemoryLimit),
+            ApiError::NoSpace(why) => reply::text(NO_SPACE, &why),
+            ApiError::Text(status, sentence) => reply::text(status, &sentence),
+            ApiError::Busy(sentence) => reply::busy(&sentence),
         }
     }
 
     /// Builds an error response for an endpoint that returns results.
-    pub(super) fn fail_results(&self, failure: Failure, form: Form) -> Reply {
+    pub(super) fn fail_results(&self, failure: ApiError, form: ResultOptions) -> Reply {
         let with_error =
             |status, error: &str| Reply { status, ..self.without_results(error, form) };
         match failure {
-            Failure::InResults(why) => with_error(if form.fails { NOT_DONE } else { 200 }, &why),
-            Failure::Unknown(why) => {
+            ApiError::InResults(why) => with_error(if form.fails { NOT_DONE } else { 200 }, &why),
+            ApiError::Unknown(why) => {
                 let error = format!("{why}; a read at level strong shows the final outcome");
                 form.failed(with_error(200, &error).of_unknown_outcome())
             }
-            Failure::NotDone(why) => with_error(NOT_DONE, &why),
-            Failure::NotDoneBecause(code, why) => with_error(NOT_DONE, &why).with_code(code),
-            Failure::NoRoom(why) => with_error(NO_ROOM, &why),
-            Failure::NotLeader
-            | Failure::MemoryLimit(_)
-            | Failure::Text(..)
-            | Failure::Busy(..) => self.fail(failure),
+            ApiError::NotDone(why) => with_error(NOT_DONE, &why),
+            ApiError::NotDoneBecause(code, why) => with_error(NOT_DONE, &why).with_code(code),
+            ApiError::NoSpace(why) => with_error(NO_SPACE, &why),
+            ApiError::NotLeader
+            | ApiError::MemoryLimit(_)
+            | ApiError::Text(..)
+            | ApiError::Busy(..) => self.fail(failure),
         }
     }
 
-    fn without_results(&self, error: &str, form: Form) -> Reply {
-        let envelope = Envelope { error: Some(error), ..Envelope::default() };
+    fn without_results(&self, error: &str, form: ResultOptions) -> Reply {
+        let envelope = ResponseEnvelope { error: Some(error), ..ResponseEnvelope::default() };
         self.served(reply::bytes(results::encode(&[], envelope, form)))
     }
 }
 
 /// A request waits for its `timeout`, and no longer than its client.
-fn patience(node: Handle, client: Client, params: &Params) -> Patience {
+fn memory_timeout(node: Handle, client: Client, params: &Params) -> Patience {
     let is_wanted = move || {
         node.readers().expel_stillest();
         !client.is_gone()

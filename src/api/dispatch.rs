@@ -1,11 +1,11 @@
 //! Checks the origin and the user of a request, calls its route, and adds the common headers.
 
-use super::call::Call;
+use super::call::RouteCall;
 use super::encode::reply;
 use super::guards::browsers;
 use super::guards::memory::{FILE_BYTES, refusal};
-use super::params::{Origin, Params};
-use super::routes::{self, BY_STATEMENT, Match, Route};
+use super::params::{RequestOrigin, Params};
+use super::routes::{self, BY_STATEMENT, RouteMatch, Route};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
@@ -27,7 +27,7 @@ const TOO_MANY: &str =
     "too many requests are running or waiting: try again, or raise -memory-max or -http-max-conns";
 
 /// A route's response, or the refusal to call it.
-type Answered = Result<Reply, Reply>;
+type DispatchResult = Result<Reply, Reply>;
 
 impl Handler for Api {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
@@ -41,7 +41,7 @@ impl Handler for Api {
 impl Api {
     /// Handles a client's request that may have this node's voucher.
     pub(crate) fn answer_local(&self, request: &mut Request<'_>) -> Reply {
-        self.answer_from(request, Origin::Client)
+        self.answer_from(request, RequestOrigin::Client)
     }
 
     /// Handles a forwarded request whose path prefix has been stripped.
@@ -53,10 +53,10 @@ impl Api {
         if request.header(remote::CLUSTER).is_some_and(is_foreign) {
             return remote::misdirected();
         }
-        self.answer_from(request, Origin::Node)
+        self.answer_from(request, RequestOrigin::Node)
     }
 
-    fn answer_from(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
+    fn answer_from(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         stats::add(Stat::AllRequests, 1);
         let is_out = self.node.superseded().or_else(|| self.node.desk().astray()).is_some();
         let mut reply = self.route(request, origin);
@@ -70,12 +70,12 @@ impl Api {
         reply
     }
 
-    fn route(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
+    fn route(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         if request.method == Method::Options {
             return reply::empty(200);
         }
         // A forwarding node has already checked the Host header.
-        if origin == Origin::Client && !self.settings.hosts.admit(request) {
+        if origin == RequestOrigin::Client && !self.settings.hosts.admit(request) {
             return reply::text(403, browsers::REFUSAL);
         }
         if browsers::is_foreign(request, self.settings.allow_origin.as_deref()) {
@@ -83,16 +83,16 @@ impl Api {
         }
         keys::move_to_own_path(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
-            Match::Route(route) => {
+            RouteMatch::Route(route) => {
                 let (Ok(reply) | Err(reply)) = self.answer_route(route, request, origin);
                 let is_hrana = route.permission == BY_STATEMENT;
                 (if is_hrana { hrana::routes::in_json(reply) } else { reply }, route.content_type)
             }
-            Match::WrongMethod(other) => {
+            RouteMatch::WrongMethod(other) => {
                 let refusal = self.authorize(request, other.permission).err();
                 (refusal.unwrap_or_else(|| reply::empty(405)), other.content_type)
             }
-            Match::Unknown => (reply::empty(404), None),
+            RouteMatch::Unknown => (reply::empty(404), None),
         };
         let has_type = reply.headers.iter().any(|(name, _)| *name == "Content-Type");
         if let Some(content_type) = content_type
@@ -104,10 +104,10 @@ impl Api {
     }
 
     /// Runs a route. Authorization comes before reading the body and before the route's counter.
-    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: Origin) -> Answered {
+    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: RequestOrigin) -> DispatchResult {
         self.authorize(request, route.permission)?;
         // A forwarding node repeats only what was not done.
-        if origin == Origin::Client {
+        if origin == RequestOrigin::Client {
             self.once.check(request)?;
         }
         if let Some(stat) = route.stat {
@@ -116,7 +116,7 @@ impl Api {
         let parsed = Params::parse(&request.query);
         let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
         params.origin = origin;
-        let call = &mut Call { api: self, node: &self.node, request, params: &params };
+        let call = &mut RouteCall { api: self, node: &self.node, request, params: &params };
         keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
         if route.uses_database() { within_budget(call, route) } else { Ok(call.run(route.answer)) }
     }
@@ -128,7 +128,7 @@ impl Api {
         }
         let Some(users) = &self.settings.users else { return Ok(()) };
         let caller = Credentials::read(request.headers_named("Authorization"));
-        obey(&users.check(&caller, request.peer.ip(), needed)).map_err(|refusal| {
+        enforce(&users.check(&caller, request.peer.ip(), needed)).map_err(|refusal| {
             // For an empty response, a browser shows an error page that explains nothing.
             let is_page = needed == Needed::All(&[Permission::Ui])
                 && request.header("Accept").is_some_and(|types| types.contains("text/html"));
@@ -158,24 +158,24 @@ impl Api {
 }
 
 /// Calls a route for the database. Those of SQL and backups draw their memory themselves.
-fn within_budget(call: &mut Call<'_, '_>, route: &Route) -> Answered {
+fn within_budget(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
-    let is_counted = call.params.origin == Origin::Client || memory::shares().is_small();
-    let place = if is_counted {
-        Some(call.api.at_work.enter().ok_or_else(|| reply::busy(TOO_MANY))?)
+    let is_counted = call.params.origin == RequestOrigin::Client || memory::shares().is_small();
+    let permit = if is_counted {
+        Some(call.api.database_requests.try_acquire().ok_or_else(|| reply::busy(TOO_MANY))?)
     } else {
         None
     };
     let reply =
         if route.works_on_files() { on_files(call, route)? } else { call.run(route.answer) };
-    Ok(reply::holding(reply, place))
+    Ok(reply::holding(reply, permit))
 }
 
 /// Calls a route that works on whole files. Its own message may not tell why SQLite failed.
-fn on_files(call: &mut Call<'_, '_>, route: &Route) -> Answered {
+fn on_files(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let bytes = if route.is_load() { memory::shares().borrowed_by_load() } else { 0 };
     let mut borrowed = call.api.requests.hold();
-    borrowed.grow_to(bytes, &call.patience()).map_err(refusal)?;
+    borrowed.grow_to(bytes, &call.memory_timeout()).map_err(refusal)?;
     let mut job = call.job(FILE_BYTES)?;
     job.borrow(borrowed);
     let reply = job.run(|| call.run(route.answer));
@@ -187,11 +187,11 @@ fn on_files(call: &mut Call<'_, '_>, route: &Route) -> Answered {
 }
 
 /// Counts a verdict, and fails unless it allows the request.
-pub(super) fn obey(verdict: &Verdict) -> Result<(), Reply> {
+pub(super) fn enforce(verdict: &Verdict) -> Result<(), Reply> {
     let (stat, outcome) = match *verdict {
         Verdict::Allowed => (Stat::AuthSuccesses, Ok(())),
         Verdict::Refused => (Stat::AuthFailures, Err(reply::empty(401))),
-        Verdict::Closed(rest) => (Stat::AuthFailures, Err(reply::closed(rest))),
+        Verdict::Closed(rest) => (Stat::AuthFailures, Err(reply::throttled(rest))),
         Verdict::Busy(why) => return Err(reply::text(503, why)),
     };
     stats::add(stat, 1);

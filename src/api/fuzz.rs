@@ -5,9 +5,9 @@ use super::body::{Submission, parse_json, parse_text};
 use super::cluster::members::{only_id, target_of};
 use super::encode::json::{indent, push_string};
 use super::hrana::Baton;
-use super::hrana::parse::{self, Endpoint, Request};
+use super::hrana::parse::{self, HranaEndpoint, HranaRequest};
 use super::params::Params;
-use super::queue::inside;
+use super::queue::array_contents;
 use crate::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
 use crate::db::session::Step;
 use crate::duration::Span;
@@ -41,7 +41,7 @@ pub(crate) fn statements(data: &[u8]) {
     assert!(data.starts_with(&submission.payload), "a payload is the beginning of its body");
     survives_the_log(&submission);
     // Join two payloads the way the write queue does.
-    let inside = inside(&submission.payload);
+    let inside = array_contents(&submission.payload);
     let joined = [b"[", inside, b",", inside, b"]"].concat();
     if !submission.statements.is_empty() {
         let (found, _) = parse_statements(&joined).expect("arrays without their brackets");
@@ -73,10 +73,10 @@ fn survives_the_log(submission: &Submission) {
 
 /// A body of Hrana, and a baton.
 pub(crate) fn hrana(data: &[u8]) {
-    for endpoint in [Endpoint::Pipeline, Endpoint::Cursor, Endpoint::Execute, Endpoint::Batch] {
+    for endpoint in [HranaEndpoint::Pipeline, HranaEndpoint::Cursor, HranaEndpoint::Execute, HranaEndpoint::Batch] {
         let Ok(pipeline) = parse::parse(data, endpoint) else { continue };
         for request in pipeline.requests {
-            let Request::Batch(steps) = request else { continue };
+            let HranaRequest::Batch(steps) = request else { continue };
             for (place, (condition, _)) in steps.into_iter().enumerate() {
                 let step = Step { condition, ..Step::new(Statement::plain("SELECT 1")) };
                 let is_due = |later| step.is_due(&[vec![true; place], vec![later]].concat(), true);

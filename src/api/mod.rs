@@ -30,7 +30,7 @@ mod body;
 mod call;
 mod cluster;
 mod console;
-mod copies;
+mod backups;
 mod dispatch;
 mod encode;
 pub mod forward;
@@ -55,12 +55,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use self::cluster::peers::Schemes;
-use self::forward::{Forwarder, Remote, SecretHeader};
-use self::guards::limits::Places;
+use self::cluster::peers::SchemeCache;
+use self::forward::{Forwarder, LeaderClient, SecretHeader};
+use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
 use self::monitoring::{activity, health};
-use self::queue::Queue;
+use self::queue::WriteQueue;
 use crate::auth::Users;
 use crate::backup::Board;
 use crate::http::Tally;
@@ -77,7 +77,7 @@ pub(crate) use monitoring::health::LEADS;
 pub(crate) use monitoring::metrics::samples;
 pub(crate) use monitoring::overview::own_report;
 pub(crate) use offline::query_file;
-pub(crate) use queue::Waiting;
+pub(crate) use queue::UnwrittenBatch;
 pub use queue::{QueueSettings, QueueThread};
 
 /// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.
@@ -135,7 +135,7 @@ pub struct Settings {
 }
 
 /// Produces one section of `/status`. It must not block.
-type Section = Box<dyn Fn() -> Value + Send>;
+type StatusSection = Box<dyn Fn() -> Value + Send>;
 
 /// The handler for client requests.
 pub struct Api {
@@ -145,26 +145,26 @@ pub struct Api {
     /// The Raft listener's counters.
     nodes_listener: OnceLock<Arc<Tally>>,
     settings: Settings,
-    remote: Arc<Remote>,
-    schemes: Schemes,
-    queue: Queue,
+    remote: Arc<LeaderClient>,
+    schemes: SchemeCache,
+    queue: WriteQueue,
     /// The memory for bodies and statements.
     requests: Arc<Pool>,
     /// Requests for the database that are running or waiting.
-    at_work: Places,
+    database_requests: ConcurrencyLimit,
     /// Requests that wait for a change.
-    waiters: Places,
-    once: once::Once,
-    spent: hrana::Spent,
-    scratch: Arc<scratch::Scratch>,
+    waiters: ConcurrencyLimit,
+    once: once::RepeatGuard,
+    used_batons: hrana::UsedBatons,
+    scratch: Arc<scratch::ScratchDatabase>,
     started: Instant,
     started_wall: Duration,
     /// Milliseconds since 1970 of the last backup; 0 before the first.
     last_backup: AtomicU64,
-    last_backup_answer: health::LastAnswer,
-    activity: activity::Activity,
+    last_backup_answer: health::BackupAgeCache,
+    activity: activity::ActivityLog,
     /// Sections of `/status` from optional parts, by key.
-    sections: Mutex<Vec<(&'static str, Section)>>,
+    sections: Mutex<Vec<(&'static str, StatusSection)>>,
 }
 
 /// Creates the API and starts the queue thread. Stop that thread after the listener and before the
@@ -175,29 +175,29 @@ pub fn start(
     settings: Settings,
 ) -> io::Result<(Api, QueueThread)> {
     let forwarder = Forwarder::new(settings.secret.clone()).encrypted(settings.caller.clone());
-    let remote = Arc::new(Remote { node: node.clone(), forwarder });
+    let remote = Arc::new(LeaderClient { node: node.clone(), forwarder });
     let Settings { queue, limits, apply_timeout, .. } = settings;
     let (queue, thread) = queue::start(Arc::clone(&remote), queue, limits, apply_timeout)?;
     let handle = node.clone();
     let api = Api {
         requests: guards::memory::pool(&limits),
-        at_work: Places::new(usize::MAX),
-        waiters: Places::new(sql::watch::WAITERS_DEFAULT),
-        once: once::Once::default(),
-        spent: hrana::Spent::default(),
-        scratch: scratch::Scratch::new(node.folder(), move || handle.disk().free_bytes_min),
+        database_requests: ConcurrencyLimit::new(usize::MAX),
+        waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
+        once: once::RepeatGuard::default(),
+        used_batons: hrana::UsedBatons::default(),
+        scratch: scratch::ScratchDatabase::new(node.folder(), move || handle.disk().free_bytes_min),
         node,
         listener,
         nodes_listener: OnceLock::new(),
         settings,
         remote,
-        schemes: Schemes::default(),
+        schemes: SchemeCache::default(),
         queue,
         started: Instant::now(),
         started_wall: os::wall_clock(),
         last_backup: AtomicU64::new(0),
-        last_backup_answer: health::LastAnswer::default(),
-        activity: activity::Activity::default(),
+        last_backup_answer: health::BackupAgeCache::default(),
+        activity: activity::ActivityLog::default(),
         sections: Mutex::default(),
     };
     Ok((api, thread))
@@ -214,7 +214,7 @@ impl Api {
     pub(crate) fn share_connections(&self, connections_max: usize, spares: bool) {
         self.waiters.set_max(sql::watch::waiters_max(connections_max));
         if spares {
-            self.at_work.set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
+            self.database_requests.set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
         }
     }
 

@@ -7,15 +7,15 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::encode::results::{self, Endpoint, Envelope, Form};
-use super::encode::table::Table;
+use super::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use super::encode::table::ResultSetEncoder;
 use super::params::{BadParam, Params};
 use crate::command::parse_statements;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row};
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
 /// Bytes that are gathered before they are written: what a pipe holds.
-const KEPT_BYTES_MAX: usize = 64 << 10;
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Why a query of a file has no whole response.
 #[derive(Debug, thiserror::Error)]
@@ -36,11 +36,11 @@ pub(crate) fn query_file(
     sink: &mut dyn Write,
 ) -> Result<(), QueryFileError> {
     let params = Params::parse(query)?;
-    let form = Form::new(Endpoint::Query, &params);
+    let form = ResultOptions::new(SqlEndpoint::Query, &params);
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {
-            let envelope = Envelope { error: Some(&bad.to_string()), ..Envelope::default() };
+            let envelope = ResponseEnvelope { error: Some(&bad.to_string()), ..ResponseEnvelope::default() };
             let response = results::encode(&[], envelope, form);
             return Ok(sink.write_all(&response)?);
         }
@@ -48,42 +48,42 @@ pub(crate) fn query_file(
     let never: Gone = Arc::new(|| false);
     let options = QueryOptions::default();
     let out = [results::HEAD, b"["].concat();
-    let mut encoder = Encoder { form, sink, out, is_first: true, table: None };
+    let mut encoder = OfflineEncoder { form, sink, out, is_first: true, table: None };
     let readers = Readers::of_closed(path);
     let ran = readers.begin(&never).and_then(|read| read.run(&statements, &options, &mut encoder));
     ran.map_err(QueryFileError::Read)?;
     encoder.out.push(b']');
-    results::push_envelope(&mut encoder.out, Envelope::default(), form);
+    results::push_envelope(&mut encoder.out, ResponseEnvelope::default(), form);
     Ok(encoder.sink.write_all(&encoder.out)?)
 }
 
 /// Encodes rows as they come, because buffered rows lose the bytes of text that is not UTF-8.
-struct Encoder<'s> {
-    form: Form,
+struct OfflineEncoder<'s> {
+    form: ResultOptions,
     sink: &'s mut dyn Write,
     /// Not written yet.
     out: Vec<u8>,
     /// Whether no result has begun yet.
     is_first: bool,
-    table: Option<Table>,
+    table: Option<ResultSetEncoder>,
 }
 
-impl Encoder<'_> {
+impl OfflineEncoder<'_> {
     /// Opens a statement's result object.
     fn open(&mut self) {
         self.out.extend_from_slice(if std::mem::take(&mut self.is_first) { b"{" } else { b",{" });
     }
 }
 
-impl Receiver for Encoder<'_> {
+impl Receiver for OfflineEncoder<'_> {
     fn columns(&mut self, columns: Columns) {
         self.open();
-        self.table = Some(Table::new(columns, self.form));
+        self.table = Some(ResultSetEncoder::new(columns, self.form));
     }
 
     fn row(&mut self, row: &dyn Row) -> bool {
         self.table.as_mut().expect("columns come before rows").push_row(&mut self.out, row);
-        self.out.len() >= KEPT_BYTES_MAX
+        self.out.len() >= BUFFER_BYTES_MAX
     }
 
     fn end(&mut self, outcome: Outcome<()>) -> bool {
@@ -91,7 +91,7 @@ impl Receiver for Encoder<'_> {
             self.open();
         }
         results::push_outcome(&mut self.out, self.table.take(), &outcome, self.form);
-        self.out.len() >= KEPT_BYTES_MAX
+        self.out.len() >= BUFFER_BYTES_MAX
     }
 
     fn send(&mut self, _: &dyn Fn() -> bool) -> bool {

@@ -21,7 +21,7 @@ const VALUES_MAX: usize = 24;
 
 /// Parameters that are on or off.
 #[derive(Clone, Copy)]
-pub(super) enum Flag {
+pub(super) enum QueryFlag {
     Pretty,
     Timings,
     Transaction,
@@ -54,12 +54,12 @@ pub(super) enum Flag {
 
 /// The requested read consistency level. `auto` depends on this node's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Level {
+pub(super) enum RequestedLevel {
     Auto,
     Fixed(crate::node::Level),
 }
 
-impl Default for Level {
+impl Default for RequestedLevel {
     fn default() -> Self {
         Self::Fixed(crate::node::Level::Weak)
     }
@@ -67,7 +67,7 @@ impl Default for Level {
 
 /// The requested backup format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum RequestedFormat {
     #[default]
     Binary,
     Delete,
@@ -76,7 +76,7 @@ pub(super) enum Format {
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum RequestOrigin {
     /// A client of this node.
     #[default]
     Client,
@@ -84,7 +84,7 @@ pub(super) enum Origin {
     Node,
 }
 
-impl Origin {
+impl RequestOrigin {
     /// Adds to a counter of client requests. A forwarding node has counted its request already.
     pub(super) fn count(self, stat: Stat, n: u64) {
         if self == Self::Client {
@@ -98,7 +98,7 @@ impl Origin {
 pub(super) struct Params {
     flags: u32,
     /// Determined by the listener that received the request, not by the query string.
-    pub(super) origin: Origin,
+    pub(super) origin: RequestOrigin,
     /// Extra attempts to reach the leader.
     pub(super) retries: u32,
     /// The parameter `timeout`, if the client gives it.
@@ -107,13 +107,13 @@ pub(super) struct Params {
     pub(super) db_timeout: Option<Duration>,
     pub(super) linearizable_timeout: Option<Duration>,
     pub(super) freshness: Option<Freshness>,
-    pub(super) level: Level,
+    pub(super) level: RequestedLevel,
     pub(super) trailing_logs: u64,
     /// The entry that must have been applied.
     pub(super) index: u64,
     /// The statement of a GET.
     pub(super) sql: Option<String>,
-    pub(super) format: Format,
+    pub(super) format: RequestedFormat,
     /// Empty means all.
     pub(super) tables: Vec<String>,
     /// Whether `ver=2` asks for the newer shape of `/nodes`.
@@ -184,7 +184,7 @@ impl Params {
         self.given_timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
 
-    pub(super) fn has(&self, flag: Flag) -> bool {
+    pub(super) fn has(&self, flag: QueryFlag) -> bool {
         self.flags & (1 << flag as u32) != 0
     }
 
@@ -231,7 +231,7 @@ impl Params {
 
     /// Resolves parameters that depend on each other, since they can come in any order.
     fn resolve(mut self) -> Result<Self, BadParam> {
-        let strict = self.has(Flag::FreshnessStrict);
+        let strict = self.has(QueryFlag::FreshnessStrict);
         if strict && self.freshness.is_none() {
             return Err(BadParam::StrictWithoutFreshness);
         }
@@ -241,36 +241,36 @@ impl Params {
     }
 }
 
-fn flag(name: &str) -> Option<Flag> {
+fn flag(name: &str) -> Option<QueryFlag> {
     Some(match name {
-        "pretty" => Flag::Pretty,
-        "timings" => Flag::Timings,
-        "transaction" => Flag::Transaction,
-        "queue" => Flag::Queue,
-        "wait" => Flag::Wait,
-        "freshness_strict" => Flag::FreshnessStrict,
-        "redirect" => Flag::Redirect,
-        "noleader" => Flag::NoLeader,
-        "associative" => Flag::Associative,
-        "blob_array" => Flag::BlobArray,
-        "stored" => Flag::Stored,
-        "exact" => Flag::Exact,
-        "lossless" => Flag::Lossless,
-        "no_formulas" => Flag::NoFormulas,
-        "qualify_columns" => Flag::QualifyColumns,
-        "raft_index" => Flag::RaftIndex,
-        "norwrandom" => Flag::KeepRandom,
-        "norwtime" => Flag::KeepTime,
-        "vacuum" => Flag::Vacuum,
-        "compress" => Flag::Compress,
-        "nonvoters" => Flag::NonVoters,
-        "sync" => Flag::Sync,
-        "use_reserve" => Flag::UseReserve,
-        "skip_statements" => Flag::SkipStatements,
-        "force" => Flag::Force,
-        "incomplete" => Flag::Incomplete,
-        "fail" => Flag::Fail,
-        "leader" => Flag::Leader,
+        "pretty" => QueryFlag::Pretty,
+        "timings" => QueryFlag::Timings,
+        "transaction" => QueryFlag::Transaction,
+        "queue" => QueryFlag::Queue,
+        "wait" => QueryFlag::Wait,
+        "freshness_strict" => QueryFlag::FreshnessStrict,
+        "redirect" => QueryFlag::Redirect,
+        "noleader" => QueryFlag::NoLeader,
+        "associative" => QueryFlag::Associative,
+        "blob_array" => QueryFlag::BlobArray,
+        "stored" => QueryFlag::Stored,
+        "exact" => QueryFlag::Exact,
+        "lossless" => QueryFlag::Lossless,
+        "no_formulas" => QueryFlag::NoFormulas,
+        "qualify_columns" => QueryFlag::QualifyColumns,
+        "raft_index" => QueryFlag::RaftIndex,
+        "norwrandom" => QueryFlag::KeepRandom,
+        "norwtime" => QueryFlag::KeepTime,
+        "vacuum" => QueryFlag::Vacuum,
+        "compress" => QueryFlag::Compress,
+        "nonvoters" => QueryFlag::NonVoters,
+        "sync" => QueryFlag::Sync,
+        "use_reserve" => QueryFlag::UseReserve,
+        "skip_statements" => QueryFlag::SkipStatements,
+        "force" => QueryFlag::Force,
+        "incomplete" => QueryFlag::Incomplete,
+        "fail" => QueryFlag::Fail,
+        "leader" => QueryFlag::Leader,
         _ => return None,
     })
 }
@@ -280,8 +280,8 @@ fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
     if !text.contains(['%', '+']) {
         return Ok(Cow::Borrowed(text));
     }
-    for (place, _) in text.match_indices('%') {
-        let escape = &text.as_bytes()[place..text.len().min(place + 3)];
+    for (position, _) in text.match_indices('%') {
+        let escape = &text.as_bytes()[position..text.len().min(position + 3)];
         if escape.len() < 3 || !escape[1..].iter().all(u8::is_ascii_hexdigit) {
             return Err(BadParam::Escape(String::from_utf8_lossy(escape).into_owned()));
         }
@@ -291,23 +291,23 @@ fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
 }
 
 /// Parses a level. Unknown names mean weak, because some clients use their own names for it.
-fn read_level(value: &str) -> Level {
-    const LEVELS: &[(&str, Level)] = &[
-        ("none", Level::Fixed(crate::node::Level::None)),
-        ("linearizable", Level::Fixed(crate::node::Level::Linearizable)),
-        ("strong", Level::Fixed(crate::node::Level::Strong)),
-        ("auto", Level::Auto),
+fn read_level(value: &str) -> RequestedLevel {
+    const LEVELS: &[(&str, RequestedLevel)] = &[
+        ("none", RequestedLevel::Fixed(crate::node::Level::None)),
+        ("linearizable", RequestedLevel::Fixed(crate::node::Level::Linearizable)),
+        ("strong", RequestedLevel::Fixed(crate::node::Level::Strong)),
+        ("auto", RequestedLevel::Auto),
     ];
     let named = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
-    named.map_or_else(Level::default, |(_, level)| *level)
+    named.map_or_else(RequestedLevel::default, |(_, level)| *level)
 }
 
 /// Unknown formats mean the default one.
-fn read_format(value: &str) -> Format {
+fn read_format(value: &str) -> RequestedFormat {
     match value {
-        _ if value.eq_ignore_ascii_case("sql") => Format::Sql,
-        _ if value.eq_ignore_ascii_case("delete") => Format::Delete,
-        _ => Format::Binary,
+        _ if value.eq_ignore_ascii_case("sql") => RequestedFormat::Sql,
+        _ if value.eq_ignore_ascii_case("delete") => RequestedFormat::Delete,
+        _ => RequestedFormat::Binary,
     }
 }
 
@@ -323,11 +323,11 @@ mod tests {
         )
         .unwrap();
         assert_eq!(params.timeout(), Duration::from_secs(2));
-        assert_eq!(params.level, Level::Fixed(crate::node::Level::Strong));
+        assert_eq!(params.level, RequestedLevel::Fixed(crate::node::Level::Strong));
         assert_eq!(params.sql.as_deref(), Some("SELECT '1'+1"));
-        assert_eq!(params.format, Format::Sql);
+        assert_eq!(params.format, RequestedFormat::Sql);
         assert_eq!(params.tables, ["a", "b"]);
-        assert!(params.wants_node_list && params.has(Flag::Pretty) && !params.has(Flag::Timings));
+        assert!(params.wants_node_list && params.has(QueryFlag::Pretty) && !params.has(QueryFlag::Timings));
         assert_eq!(params.key.as_deref(), Some("store.raft"));
         assert_eq!((params.trailing_logs, params.index), (9, 7));
         assert_eq!(params.retries, 0);

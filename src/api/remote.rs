@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
-use super::call::Call;
-use super::encode::errors::Failure;
+use super::call::RouteCall;
+use super::encode::errors::ApiError;
 use super::encode::reply;
-use super::encode::results::{Endpoint, Form};
+use super::encode::results::{SqlEndpoint, ResultOptions};
 use super::forward::{
     Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
 use super::guards::memory::FORWARD_BYTES;
-use super::params::{Flag, Origin};
+use super::params::{QueryFlag, RequestOrigin};
 use super::sql::keys;
 use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
@@ -26,9 +26,9 @@ pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
 
 /// The kind of request being forwarded.
 #[derive(Clone, Copy)]
-pub(super) enum Task {
+pub(super) enum ForwardKind {
     /// SQL statements. Errors go in the response's top-level `error`.
-    Data(Form),
+    Data(ResultOptions),
     /// The statements of a session. Its clients cannot name a timeout.
     Session,
     /// A cluster management request.
@@ -41,7 +41,7 @@ pub(super) enum Task {
 
 /// The state of the body to forward.
 #[derive(Clone, Copy)]
-pub(super) enum Carried<'b> {
+pub(super) enum ForwardBody<'b> {
     /// Already read, and unchanged.
     AsSent(&'b [u8]),
     /// Already read, and converted to JSON.
@@ -50,10 +50,10 @@ pub(super) enum Carried<'b> {
     Unread,
 }
 
-impl Call<'_, '_> {
+impl RouteCall<'_, '_> {
     /// Goes on if this node leads, and otherwise forwards or redirects the request.
     /// `Err` holds the final response, which may be the leader's success.
-    pub(super) fn lead(&mut self, body: Carried<'_>, task: Task) -> Result<(), Reply> {
+    pub(super) fn forward_unless_leader(&mut self, body: ForwardBody<'_>, task: ForwardKind) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
         if self.node.superseded().is_some() {
             return Err(self.not_leader());
@@ -62,7 +62,7 @@ impl Call<'_, '_> {
         if self.node.is_leader() {
             return Ok(());
         }
-        if params.origin == Origin::Node || params.has(Flag::Redirect) {
+        if params.origin == RequestOrigin::Node || params.has(QueryFlag::Redirect) {
             return match api.remote.find() {
                 Lookup::Here => Ok(()),
                 Lookup::There(_) | Lookup::Nobody => Err(self.not_leader()),
@@ -72,14 +72,14 @@ impl Call<'_, '_> {
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER));
         headers.push((CLUSTER.to_owned(), self.node.cluster_name()));
         let upload = match body {
-            Carried::AsSent(bytes) => Upload::Bytes(bytes, None),
-            Carried::AsJson(bytes) => Upload::Bytes(bytes, Some("application/json")),
-            Carried::Unread => Upload::Stream(stream),
+            ForwardBody::AsSent(bytes) => Upload::Bytes(bytes, None),
+            ForwardBody::AsJson(bytes) => Upload::Bytes(bytes, Some("application/json")),
+            ForwardBody::Unread => Upload::Stream(stream),
         };
         let terms = Terms {
-            timeout: if let Task::Session = task { SESSION_WAIT_MAX } else { params.timeout() },
+            timeout: if let ForwardKind::Session = task { SESSION_WAIT_MAX } else { params.timeout() },
             retries: params.retries,
-            is_transfer: matches!(task, Task::Transfer | Task::Backup),
+            is_transfer: matches!(task, ForwardKind::Transfer | ForwardKind::Backup),
             watch: Some(api.remote.watch(client.clone())),
         };
         let outgoing = Outgoing { method, path, query, headers };
@@ -101,20 +101,20 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Like [`Self::lead`] for statements. Forwarding them takes memory from the budget.
-    pub(super) fn lead_within_budget(&mut self, body: &[u8], task: Task) -> Result<(), Reply> {
+    /// Like [`Self::forward_unless_leader`] for statements. Forwarding them takes memory from the budget.
+    pub(super) fn forward_within_budget(&mut self, body: &[u8], task: ForwardKind) -> Result<(), Reply> {
         let job = self.job(FORWARD_BYTES)?;
-        self.lead(Carried::AsSent(body), task).map_err(|answer| reply::holding(answer, job))
+        self.forward_unless_leader(ForwardBody::AsSent(body), task).map_err(|answer| reply::holding(answer, job))
     }
 
     /// Forwards a request that was not executed here because this node is not the leader.
-    pub(super) fn retry_elsewhere(&mut self, payload: &[u8], form: Form) -> Reply {
-        let answer = self.lead(Carried::AsJson(payload), Task::Data(form)).err();
+    pub(super) fn retry_elsewhere(&mut self, payload: &[u8], form: ResultOptions) -> Reply {
+        let answer = self.forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(form)).err();
         answer.unwrap_or_else(|| self.not_leader())
     }
 
     /// Builds the error for a forwarded request that got no response.
-    fn unanswered(&self, fate: Fate, why: &str, task: Task) -> Reply {
+    fn unanswered(&self, fate: Fate, why: &str, task: ForwardKind) -> Reply {
         match fate {
             Fate::Unsent | Fate::Undone => {
                 reply::text(503, &format!("leader not reachable, nothing was done: {why}"))
@@ -122,15 +122,15 @@ impl Call<'_, '_> {
             Fate::CutByClient => reply::text(400, &format!("cannot read the request body: {why}")),
             Fate::Unknown => {
                 let lost = if changes_nothing(&self.request.method, task) {
-                    Failure::NotDone(format!("the answer was lost, ask again: {why}"))
+                    ApiError::NotDone(format!("the answer was lost, ask again: {why}"))
                 } else {
-                    Failure::Unknown(format!(
+                    ApiError::Unknown(format!(
                         "the answer was lost, and whether the request was carried out is not \
                          known, look before you repeat it: {why}"
                     ))
                 };
                 match task {
-                    Task::Data(form) => self.fail_results(lost, form),
+                    ForwardKind::Data(form) => self.fail_results(lost, form),
                     _ => self.fail(lost),
                 }
             }
@@ -140,13 +140,13 @@ impl Call<'_, '_> {
     /// Builds a non-leader's response to a request that needs the leader.
     pub(super) fn not_leader(&self) -> Reply {
         let Self { api, request, params, .. } = self;
-        if params.origin == Origin::Node {
+        if params.origin == RequestOrigin::Node {
             return misdirected();
         }
         if let Some(why) = self.node.superseded() {
             return reply::text(503, &why);
         }
-        if params.has(Flag::Redirect)
+        if params.has(QueryFlag::Redirect)
             && let Lookup::There(leader) = api.remote.find()
             && !leader.http_address.is_empty()
         {
@@ -165,26 +165,26 @@ pub(super) fn misdirected() -> Reply {
 }
 
 /// Builds the error for a request that this node authorized but the leader did not.
-fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
+fn unauthorised(request: &Request<'_>, task: ForwardKind) -> Reply {
     let what = match task {
-        Task::Data(Form { endpoint: Endpoint::Execute, .. }) => "Execute",
-        Task::Data(Form { endpoint: Endpoint::Query, .. }) => "query",
-        Task::Data(Form { endpoint: Endpoint::Request, .. }) => "Request",
-        Task::Session => "session",
-        Task::Transfer => "load",
-        Task::Backup => "backup",
-        Task::Small if request.method == Method::Delete => "remove",
-        Task::Small if request.path == "/promote" => "promote",
-        Task::Small if request.path == "/demote" => "demote",
-        Task::Small => "stepdown",
+        ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Execute, .. }) => "Execute",
+        ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }) => "query",
+        ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Request, .. }) => "Request",
+        ForwardKind::Session => "session",
+        ForwardKind::Transfer => "load",
+        ForwardKind::Backup => "backup",
+        ForwardKind::Small if request.method == Method::Delete => "remove",
+        ForwardKind::Small if request.path == "/promote" => "promote",
+        ForwardKind::Small if request.path == "/demote" => "demote",
+        ForwardKind::Small => "stepdown",
     };
     reply::text(401, &format!("remote {what} not authorized"))
 }
 
 /// Whether a request is read-only, and so always safe to retry.
-fn changes_nothing(method: &Method, task: Task) -> bool {
-    let is_query = matches!(task, Task::Data(Form { endpoint: Endpoint::Query, .. }));
-    is_query || matches!(task, Task::Backup) || matches!(method, Method::Get | Method::Head)
+fn changes_nothing(method: &Method, task: ForwardKind) -> bool {
+    let is_query = matches!(task, ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }));
+    is_query || matches!(task, ForwardKind::Backup) || matches!(method, Method::Get | Method::Head)
 }
 
 /// Builds the redirect URL, keeping the path and query unchanged.

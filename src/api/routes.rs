@@ -3,15 +3,15 @@
 //! It alone defines each endpoint's path, method, permission, handler, counter and content type.
 
 use Method::{Delete, Get, Head, Post};
-use Path::{Exact, Prefix};
+use PathPattern::{Exact, Prefix};
 
-use super::archive::{history, past, revert};
-use super::call::{Call, Routed};
+use super::archive::{history, states, revert};
+use super::call::{RouteCall, RouteResult};
 use super::cluster::{members, scrub};
 use super::console;
-use super::copies::{backup, delta, inspect, load, scheduled};
+use super::backups::{backup, delta, inspect, load, scheduled};
 use super::encode::reply::{self, JSON, PLAIN};
-use super::hrana::parse::Endpoint;
+use super::hrana::parse::HranaEndpoint;
 use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, overview, status};
 use super::sql::{analyze, statements, watch};
@@ -28,14 +28,14 @@ pub(super) const BY_STATEMENT: Needed<'static> = Needed::OneOf(&[Query, Execute]
 
 /// A path pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Path {
+pub(super) enum PathPattern {
     /// Matches only this path.
     Exact(&'static str),
     /// Matches any path that starts with this text.
     Prefix(&'static str),
 }
 
-impl Path {
+impl PathPattern {
     pub(super) const fn text(self) -> &'static str {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text,
@@ -50,19 +50,19 @@ impl Path {
     }
 }
 
-type Answer = fn(&mut Call<'_, '_>) -> Routed;
+type RouteHandler = fn(&mut RouteCall<'_, '_>) -> RouteResult;
 
 /// One endpoint and method.
 pub(super) struct Route {
     pub(super) method: Method,
-    pub(super) path: Path,
+    pub(super) path: PathPattern,
     /// Shown in `/status`, and enforced only with `-auth`.
     pub(super) permission: Needed<'static>,
     /// The request counter; `None` if there is none or the handler does the counting.
     pub(super) stat: Option<Stat>,
     /// Default for responses that set no content type.
     pub(super) content_type: Option<&'static str>,
-    pub(super) answer: Answer,
+    pub(super) answer: RouteHandler,
 }
 
 impl Route {
@@ -93,9 +93,9 @@ impl Route {
 
 const fn route(
     method: Method,
-    path: Path,
+    path: PathPattern,
     permission: Needed<'static>,
-    answer: Answer,
+    answer: RouteHandler,
     stat: Option<Stat>,
     content_type: Option<&'static str>,
 ) -> Route {
@@ -111,11 +111,11 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
     route(Post, Exact("/db/once/execute"), All(&[Execute]), statements::execute, None, Some(JSON)),
     route(Post, Exact("/db/once/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
-    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Pipeline), None, None),
-    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Pipeline), None, None),
-    route(Post, Exact("/v3/cursor"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Cursor), None, None),
-    route(Post, Exact("/v1/execute"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Execute), None, None),
-    route(Post, Exact("/v1/batch"), BY_STATEMENT, |call| hrana::serve(call, Endpoint::Batch), None, None),
+    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None),
+    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None),
+    route(Post, Exact("/v3/cursor"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Cursor), None, None),
+    route(Post, Exact("/v1/execute"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Execute), None, None),
+    route(Post, Exact("/v1/batch"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Batch), None, None),
     route(Get, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Post, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Get, Prefix("/db/backup"), All(&[Backup]), backup::backup, Some(Stat::Backups), None),
@@ -138,9 +138,9 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
     route(Get, Exact("/db/history"), All(&[Backup]), history::history, None, Some(JSON)),
     route(Get, Exact("/db/archive"), All(&[Backup]), history::changes, None, Some(JSON)),
-    route(Post, Exact("/db/archive/state"), All(&[Backup]), past::state, None, Some(JSON)),
-    route(Post, Exact("/db/archive/query"), All(&[Backup, Query]), past::query, None, Some(JSON)),
-    route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), past::restore, Some(Stat::Loads), Some(JSON)),
+    route(Post, Exact("/db/archive/state"), All(&[Backup]), states::state, None, Some(JSON)),
+    route(Post, Exact("/db/archive/query"), All(&[Backup, Query]), states::query, None, Some(JSON)),
+    route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), states::restore, Some(Stat::Loads), Some(JSON)),
     route(Post, Exact("/db/archive/preview"), All(&[Backup]), revert::preview, None, Some(JSON)),
     route(Post, Exact("/db/archive/revert"), All(&[Backup, Load]), revert::revert, Some(Stat::Loads), Some(JSON)),
     route(Post, Exact("/db/inspect"), All(&[Load]), inspect::inspect, None, Some(JSON)),
@@ -175,7 +175,7 @@ pub(super) static ROUTES: &[Route] = &[
 ];
 
 /// Endpoints that need a leader, and so are forwarded.
-const FORWARDED: &[Path] = &[
+const FORWARDED: &[PathPattern] = &[
     Exact("/db/history"),
     Prefix("/db/execute"),
     Prefix("/db/query"),
@@ -208,20 +208,20 @@ pub(super) fn needs_leader(method: &Method, path: &str) -> bool {
 }
 
 /// The result of a route lookup.
-pub(super) enum Match {
+pub(super) enum RouteMatch {
     Route(&'static Route),
     /// The path exists, but not with this method. Holds one of the path's routes.
     WrongMethod(&'static Route),
     Unknown,
 }
 
-pub(super) fn find(method: &Method, path: &str) -> Match {
+pub(super) fn find(method: &Method, path: &str) -> RouteMatch {
     let mut on_path = ROUTES.iter().filter(|route| route.path.matches(path)).peekable();
-    let Some(&first) = on_path.peek() else { return Match::Unknown };
-    on_path.find(|route| route.method == *method).map_or(Match::WrongMethod(first), Match::Route)
+    let Some(&first) = on_path.peek() else { return RouteMatch::Unknown };
+    on_path.find(|route| route.method == *method).map_or(RouteMatch::WrongMethod(first), RouteMatch::Route)
 }
 
-fn to_console(call: &mut Call<'_, '_>) -> Routed {
+fn to_console(call: &mut RouteCall<'_, '_>) -> RouteResult {
     // libSQL's clients send their handshake here.
     if call.request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
         let (scheme, host) =
@@ -237,7 +237,7 @@ fn to_console(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Rejects pprof requests, which are specific to the Go runtime.
-fn no_profiles(_: &mut Call<'_, '_>) -> Routed {
+fn no_profiles(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb"))
 }
 
@@ -247,9 +247,9 @@ mod tests {
 
     fn verdict(method: &Method, path: &str) -> u16 {
         match find(method, path) {
-            Match::Route(_) => 200,
-            Match::WrongMethod(_) => 405,
-            Match::Unknown => 404,
+            RouteMatch::Route(_) => 200,
+            RouteMatch::WrongMethod(_) => 405,
+            RouteMatch::Unknown => 404,
         }
     }
 
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn no_route_hides_another() {
         for (place, route) in ROUTES.iter().enumerate() {
-            let Match::Route(found) = find(&route.method, route.path.text()) else {
+            let RouteMatch::Route(found) = find(&route.method, route.path.text()) else {
                 panic!("{} is not found", route.path.text());
             };
             assert!(std::ptr::eq(found, &raw const ROUTES[place]), "{}", route.path.text());
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn statements_that_may_write_need_both_permissions() {
-        let Match::Route(route) = find(&Post, "/db/request") else { panic!("no such route") };
+        let RouteMatch::Route(route) = find(&Post, "/db/request") else { panic!("no such route") };
         assert_eq!(route.permission_names(), ["query", "execute"]);
     }
 }

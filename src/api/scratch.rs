@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use super::encode::errors::Failure;
+use super::encode::errors::ApiError;
 use crate::db::readers::Gone;
 use crate::db::upload::Room;
 use crate::os;
@@ -35,35 +35,35 @@ const BUSY: &str = "the node is busy with another past state or dry run: try aga
 
 /// A database that was rebuilt from the archive.
 #[derive(Clone)]
-pub(super) struct Rebuilt {
+pub(super) struct RebuiltState {
     pub(super) timeline: String,
     pub(super) point: Point,
     pub(super) file: PathBuf,
 }
 
-struct Kept {
-    state: Rebuilt,
+struct CachedState {
+    state: RebuiltState,
     used: Instant,
     /// Dropping it ends the thread.
     _sweeping: Sender<()>,
 }
 
-pub(super) struct Scratch {
+pub(super) struct ScratchDatabase {
     directory: PathBuf,
     /// Asked each time, because the node may not have posted it when the API starts.
     free_bytes_min: Box<dyn Fn() -> u64 + Send + Sync>,
     folder: PathBuf,
     /// A lock with a timeout: the channel holds one message while the lock is free.
-    free: (Sender<Option<Kept>>, Receiver<Option<Kept>>),
+    free: (Sender<Option<CachedState>>, Receiver<Option<CachedState>>),
 }
 
 /// The right to use the folder. Dropping it removes the folder, unless a state is kept there.
-pub(super) struct Turn {
-    scratch: Arc<Scratch>,
-    kept: Option<Kept>,
+pub(super) struct ScratchGuard {
+    scratch: Arc<ScratchDatabase>,
+    cached: Option<CachedState>,
 }
 
-impl Scratch {
+impl ScratchDatabase {
     /// Removes what an earlier process has left in the data directory.
     pub(super) fn new(
         directory: &Path,
@@ -72,13 +72,13 @@ impl Scratch {
         let (directory, folder) = (directory.to_owned(), directory.join(FOLDER));
         let free_bytes_min = Box::new(free_bytes_min);
         let scratch = Arc::new(Self { directory, free_bytes_min, folder, free: bounded(1) });
-        drop(Turn { scratch: Arc::clone(&scratch), kept: None });
+        drop(ScratchGuard { scratch: Arc::clone(&scratch), cached: None });
         scratch
     }
 
-    pub(super) fn turn(self: &Arc<Self>, wait_max: Duration) -> Result<Turn, Failure> {
-        let kept = self.free.1.recv_timeout(wait_max).map_err(|_| Failure::Busy(BUSY.into()))?;
-        Ok(Turn { scratch: Arc::clone(self), kept })
+    pub(super) fn lock(self: &Arc<Self>, wait_max: Duration) -> Result<ScratchGuard, ApiError> {
+        let cached = self.free.1.recv_timeout(wait_max).map_err(|_| ApiError::Busy(BUSY.into()))?;
+        Ok(ScratchGuard { scratch: Arc::clone(self), cached })
     }
 
     fn reserve(&self) -> u64 {
@@ -89,27 +89,27 @@ impl Scratch {
         os::free_bytes(&self.directory).is_ok_and(|free| free < self.reserve())
     }
 
-    fn no_room(&self) -> Failure {
-        no_room(&self.directory, self.reserve())
+    fn no_space(&self) -> ApiError {
+        no_space(&self.directory, self.reserve())
     }
 
     fn sweep(self: &Arc<Self>, now: Instant) {
-        if let Ok(mut turn) = self.turn(Duration::ZERO) {
-            turn.kept.take_if(|kept| now >= kept.used + IDLE_MAX || self.is_short());
+        if let Ok(mut turn) = self.lock(Duration::ZERO) {
+            turn.cached.take_if(|cached| now >= cached.used + IDLE_MAX || self.is_short());
         }
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDatabase {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.folder).ok();
     }
 }
 
-impl Turn {
+impl ScratchGuard {
     /// Returns the cached state if it is the one after this entry.
-    pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<Rebuilt> {
-        let Kept { state, used, .. } = self.kept.as_mut()?;
+    pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<RebuiltState> {
+        let CachedState { state, used, .. } = self.cached.as_mut()?;
         *used = os::now();
         (state.timeline == timeline && state.point.entry == entry).then(|| state.clone())
     }
@@ -119,23 +119,23 @@ impl Turn {
         &mut self,
         is_gone: Gone,
         halt: impl FnOnce() + Send + 'static,
-        work: impl FnOnce(&Room) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        self.kept = None;
+        work: impl FnOnce(&Room) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
+        self.cached = None;
         let scratch = Arc::clone(&self.scratch);
         let room = Room { folder: scratch.folder.clone(), reserve: scratch.reserve() };
         fs::remove_dir_all(&room.folder).ok();
         if scratch.is_short() {
-            return Err(scratch.no_room());
+            return Err(scratch.no_space());
         }
         fs::create_dir(&room.folder).map_err(failed)?;
         let (working, ended) = bounded::<()>(0);
         let watch = move || {
             while ended.recv_timeout(WATCH_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let no_room = scratch.is_short().then(|| scratch.no_room());
-                if no_room.is_some() || is_gone() {
+                let no_space = scratch.is_short().then(|| scratch.no_space());
+                if no_space.is_some() || is_gone() {
                     halt();
-                    return no_room;
+                    return no_space;
                 }
             }
             None
@@ -147,7 +147,7 @@ impl Turn {
     }
 
     /// Keeps the folder, which holds this state, for later turns.
-    pub(super) fn keep(&mut self, state: Rebuilt) -> Result<(), Failure> {
+    pub(super) fn keep(&mut self, state: RebuiltState) -> Result<(), ApiError> {
         let ((sweeping, ended), scratch) = (bounded(0), Arc::downgrade(&self.scratch));
         let sweep = move || {
             while ended.recv_timeout(SWEEP_EVERY) == Err(RecvTimeoutError::Timeout)
@@ -157,22 +157,22 @@ impl Turn {
             }
         };
         os::spawn("scratch", sweep).map_err(failed)?;
-        self.kept = Some(Kept { state, used: os::now(), _sweeping: sweeping });
+        self.cached = Some(CachedState { state, used: os::now(), _sweeping: sweeping });
         Ok(())
     }
 }
 
-impl Drop for Turn {
+impl Drop for ScratchGuard {
     fn drop(&mut self) {
-        if self.kept.is_none() {
+        if self.cached.is_none() {
             fs::remove_dir_all(&self.scratch.folder).ok();
         }
-        self.scratch.free.0.send(self.kept.take()).ok();
+        self.scratch.free.0.send(self.cached.take()).ok();
     }
 }
 
-pub(super) fn no_room(folder: &Path, reserve: u64) -> Failure {
-    Failure::NoRoom(format!(
+pub(super) fn no_space(folder: &Path, reserve: u64) -> ApiError {
+    ApiError::NoSpace(format!(
         "a temporary database does not fit into {}, where {reserve} bytes must stay free: make \
          room, or use the command quorlite on another machine",
         folder.display()
@@ -180,9 +180,9 @@ pub(super) fn no_room(folder: &Path, reserve: u64) -> Failure {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-pub(super) fn failed(error: io::Error) -> Failure {
+pub(super) fn failed(error: io::Error) -> ApiError {
     let text = format!("cannot make a temporary database: {error}");
-    if os::is_no_room(&error) { Failure::NoRoom(text) } else { Failure::Text(500, text) }
+    if os::is_no_room(&error) { ApiError::NoSpace(text) } else { ApiError::Text(500, text) }
 }
 
 #[cfg(test)]
@@ -192,13 +192,13 @@ mod tests {
     #[test]
     fn a_state_stays_until_it_is_idle_and_requests_take_turns() {
         let directory = tempfile::tempdir().unwrap();
-        let scratch = Scratch::new(directory.path(), || 0);
-        let mut turn = scratch.turn(Duration::ZERO).unwrap();
-        assert_eq!(scratch.turn(Duration::ZERO).err(), Some(Failure::Busy(BUSY.into())));
+        let scratch = ScratchDatabase::new(directory.path(), || 0);
+        let mut turn = scratch.lock(Duration::ZERO).unwrap();
+        assert_eq!(scratch.lock(Duration::ZERO).err(), Some(ApiError::Busy(BUSY.into())));
         let file = turn.fill(Arc::new(|| false), || (), |room| Ok(room.folder.clone())).unwrap();
-        let state = Rebuilt { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
+        let state = RebuiltState { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
         // Without the thread, nobody else takes a turn.
-        turn.kept = Some(Kept { state, used: os::now(), _sweeping: bounded(0).0 });
+        turn.cached = Some(CachedState { state, used: os::now(), _sweeping: bounded(0).0 });
         let found = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| turn.find(name, at).is_some());
         assert_eq!(found, [true, false, false]);
         drop(turn);
@@ -212,9 +212,9 @@ mod tests {
     fn work_needs_room_and_a_client() {
         let directory = tempfile::tempdir().unwrap();
         let turn =
-            |min: u64| Scratch::new(directory.path(), move || min).turn(Duration::ZERO).unwrap();
+            |min: u64| ScratchDatabase::new(directory.path(), move || min).lock(Duration::ZERO).unwrap();
         let refused = turn(u64::MAX).fill(Arc::new(|| false), || (), |_| Ok(()));
-        assert!(matches!(refused, Err(Failure::NoRoom(_))));
+        assert!(matches!(refused, Err(ApiError::NoSpace(_))));
         let (halt, halted) = bounded(1);
         let done =
             turn(0).fill(Arc::new(|| true), move || halt.send(()).unwrap(), |_| Ok(halted.recv()));

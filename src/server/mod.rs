@@ -80,7 +80,7 @@ fn extras(flags: &Values) -> Result<Extras, ServerError> {
 pub(crate) fn serve(
     given: &Config,
     flags: &Values,
-    queued: Option<&mut Vec<api::Waiting>>,
+    queued: Option<&mut Vec<api::UnwrittenBatch>>,
 ) -> Result<End, ServerError> {
     let extras = &extras(flags)?;
     let (may_restart, mut none) = (queued.is_some(), Vec::new());
@@ -158,7 +158,7 @@ struct StartedServer {
 
 impl StartedServer {
     /// Returns the queued writes for the next process. A signal may turn a restart into a stop.
-    fn shut_down(mut self, signals: &mut Signals, end: &mut End) -> Vec<api::Waiting> {
+    fn shut_down(mut self, signals: &mut Signals, end: &mut End) -> Vec<api::UnwrittenBatch> {
         // The next leader may be stopping too, so this one completes the archive first.
         settle(self.backups.as_mut(), signals, end);
         if *end == End::Stop {

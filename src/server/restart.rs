@@ -9,7 +9,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::parts::Parts;
 use super::setup::Setup;
 use super::{ServerError, socket, supervisor};
-use crate::api::Waiting;
+use crate::api::UnwrittenBatch;
 use crate::config::extras::Extras;
 use crate::config::{self, Config, Failure, Parsed, Values, remembered};
 use crate::node::{Process, StartError};
@@ -68,7 +68,7 @@ fn obstacle() -> Option<String> {
 }
 
 /// Returns the queued writes that the process before has handed on.
-pub(super) fn inherited() -> io::Result<Vec<Waiting>> {
+pub(super) fn inherited() -> io::Result<Vec<UnwrittenBatch>> {
     let input = fs::read_link("/proc/self/fd/0").unwrap_or_default();
     if input.as_os_str() != format!("/memfd:{QUEUE} (deleted)").as_str() {
         return Ok(Vec::new());
@@ -79,7 +79,7 @@ pub(super) fn inherited() -> io::Result<Vec<Waiting>> {
     Ok(serde_json::from_slice(&json)?)
 }
 
-fn hand_on(queued: &[Waiting]) -> io::Result<()> {
+fn hand_on(queued: &[UnwrittenBatch]) -> io::Result<()> {
     let mut file = File::from(memfd_create(QUEUE, MemfdFlags::CLOEXEC)?);
     file.write_all(&serde_json::to_vec(queued)?)?;
     file.rewind()?;
@@ -87,7 +87,7 @@ fn hand_on(queued: &[Waiting]) -> io::Result<()> {
 }
 
 /// Returns only if it fails.
-pub(super) fn again(queued: &[Waiting]) -> ServerError {
+pub(super) fn again(queued: &[UnwrittenBatch]) -> ServerError {
     if !queued.is_empty() {
         hand_on(queued).unwrap_or_else(|error| log::error!("the queued writes are lost: {error}"));
     }

@@ -5,11 +5,11 @@
 
 use serde_json::{Value, json};
 
-use super::past::{LOCKED, board};
-use crate::api::call::{Call, Routed};
-use crate::api::encode::errors::Failure;
-use crate::api::params::Flag;
-use crate::api::remote::{Carried, Task};
+use super::states::{LOCKED, board};
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::api::params::QueryFlag;
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::command::history::{self, is_partial};
 use crate::past::ArchiveError;
 use crate::stop::Stop;
@@ -21,16 +21,16 @@ const LISTED_MAX: usize = 100;
 const SEARCHED_MAX: usize = 20_000;
 
 /// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn changes(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let board = board(call.api)?;
     let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
-    let mut page = Page { wanted: call.params.grep.to_lowercase(), ..Page::default() };
+    let mut page = ChangesPage { wanted: call.params.grep.to_lowercase(), ..ChangesPage::default() };
     let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (mut is_in_log, mut gaps) = (true, Vec::new());
     while is_in_log && last > 0 && page.next.is_none() {
         let changes;
-        (changes, last, is_in_log) = call.node.history(last).map_err(Failure::InResults)?;
+        (changes, last, is_in_log) = call.node.history(last).map_err(ApiError::InResults)?;
         is_in_log &= changes.into_iter().all(|change| page.take(change));
     }
     let mut locked = None;
@@ -62,7 +62,7 @@ pub(in crate::api) fn changes(call: &mut Call<'_, '_>) -> Routed {
 }
 
 #[derive(Default)]
-struct Page {
+struct ChangesPage {
     /// Words in lower case. A statement must hold each of them.
     wanted: String,
     changes: Vec<Value>,
@@ -74,7 +74,7 @@ struct Page {
     next: Option<u64>,
 }
 
-impl Page {
+impl ChangesPage {
     /// Lists a statement if it is wanted. Returns false if it belongs to the next page.
     fn take(&mut self, mut change: Value) -> bool {
         let entry = change["entry"].as_u64();
@@ -99,13 +99,13 @@ impl Page {
 }
 
 /// Returns one page, from the entry `index` or the newest one backwards.
-pub(in crate::api) fn history(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     // A follower's log may lack the newest entries.
-    if call.has(Flag::Leader) {
-        call.lead(Carried::AsSent(&[]), Task::Small)?;
+    if call.has(QueryFlag::Leader) {
+        call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     }
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
-    let (changes, next, has_more) = call.node.history(last).map_err(Failure::InResults)?;
+    let (changes, next, has_more) = call.node.history(last).map_err(ApiError::InResults)?;
     let more = has_more && next > 0;
     let page = json!({ "changes": changes, "next": next, "more": more, "lists_unchanged": true });
     Ok(call.served(call.json(&page)))

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::past;
+use super::states;
 use crate::api::Api;
-use crate::api::call::{Call, Routed};
-use crate::api::encode::errors::Failure;
-use crate::api::params::Flag;
-use crate::api::remote::{Carried, Task};
-use crate::api::scratch::{self, Turn};
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::api::params::QueryFlag;
+use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::api::scratch::{self, ScratchGuard};
 use crate::db::diff::Difference;
 use crate::db::mend::{Choices, MendError};
 use crate::db::outcome::StatementResult;
@@ -35,7 +35,7 @@ const OUTDATED: &str = "this is not the entry that was shown, because the cluste
 const ABANDONED: &str = "the client hung up before the revert began; nothing was done";
 
 /// An entry that was rehearsed.
-struct Rehearsal {
+struct RevertDryRun {
     described: Value,
     planned: Planned,
     /// The file of a script that has worked, or why the entry cannot be taken back.
@@ -43,25 +43,25 @@ struct Rehearsal {
 }
 
 /// Describes what a revert would do, or why it would be refused.
-pub(in crate::api) fn preview(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(&[]), Task::Backup)?;
-    let mut turn = call.api.scratch.turn(call.params.timeout())?;
-    let Rehearsal { mut described, script, .. } = rehearse(call, &mut turn)?;
+pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
+    let mut guard = call.api.scratch.lock(call.params.timeout())?;
+    let RevertDryRun { mut described, script, .. } = rehearse(call, &mut guard)?;
     described["can_skip"] = json!(matches!(script, Err(MendError::Hidden(_))));
     described["refusal"] = json!(script.err().map(|error| error.to_string()));
     Ok(call.served(call.json(&described)))
 }
 
 /// Takes the entry back, and describes what that did.
-pub(in crate::api) fn revert(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
+pub(in crate::api) fn revert(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     Ok(call.served(call.json(&apply(call)?)))
 }
 
-fn apply(call: &Call<'_, '_>) -> Result<Value, Failure> {
-    let (entry, mut turn) = (call.params.index, call.api.scratch.turn(call.params.timeout())?);
-    let Rehearsal { described, mut planned, script } = rehearse(call, &mut turn)?;
-    if described["shared"] == true && !call.has(Flag::Force) {
+fn apply(call: &RouteCall<'_, '_>) -> Result<Value, ApiError> {
+    let (entry, mut guard) = (call.params.index, call.api.scratch.lock(call.params.timeout())?);
+    let RevertDryRun { described, mut planned, script } = rehearse(call, &mut guard)?;
+    if described["shared"] == true && !call.has(QueryFlag::Force) {
         return Err(refused(entry, SHARED));
     }
     let script = script.map_err(|error| refused(entry, &error.to_string()))?;
@@ -69,7 +69,7 @@ fn apply(call: &Call<'_, '_>) -> Result<Value, Failure> {
     let (revert, mut archive) = open(call, &Stop::default())?;
     revert.confirm(&mut planned, &archive, |last| page(call.api, last))?;
     if call.request.client.is_gone() {
-        return Err(Failure::NotDone(ABANDONED.to_owned()));
+        return Err(ApiError::NotDone(ABANDONED.to_owned()));
     }
     log::info!("reverting entry {entry}");
     let mut script = File::open(script).map_err(scratch::failed)?;
@@ -79,7 +79,7 @@ fn apply(call: &Call<'_, '_>) -> Result<Value, Failure> {
         return Err(refused(entry, &MendError::since_preview(why).to_string()));
     }
     let describe = |failure| match failure {
-        Failure::Text(_, why) | Failure::NotDone(why) => why,
+        ApiError::Text(_, why) | ApiError::NotDone(why) => why,
         _ => "the history cannot be read".to_owned(),
     };
     revert.review(&mut planned, &mut archive, |last| page(call.api, last), describe)?;
@@ -87,29 +87,29 @@ fn apply(call: &Call<'_, '_>) -> Result<Value, Failure> {
 }
 
 /// Opens the archive, if it has the entry and the database was not loaded since.
-fn open(call: &Call<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), Failure> {
-    let (entry, board) = (call.params.index, past::board(call.api)?);
+fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), ApiError> {
+    let (entry, board) = (call.params.index, states::board(call.api)?);
     let timeline = board.own_timeline()?;
     if entry == 0 {
-        return Err(Failure::Text(400, NO_ENTRY.to_owned()));
+        return Err(ApiError::Text(400, NO_ENTRY.to_owned()));
     }
     let wanted = call.request.header("If-Match");
     if wanted.is_some_and(|it| it != "*" && it.trim_matches('"') != timeline) {
-        return Err(Failure::Text(412, OUTDATED.to_owned()));
+        return Err(ApiError::Text(412, OUTDATED.to_owned()));
     }
     let mut archive = board.archive_of(&timeline, stop)?;
-    let choices = Choices { skip_statements: call.has(Flag::SkipStatements), ..Choices::default() };
+    let choices = Choices { skip_statements: call.has(QueryFlag::SkipStatements), ..Choices::default() };
     let revert = Revert { entry, request: call.params.request, choices };
     revert.reach(&mut archive, 0, |last| page(call.api, last))??;
     Ok((revert, archive))
 }
 
-fn page(api: &Api, last: u64) -> Result<Page, Failure> {
-    api.node.history(last).map_err(Failure::NotDone)
+fn page(api: &Api, last: u64) -> Result<Page, ApiError> {
+    api.node.history(last).map_err(ApiError::NotDone)
 }
 
 /// Makes the files of a revert in the node's scratch folder.
-struct Site<'s> {
+struct NodeRevertHost<'s> {
     api: &'s Api,
     room: &'s Room,
     archive: &'s Archive,
@@ -118,14 +118,14 @@ struct Site<'s> {
     bytes: u64,
 }
 
-impl revert::Site for Site<'_> {
-    type Error = Failure;
+impl revert::Site for NodeRevertHost<'_> {
+    type Error = ApiError;
 
-    fn page(&mut self, last: u64) -> Result<Page, Failure> {
+    fn page(&mut self, last: u64) -> Result<Page, ApiError> {
         page(self.api, last)
     }
 
-    fn state(&mut self, entry: u64) -> Result<PathBuf, Failure> {
+    fn state(&mut self, entry: u64) -> Result<PathBuf, ApiError> {
         let folder = self.scratch()?;
         fs::create_dir(&folder).map_err(scratch::failed)?;
         let state = self.archive.build(entry, &folder, &mut drop)?;
@@ -133,7 +133,7 @@ impl revert::Site for Site<'_> {
         Ok(state)
     }
 
-    fn live(&mut self) -> Result<PathBuf, Failure> {
+    fn live(&mut self) -> Result<PathBuf, ApiError> {
         let mut live = self.api.node.backup(&Format::Binary, false)?;
         self.bytes = live.length.unwrap_or(0);
         let copy = self.scratch()?;
@@ -141,26 +141,26 @@ impl revert::Site for Site<'_> {
         copied.map(|_| copy).map_err(scratch::failed)
     }
 
-    fn scratch(&mut self) -> Result<PathBuf, Failure> {
+    fn scratch(&mut self) -> Result<PathBuf, ApiError> {
         let Room { folder, reserve, .. } = self.room;
         let free = crate::os::free_bytes(folder).map_err(scratch::failed)?;
         if free < reserve.saturating_add(self.bytes) {
-            return Err(scratch::no_room(folder, *reserve));
+            return Err(scratch::no_space(folder, *reserve));
         }
         self.files += 1;
         Ok(folder.join(self.files.to_string()))
     }
 }
 
-fn rehearse(call: &Call<'_, '_>, turn: &mut Turn) -> Result<Rehearsal, Failure> {
+fn rehearse(call: &RouteCall<'_, '_>, guard: &mut ScratchGuard) -> Result<RevertDryRun, ApiError> {
     let (entry, stop) = (call.params.index, Stop::default());
     let (revert, archive) = open(call, &stop)?;
     archive.locate_asking(Moment::Before(entry), |_, _| false)?;
     let work = |room: &Room| {
         let archive = &archive.leaving(room.reserve);
-        let mut site = Site { api: call.api, room, archive, files: 0, bytes: 0 };
-        let mut planned = revert.plan(archive, &mut site)?;
-        let script = match revert.rehearse(&mut planned, archive, &mut site)? {
+        let mut host = NodeRevertHost { api: call.api, room, archive, files: 0, bytes: 0 };
+        let mut planned = revert.plan(archive, &mut host)?;
+        let script = match revert.rehearse(&mut planned, archive, &mut host)? {
             Err(error @ MendError::File(_)) => return Err(Refusal::Mend(error).into()),
             tried => tried,
         };
@@ -177,9 +177,9 @@ fn rehearse(call: &Call<'_, '_>, turn: &mut Turn) -> Result<Rehearsal, Failure> 
             "changes": plan.preview.differences.iter().map(describe).collect::<Value>(),
             "pragmas": plan.preview.pragmas.iter().map(|(name, _)| *name).collect::<Value>(),
         });
-        Ok(Rehearsal { described, planned, script })
+        Ok(RevertDryRun { described, planned, script })
     };
-    turn.fill(call.gone(), move || stop.set(), work)
+    guard.fill(call.gone(), move || stop.set(), work)
 }
 
 fn describe(difference: &Difference) -> Value {
@@ -190,7 +190,7 @@ fn describe(difference: &Difference) -> Value {
     json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
 }
 
-impl From<Refusal> for Failure {
+impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::Mend(MendError::File(why)) => {
@@ -207,6 +207,6 @@ impl From<Refusal> for Failure {
     }
 }
 
-fn refused(entry: u64, why: &str) -> Failure {
-    Failure::Text(409, format!("nothing was changed; cannot revert entry {entry}: {why}"))
+fn refused(entry: u64, why: &str) -> ApiError {
+    ApiError::Text(409, format!("nothing was changed; cannot revert entry {entry}: {why}"))
 }

@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::peers::{Health, Unreached};
-use crate::api::call::{Call, Routed};
+use super::peers::{MemberProbe, ProbeError};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
-use crate::api::params::Flag;
-use crate::api::remote::{Carried, Task};
+use crate::api::params::QueryFlag;
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::{Api, body};
 use crate::duration;
 use crate::http::{Method, Reply};
@@ -35,9 +35,9 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const HAND_OVERS_MAX: u32 = 3;
 
 /// Probes the members and returns them as a map by id, or as a list.
-pub(in crate::api) fn nodes(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let cluster = call.node.cluster();
-    let is_shown = |member: &&Member| member.is_voter || call.has(Flag::NonVoters);
+    let is_shown = |member: &&Member| member.is_voter || call.has(QueryFlag::NonVoters);
     let shown: Vec<&Member> = cluster.members.values().filter(is_shown).collect();
     let health = call.api.ask_members(&shown, &cluster, call.params.timeout());
     let behind = behind(call.api, &health);
@@ -61,7 +61,7 @@ pub(in crate::api) fn nodes(call: &mut Call<'_, '_>) -> Routed {
 
 /// Returns how many entries each member has yet to apply. For an unreachable member, the leader
 /// uses the match index instead, if it has one.
-fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
+fn behind(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String, u64> {
     let answered = health.iter().filter_map(|(id, health)| Some((*id, health.progress?)));
     let Some(commit) = answered.clone().map(|(_, (commit, _))| commit).max() else {
         return BTreeMap::new();
@@ -76,10 +76,10 @@ fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
 }
 
 /// Returns a description of the leader.
-pub(in crate::api) fn leader(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn leader(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let cluster = call.node.cluster();
     let is_elsewhere = cluster.leader.as_ref() != Some(&cluster.id);
-    if is_elsewhere && call.has(Flag::Redirect) {
+    if is_elsewhere && call.has(QueryFlag::Redirect) {
         return Err(call.not_leader().into());
     }
     let leader = cluster.leader().ok_or_else(|| call.not_leader())?;
@@ -88,9 +88,9 @@ pub(in crate::api) fn leader(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Transfers leadership to the member named in the body, or to any member if none is named.
-pub(in crate::api) fn step_down(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = body::read_small(call.request)?;
-    call.lead(Carried::AsSent(&body), Task::Small)?;
+    call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let is_json = call.request.header("Content-Type").is_some_and(|kind| {
         let kind = kind.split(';').next().unwrap_or_default();
         kind.trim().eq_ignore_ascii_case("application/json")
@@ -102,7 +102,7 @@ pub(in crate::api) fn step_down(call: &mut Call<'_, '_>) -> Routed {
         Err(why) => return Ok(reply::text(400, &why.to_string())),
     };
     let target = Some(target.as_str()).filter(|id| !id.is_empty());
-    let result = if call.has(Flag::Wait) {
+    let result = if call.has(QueryFlag::Wait) {
         hand_over(call.api, target, call.params.timeout())
     } else {
         call.node.step_down(target)
@@ -117,23 +117,23 @@ pub(in crate::api) fn step_down(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Removes the member that the body names.
-pub(in crate::api) fn remove(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = body::read_small(call.request)?;
-    call.lead(Carried::AsSent(&body), Task::Small)?;
+    call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let id = only_id(&body).ok_or_else(|| reply::empty(400))?;
-    if call.has(Flag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
+    if call.has(QueryFlag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
     Ok(call.served(reply::empty(200)))
 }
 
 /// Resets the timestamp for new entries to the leader's clock.
-pub(in crate::api) fn clock(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(b""), Task::Small)?;
+pub(in crate::api) fn clock(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(b""), ForwardKind::Small)?;
     call.node.set_clock_back()?;
     Ok(call.served(reply::empty(200)))
 }
 
 /// Takes a checkpoint and compacts the log.
-pub(in crate::api) fn snapshot(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn snapshot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let taken = call.node.checkpoint(call.params.trailing_logs);
     stats::add(Stat::NumUserSnapshots, u64::from(taken == Ok(true)));
     stats::add(Stat::NumUserSnapshotsFailed, u64::from(taken.is_err()));
@@ -141,7 +141,7 @@ pub(in crate::api) fn snapshot(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Always reports nothing reaped, because the database file is the only snapshot.
-pub(in crate::api) fn reap(_: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn reap(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::bytes(b"{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n".to_vec()))
 }
 
@@ -190,9 +190,9 @@ fn is_handed_over(api: &Api, term: u64, timeout: Duration) -> bool {
 }
 
 /// Builds the JSON description of a member.
-fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Health>) -> Value {
+fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&MemberProbe>) -> Value {
     let leads = cluster.leader.as_ref() == Some(&member.id);
-    let unasked = Err(Unreached::NotAsked);
+    let unasked = Err(ProbeError::NotAsked);
     let version = health.map_or(&unasked, |health| &health.version);
     let time = health.map_or(Duration::ZERO, |health| health.time);
     let url = || format!("{}://{}", api.scheme_of(member, cluster), member.http_address);
@@ -216,7 +216,7 @@ fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Healt
 
 /// Why a body names no node.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::api) enum BadTarget {
+pub(in crate::api) enum BadNodeId {
     #[error("invalid JSON: invalid character '{0}' looking for beginning of value")]
     NotJson(char),
     #[error("invalid JSON: {0}")]
@@ -226,13 +226,13 @@ pub(in crate::api) enum BadTarget {
 }
 
 /// The `id` of `{"id":"..."}`, empty when there is none.
-pub(in crate::api) fn target_of(body: &[u8]) -> Result<String, BadTarget> {
+pub(in crate::api) fn target_of(body: &[u8]) -> Result<String, BadNodeId> {
     let fields: Map<String, Value> = serde_json::from_slice(body)
-        .map_err(|error| not_json(body).map_or(BadTarget::Json(error), BadTarget::NotJson))?;
+        .map_err(|error| not_json(body).map_or(BadNodeId::Json(error), BadNodeId::NotJson))?;
     match fields.get("id") {
         None | Some(Value::Null) => Ok(String::new()),
         Some(Value::String(id)) => Ok(id.clone()),
-        Some(_) => Err(BadTarget::NotText),
+        Some(_) => Err(BadNodeId::NotText),
     }
 }
 
@@ -254,16 +254,16 @@ pub(in crate::api) fn only_id(body: &[u8]) -> Option<String> {
 }
 
 /// Makes the member that the body names a voter or a read replica.
-pub(in crate::api) fn assign(call: &mut Call<'_, '_>, is_voter: bool) -> Routed {
+pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> RouteResult {
     let body = body::read_small(call.request)?;
     let Some(id) = only_id(&body) else {
         return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
     };
-    call.lead(Carried::AsSent(&body), Task::Small)?;
+    call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
     // The node itself refuses a replica that does not answer.
     let info = replica.and_then(|it| call.api.ask(&it.raft_address, "info", &json!({})).ok());
-    if let Some(why) = info.and_then(|info| obstacle(&info, call.node.outbox().is_some())) {
+    if let Some(why) = info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some())) {
         return Ok(reply::text(500, &format!("node {id} stays a read replica: {why}")));
     }
     call.node.assign(&id, is_voter)?;
@@ -271,7 +271,7 @@ pub(in crate::api) fn assign(call: &mut Call<'_, '_>, is_voter: bool) -> Routed 
 }
 
 /// What speaks against a vote for the node that gave this `info`. Older releases say nothing.
-fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
+fn promotion_blocker(info: &Value, has_cdc: bool) -> Option<String> {
     if let Some(trouble) = info["trouble"].as_str() {
         return Some(format!("it cannot write now: {trouble}"));
     }
@@ -283,7 +283,7 @@ fn obstacle(info: &Value, has_cdc: bool) -> Option<String> {
 }
 
 /// Describes a takeover or a rejoin. POST also orders it.
-pub(in crate::api) fn order(call: &Call<'_, '_>, step: Step) -> Routed {
+pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: Step) -> RouteResult {
     let orders = call.request.method == Method::Post;
     let mut plan = call.node.desk().plan(call.node, step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
@@ -347,10 +347,10 @@ mod tests {
     #[test]
     fn a_replica_needs_a_sound_disk_and_the_change_capture_of_its_leader() {
         let info = |trouble, cdc| json!({ "trouble": trouble, "cdc": cdc });
-        assert_eq!(obstacle(&info(None, false), false), None);
-        assert_eq!(obstacle(&info(None, true), true), None);
-        assert_eq!(obstacle(&json!({}), true), None);
-        assert!(obstacle(&info(None, false), true).unwrap().contains("-cdc-config"));
-        assert!(obstacle(&info(Some("no room"), true), true).unwrap().ends_with("no room"));
+        assert_eq!(promotion_blocker(&info(None, false), false), None);
+        assert_eq!(promotion_blocker(&info(None, true), true), None);
+        assert_eq!(promotion_blocker(&json!({}), true), None);
+        assert!(promotion_blocker(&info(None, false), true).unwrap().contains("-cdc-config"));
+        assert!(promotion_blocker(&info(Some("no room"), true), true).unwrap().ends_with("no room"));
     }
 }

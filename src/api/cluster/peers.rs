@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::api::forward::{Asked, Unanswered};
+use crate::api::forward::{NodeCallResult, NodeCallError};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
@@ -28,23 +28,23 @@ const SCHEMES_MAX: usize = 1000;
 ///
 /// The scheme is not part of the membership. That way, mixing versions or restarting a node with a
 /// certificate needs no membership change.
-pub(in crate::api) type Schemes = Mutex<BTreeMap<String, (&'static str, Instant)>>;
+pub(in crate::api) type SchemeCache = Mutex<BTreeMap<String, (&'static str, Instant)>>;
 
 /// Why a member does not count as reachable.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::api) enum Unreached {
+pub(in crate::api) enum ProbeError {
     #[error("not asked")]
     NotAsked,
     #[error(transparent)]
-    NoAnswer(Unanswered),
+    NoAnswer(NodeCallError),
     #[error("node {0} answers there")]
     OtherNode(String),
 }
 
 /// The result of probing a member.
-pub(in crate::api) struct Health {
+pub(in crate::api) struct MemberProbe {
     /// The member's version, or the reason it was unreachable.
-    pub(in crate::api) version: Result<String, Unreached>,
+    pub(in crate::api) version: Result<String, ProbeError>,
     /// Its release of Quorlite, if it has said.
     pub(in crate::api) release: Option<String>,
     /// Duration of the probe.
@@ -65,14 +65,14 @@ impl Api {
     /// Builds this node's response to a probe.
     pub fn node_info(&self) -> Value {
         let (commit, applied) = self.node.progress();
-        let no_room =
+        let no_space =
             || self.node.disk().is_short.then(|| "there is no room on its disk".to_owned());
         json!({
             "priority": self.node.priority(),
             "pages_healed": self.node.pages_healed(),
             "lost_writes": self.node.desk().lost_writes(),
             "cdc": self.node.outbox().is_some(),
-            "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_room),
+            "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
             "commit": commit,
             "applied": applied,
             "extensions": db::extensions::names(),
@@ -90,12 +90,12 @@ impl Api {
         name: &str,
         question: &Value,
         timeout: Duration,
-    ) -> Asked {
+    ) -> NodeCallResult {
         self.remote.forwarder.ask(address, name, question, timeout)
     }
 
     /// Like [`Self::ask_within`], for a question that a node answers at once.
-    pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> Asked {
+    pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> NodeCallResult {
         self.ask_within(address, name, question, ASK_MAX)
     }
 
@@ -105,7 +105,7 @@ impl Api {
         members: &[&'m Member],
         cluster: &Cluster,
         timeout: Duration,
-    ) -> BTreeMap<&'m str, Health> {
+    ) -> BTreeMap<&'m str, MemberProbe> {
         let timeout = timeout.min(ASK_MAX);
         let ask =
             |member: &'m Member| (member.id.as_str(), self.ask_member(member, cluster, timeout));
@@ -120,7 +120,7 @@ impl Api {
     }
 
     /// Probes one member. This node always counts as reachable.
-    fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
+    fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> MemberProbe {
         let began = Instant::now();
         let (mut progress, mut priority, mut pages_healed) = (None, None, 0);
         let (mut release, mut lost_writes, mut is_in_doubt) = (None, None, false);
@@ -135,7 +135,7 @@ impl Api {
             Ok(RQLITE_VERSION.to_owned())
         } else {
             let answer = self.ask_within(&member.raft_address, "info", &json!({}), timeout);
-            answer.map_err(Unreached::NoAnswer).and_then(|info| {
+            answer.map_err(ProbeError::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
                 release = info["quorlite_version"].as_str().map(str::to_owned);
@@ -153,7 +153,7 @@ impl Api {
                 Ok(version)
             })
         };
-        Health {
+        MemberProbe {
             version,
             release,
             time: began.elapsed(),
@@ -186,7 +186,7 @@ impl Api {
     }
 
     /// Checks that the leader is reachable. Returns `None` if there is no leader.
-    pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), Unreached>> {
+    pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), ProbeError>> {
         let cluster = self.node.cluster();
         if cluster.leader.as_ref() == Some(&cluster.id) {
             return Some(Ok(()));
@@ -198,9 +198,9 @@ impl Api {
 }
 
 /// Returns the version in a probe response. Fails if a node other than `id` responded.
-fn version(info: &Value, id: &str) -> Result<String, Unreached> {
+fn version(info: &Value, id: &str) -> Result<String, ProbeError> {
     match info["member"]["id"].as_str() {
-        Some(other) if other != id => Err(Unreached::OtherNode(other.to_owned())),
+        Some(other) if other != id => Err(ProbeError::OtherNode(other.to_owned())),
         Some(_) | None => Ok(info["version"].as_str().unwrap_or_default().to_owned()),
     }
 }

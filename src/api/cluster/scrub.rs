@@ -10,11 +10,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::dates::moment;
-use crate::api::encode::errors::Failure;
+use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
-use crate::api::params::Flag;
+use crate::api::params::QueryFlag;
 use crate::api::{Api, body};
 use crate::duration;
 use crate::http::Reply;
@@ -23,18 +23,18 @@ use crate::node::{Comparison, DigestError, ScrubReport};
 /// The largest page, in base64 and JSON.
 const OFFER_BYTES_MAX: u64 = 96 << 10;
 
-pub(in crate::api) fn scrub(call: &mut Call<'_, '_>) -> Routed {
-    call.node.scrub(call.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
+pub(in crate::api) fn scrub(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.node.scrub(call.has(QueryFlag::Wait)).map_err(|why| reply::text(409, &why))?;
     Ok(answer(call))
 }
 
-pub(in crate::api) fn repair(call: &mut Call<'_, '_>) -> Routed {
-    call.node.repair(call.has(Flag::Wait)).map_err(|why| reply::text(409, &why))?;
+pub(in crate::api) fn repair(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.node.repair(call.has(QueryFlag::Wait)).map_err(|why| reply::text(409, &why))?;
     Ok(answer(call))
 }
 
 /// Heals one page with bytes that the client has taken from a backup.
-pub(in crate::api) fn offer_page(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn offer_page(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = body::read_up_to(call.request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
     let offer: Value = serde_json::from_slice(&body).unwrap_or_default();
     let page = offer["page"].as_u64().and_then(|page| u32::try_from(page).ok());
@@ -45,8 +45,8 @@ pub(in crate::api) fn offer_page(call: &mut Call<'_, '_>) -> Routed {
     Ok(call.served(call.json(&json!({ "healed": is_healed }))))
 }
 
-fn answer(call: &Call<'_, '_>) -> Reply {
-    let status = if call.has(Flag::Wait) { 200 } else { 202 };
+fn answer(call: &RouteCall<'_, '_>) -> Reply {
+    let status = if call.has(QueryFlag::Wait) { 200 } else { 202 };
     call.served(Reply { status, ..call.json(&describe(call.api)) })
 }
 
@@ -112,7 +112,7 @@ fn describe_comparison(comparison: &Comparison) -> Value {
 }
 
 /// Returns the digest at the requested index or a later one.
-pub(in crate::api) fn digest(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn digest(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let digest = call.node.digest(call.params.index, call.params.timeout());
     let digest = digest.map_err(|error| digest_failure(error, call.params.index))?;
     let answer = json!({
@@ -124,15 +124,15 @@ pub(in crate::api) fn digest(call: &mut Call<'_, '_>) -> Routed {
     Ok(call.served(call.json(&answer)))
 }
 
-fn digest_failure(error: DigestError, index: u64) -> Failure {
+fn digest_failure(error: DigestError, index: u64) -> ApiError {
     match error {
         DigestError::TooEarly { applied } => {
             let text = format!(
                 "entry {index} was not applied in time: this node has applied {applied}; ask again, or with a longer timeout"
             );
-            Failure::Text(503, text)
+            ApiError::Text(503, text)
         }
-        DigestError::Stopped => Failure::Text(503, "node is stopping".to_owned()),
+        DigestError::Stopped => ApiError::Text(503, "node is stopping".to_owned()),
         DigestError::Backup(error) => error.into(),
     }
 }

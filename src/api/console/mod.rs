@@ -5,8 +5,8 @@
 
 use serde_json::json;
 
-use super::call::{Call, Routed};
-use super::copies::conditions;
+use super::call::{RouteCall, RouteResult};
+use super::backups::conditions;
 use super::dispatch;
 use super::encode::reply;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
@@ -67,7 +67,7 @@ static FILES: &[(&str, &str)] = files![
 ];
 
 /// Serves every path that starts with `/console`.
-pub(super) fn console(call: &mut Call<'_, '_>) -> Routed {
+pub(super) fn console(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.request.path == "/console" {
         // A relative address keeps the path prefix of a proxy.
         return Ok(reply::redirect(301, "console/".to_owned()));
@@ -98,7 +98,7 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
 }
 
 /// Says what the caller may do. The page cannot try it out, because a 401 opens a password prompt.
-fn session(call: &Call<'_, '_>) -> Reply {
+fn session(call: &RouteCall<'_, '_>) -> Reply {
     let (users, address) = (call.api.settings.users.as_ref(), call.request.peer.ip());
     let mut caller = Credentials::read(call.request.headers_named("Authorization"));
     // If everybody may use the console, nobody has verified the password yet.
@@ -126,11 +126,11 @@ fn session(call: &Call<'_, '_>) -> Reply {
 }
 
 /// Makes the browser ask for a password, even if everybody may use the console.
-fn sign_in(call: &Call<'_, '_>) -> Reply {
+fn sign_in(call: &RouteCall<'_, '_>) -> Reply {
     let caller = Credentials::read(call.request.headers_named("Authorization"));
     let verdict =
         call.api.settings.users.as_ref().map(|it| it.identify(&caller, call.request.peer.ip()));
-    verdict.and_then(|it| dispatch::obey(&it).err()).unwrap_or_else(|| reply::empty(204))
+    verdict.and_then(|it| dispatch::enforce(&it).err()).unwrap_or_else(|| reply::empty(204))
 }
 
 /// The page must load quickly over a slow link.

@@ -10,7 +10,7 @@ use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
 
 /// How a failure is reported to the client.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::api) enum Failure {
+pub(in crate::api) enum ApiError {
     /// This node is not the leader. Redirects if requested and possible, else returns 503.
     NotLeader,
     /// Status 200 with a top-level `error` and no results; 500 on endpoints without results.
@@ -25,7 +25,7 @@ pub(in crate::api) enum Failure {
     /// The work can never fit into memory. The status is 413, so that nobody tries again.
     MemoryLimit(String),
     /// Like `NotDone`, but with status 507 for lack of disk space.
-    NoRoom(String),
+    NoSpace(String),
     /// A status with a plain-text message.
     Text(u16, String),
     /// Status 503 with a plain-text message and `Retry-After`.
@@ -34,7 +34,7 @@ pub(in crate::api) enum Failure {
 
 const STOPPING: &str = "node is stopping";
 
-impl Failure {
+impl ApiError {
     /// The status and the message of a read that has begun. `fails` is the parameter `fail`.
     pub(super) fn of_running_read(self, fails: bool) -> (u16, String) {
         match self {
@@ -44,7 +44,7 @@ impl Failure {
             Self::NotDone(error) | Self::NotDoneBecause(_, error) => (NOT_DONE, error),
             Self::MemoryLimit(error) => (413, error),
             Self::Text(status, error) => (status, error),
-            Self::NotLeader | Self::Busy(_) | Self::NoRoom(_) => {
+            Self::NotLeader | Self::Busy(_) | Self::NoSpace(_) => {
                 unreachable!("it was asked before, and reading needs no room")
             }
         }
@@ -60,13 +60,13 @@ impl Failure {
     }
 }
 
-impl From<Short> for Failure {
+impl From<Short> for ApiError {
     fn from(short: Short) -> Self {
         Self::not_done(Some(short.code()), short.to_string())
     }
 }
 
-impl From<ReadError> for Failure {
+impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         let code = error.code();
         match error {
@@ -84,21 +84,21 @@ impl From<ReadError> for Failure {
     }
 }
 
-impl From<ProposeError> for Failure {
+impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         let code = error.code();
         match error {
             ProposeError::NotLeader => Self::NotLeader,
             ProposeError::OutcomeUnknown(why) => Self::Unknown(why),
             ProposeError::Refused(why) => Self::not_done(code, why),
-            ProposeError::NoRoom(why) => Self::NoRoom(why),
+            ProposeError::NoRoom(why) => Self::NoSpace(why),
             ProposeError::NotReady(why) => Self::Text(503, why),
             ProposeError::Stopped => Self::Text(503, STOPPING.to_owned()),
         }
     }
 }
 
-impl From<BackupError> for Failure {
+impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
         let code = error.code();
         match error {
@@ -114,7 +114,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-impl From<LoadError> for Failure {
+impl From<LoadError> for ApiError {
     fn from(error: LoadError) -> Self {
         match error {
             LoadError::Upload(why) | LoadError::BadFile(why) => Self::Text(400, why),
@@ -125,7 +125,7 @@ impl From<LoadError> for Failure {
     }
 }
 
-impl From<MemberError> for Failure {
+impl From<MemberError> for ApiError {
     fn from(error: MemberError) -> Self {
         match error {
             MemberError::NotLeader => Self::NotLeader,
@@ -141,33 +141,33 @@ mod tests {
     #[test]
     fn a_maybe_is_told_in_the_nodes_own_words() {
         let why = || "leadership lost: the write may yet be applied".to_owned();
-        let write = Failure::from(ProposeError::OutcomeUnknown(why()));
-        assert_eq!(write, Failure::Unknown(why()));
-        let load = Failure::from(LoadError::Propose(ProposeError::OutcomeUnknown(why())));
-        assert_eq!(load, Failure::Unknown(why()));
-        let elsewhere = Failure::from(LoadError::Propose(ProposeError::NotLeader));
-        assert_eq!(elsewhere, Failure::NotLeader);
-        assert_eq!(Failure::from(ReadError::Stale), Failure::InResults("stale read".to_owned()));
+        let write = ApiError::from(ProposeError::OutcomeUnknown(why()));
+        assert_eq!(write, ApiError::Unknown(why()));
+        let load = ApiError::from(LoadError::Propose(ProposeError::OutcomeUnknown(why())));
+        assert_eq!(load, ApiError::Unknown(why()));
+        let elsewhere = ApiError::from(LoadError::Propose(ProposeError::NotLeader));
+        assert_eq!(elsewhere, ApiError::NotLeader);
+        assert_eq!(ApiError::from(ReadError::Stale), ApiError::InResults("stale read".to_owned()));
     }
 
     #[test]
     fn a_shortage_of_memory_keeps_its_code_in_the_released_errors() {
         for short in [Short::Never, Short::Now] {
-            let expected = Failure::from(short);
-            assert_eq!(Failure::from(ProposeError::Refused(short.to_string())), expected);
-            assert_eq!(Failure::from(ReadError::Unavailable(short.to_string())), expected);
-            assert_eq!(Failure::from(BackupError::Failed(short.to_string())), expected);
+            let expected = ApiError::from(short);
+            assert_eq!(ApiError::from(ProposeError::Refused(short.to_string())), expected);
+            assert_eq!(ApiError::from(ReadError::Unavailable(short.to_string())), expected);
+            assert_eq!(ApiError::from(BackupError::Failed(short.to_string())), expected);
         }
-        assert_eq!(Failure::from(Short::Never).of_running_read(false).0, 413);
-        assert_eq!(Failure::from(Short::Now).of_running_read(false).0, NOT_DONE);
+        assert_eq!(ApiError::from(Short::Never).of_running_read(false).0, 413);
+        assert_eq!(ApiError::from(Short::Now).of_running_read(false).0, NOT_DONE);
     }
 
     #[test]
     fn what_was_certainly_not_done_has_a_status_that_says_so() {
         let why = || "leadership is being handed over; try again".to_owned();
-        assert_eq!(Failure::from(ProposeError::Refused(why())), Failure::NotDone(why()));
-        assert_eq!(Failure::from(ReadError::Unavailable(why())), Failure::NotDone(why()));
+        assert_eq!(ApiError::from(ProposeError::Refused(why())), ApiError::NotDone(why()));
+        assert_eq!(ApiError::from(ReadError::Unavailable(why())), ApiError::NotDone(why()));
         let load = LoadError::Propose(ProposeError::Refused(why()));
-        assert_eq!(Failure::from(load), Failure::NotDone(why()));
+        assert_eq!(ApiError::from(load), ApiError::NotDone(why()));
     }
 }

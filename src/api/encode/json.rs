@@ -151,11 +151,11 @@ pub(in crate::api) fn indent(compact: &[u8]) -> Vec<u8> {
 pub(in crate::api) struct Indenter {
     depth: usize,
     /// Parser state after the last byte.
-    place: Place,
+    state: IndentState,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Place {
+enum IndentState {
     #[default]
     Between,
     /// Directly after an opening bracket or brace.
@@ -169,30 +169,30 @@ impl Indenter {
     /// Appends the next piece, indented.
     pub(in crate::api) fn feed(&mut self, compact: &[u8], out: &mut Vec<u8>) {
         for &byte in compact {
-            self.place = self.next(byte, out);
+            self.state = self.next(byte, out);
         }
     }
 
-    fn next(&mut self, byte: u8, out: &mut Vec<u8>) -> Place {
+    fn next(&mut self, byte: u8, out: &mut Vec<u8>) -> IndentState {
         let closes = matches!(byte, b'}' | b']');
-        if self.place == Place::Opened && !closes {
+        if self.state == IndentState::Opened && !closes {
             self.depth += 1;
             new_line(out, self.depth);
-        } else if self.place == Place::Between && closes {
+        } else if self.state == IndentState::Between && closes {
             self.depth = self.depth.saturating_sub(1);
             new_line(out, self.depth);
         }
         out.push(byte);
-        match (self.place, byte) {
-            (Place::InString, b'\\') => return Place::Escaped,
-            (Place::InString, b'"') => {}
-            (Place::InString | Place::Escaped, _) | (_, b'"') => return Place::InString,
-            (_, b'{' | b'[') => return Place::Opened,
+        match (self.state, byte) {
+            (IndentState::InString, b'\\') => return IndentState::Escaped,
+            (IndentState::InString, b'"') => {}
+            (IndentState::InString | IndentState::Escaped, _) | (_, b'"') => return IndentState::InString,
+            (_, b'{' | b'[') => return IndentState::Opened,
             (_, b',') => new_line(out, self.depth),
             (_, b':') => out.push(b' '),
             _ => {}
         }
-        Place::Between
+        IndentState::Between
     }
 }
 

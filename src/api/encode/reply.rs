@@ -30,10 +30,10 @@ const HEADERS: usize = 8;
 const HEADER: &str = "X-QUORLITE-UNAPPLIED";
 
 /// The value of a header.
-type Text = Cow<'static, str>;
+type HeaderText = Cow<'static, str>;
 
 impl Reply {
-    pub(in crate::api) fn with(mut self, header: &'static str, value: impl Into<Text>) -> Self {
+    pub(in crate::api) fn with(mut self, header: &'static str, value: impl Into<HeaderText>) -> Self {
         self.headers.push((header, value.into()));
         self
     }
@@ -60,7 +60,7 @@ pub(in crate::api) fn busy(sentence: &str) -> Reply {
 }
 
 /// A 429 response for an address that sent too many wrong passwords.
-pub(in crate::api) fn closed(rest: Duration) -> Reply {
+pub(in crate::api) fn throttled(rest: Duration) -> Reply {
     text(429, crate::auth::CLOSED).with("Retry-After", (rest.as_secs() + 1).to_string())
 }
 
@@ -99,6 +99,6 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
 }
 
 /// Warns of the entries that the response does not reflect.
-pub(in crate::api) fn lacking(reply: Reply, unapplied: u64) -> Reply {
+pub(in crate::api) fn with_unapplied(reply: Reply, unapplied: u64) -> Reply {
     if unapplied > 0 { reply.with(HEADER, unapplied.to_string()) } else { reply }
 }

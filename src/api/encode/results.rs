@@ -13,16 +13,16 @@ use std::io;
 
 use super::json::{indent, push_array, push_double, push_integer, push_string, push_unsigned};
 use super::reply::SQL_FAILED;
-use super::table::Table;
-use super::text::Text;
-use crate::api::params::{Flag, Params};
+use super::table::ResultSetEncoder;
+use super::text::TextFormat;
+use crate::api::params::{QueryFlag, Params};
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
 use crate::http::{Outlet, Reply};
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum Endpoint {
+pub(in crate::api) enum SqlEndpoint {
     Execute,
     Query,
     Request,
@@ -30,8 +30,8 @@ pub(in crate::api) enum Endpoint {
 
 /// Output options for results.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::api) struct Form {
-    pub(in crate::api) endpoint: Endpoint,
+pub(in crate::api) struct ResultOptions {
+    pub(in crate::api) endpoint: SqlEndpoint,
     pub(in crate::api) associative: bool,
     pub(in crate::api) blob_array: bool,
     /// Returns booleans and dates as stored, ignoring the declared type.
@@ -47,22 +47,22 @@ pub(in crate::api) struct Form {
     /// Whether every error shows in the status, or else aborts the connection.
     pub(in crate::api) fails: bool,
     /// A format other than JSON, for the rows of a query.
-    pub(in crate::api) text: Option<Text>,
+    pub(in crate::api) text: Option<TextFormat>,
 }
 
-impl Form {
-    pub(in crate::api) fn new(endpoint: Endpoint, params: &Params) -> Self {
+impl ResultOptions {
+    pub(in crate::api) fn new(endpoint: SqlEndpoint, params: &Params) -> Self {
         Self {
             endpoint,
-            associative: params.has(Flag::Associative),
-            blob_array: params.has(Flag::BlobArray),
-            stored: params.has(Flag::Stored),
-            exact: params.has(Flag::Exact),
-            lossless: params.has(Flag::Lossless),
-            no_formulas: params.has(Flag::NoFormulas),
-            timings: params.has(Flag::Timings),
-            pretty: params.has(Flag::Pretty),
-            fails: params.has(Flag::Fail),
+            associative: params.has(QueryFlag::Associative),
+            blob_array: params.has(QueryFlag::BlobArray),
+            stored: params.has(QueryFlag::Stored),
+            exact: params.has(QueryFlag::Exact),
+            lossless: params.has(QueryFlag::Lossless),
+            no_formulas: params.has(QueryFlag::NoFormulas),
+            timings: params.has(QueryFlag::Timings),
+            pretty: params.has(QueryFlag::Pretty),
+            fails: params.has(QueryFlag::Fail),
             text: None,
         }
     }
@@ -84,7 +84,7 @@ impl Form {
 
 /// The top-level fields other than `results`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::api) struct Envelope<'e> {
+pub(in crate::api) struct ResponseEnvelope<'e> {
     /// A failure of the whole request.
     pub(in crate::api) error: Option<&'e str>,
     /// Printed only with `timings`.
@@ -98,10 +98,10 @@ pub(in crate::api) struct Envelope<'e> {
 const CAPACITY: usize = 256;
 
 /// Encodes a complete response body.
-pub(in crate::api) fn encode(outcomes: &[Outcome], envelope: Envelope<'_>, form: Form) -> Vec<u8> {
+pub(in crate::api) fn encode(outcomes: &[Outcome], envelope: ResponseEnvelope<'_>, form: ResultOptions) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
-    push_array(&mut out, outcomes, |out, outcome| push_held(out, outcome, form));
+    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, form));
     push_envelope(&mut out, envelope, form);
     if form.pretty { indent(&out) } else { out }
 }
@@ -110,7 +110,7 @@ pub(in crate::api) fn encode(outcomes: &[Outcome], envelope: Envelope<'_>, form:
 pub(in crate::api) const HEAD: &[u8] = b"{\"results\":";
 
 /// Appends the fields after the results array, and the closing brace.
-pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, form: Form) {
+pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: ResponseEnvelope<'_>, form: ResultOptions) {
     if let Some(error) = envelope.error {
         out.extend(b",\"error\":");
         push_string(out, error);
@@ -131,15 +131,15 @@ pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, f
 }
 
 /// Appends an outcome whose rows are in memory.
-fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
+fn push_buffered(out: &mut Vec<u8>, outcome: &Outcome, form: ResultOptions) {
     out.push(b'{');
     let StatementResult::Rows(rows) = &outcome.result else {
         return push_outcome(out, None, outcome, form);
     };
     let (names, declared) = (rows.columns.clone(), rows.declared.clone());
-    let mut table = Table::new(Columns { names, declared }, form);
+    let mut table = ResultSetEncoder::new(Columns { names, declared }, form);
     for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
-        table.push_row(out, &Held(row));
+        table.push_row(out, &BufferedRow(row));
     }
     push_outcome(out, Some(table), outcome, form);
 }
@@ -147,11 +147,11 @@ fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
 /// Completes a statement's open result object. `table` has encoded the rows in it.
 pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
-    table: Option<Table>,
+    table: Option<ResultSetEncoder>,
     Outcome { result, seconds }: &Outcome<R>,
-    form: Form,
+    form: ResultOptions,
 ) {
-    let shows_no_rows = table.is_none() && form.endpoint == Endpoint::Query && form.associative;
+    let shows_no_rows = table.is_none() && form.endpoint == SqlEndpoint::Query && form.associative;
     if let Some(table) = table {
         table.push_end(out);
     }
@@ -196,22 +196,22 @@ fn push_written(out: &mut Vec<u8>, last_insert_id: i64, rows_affected: u64) {
 }
 
 /// A row in memory.
-pub(in crate::api) struct Held<'r>(pub(in crate::api) &'r [Value]);
+pub(in crate::api) struct BufferedRow<'r>(pub(in crate::api) &'r [Value]);
 
-impl Row for Held<'_> {
+impl Row for BufferedRow<'_> {
     fn cell(&self, column: usize) -> Cell<'_> {
         Cell::from(&self.0[column])
     }
 }
 
 /// A connection, or memory. The methods are those of [`Outlet`].
-pub(in crate::api) trait Sink {
+pub(in crate::api) trait ResponseSink {
     fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
     fn has_begun(&self) -> bool;
     fn set_status(&mut self, status: u16);
 }
 
-impl Sink for Outlet<'_> {
+impl ResponseSink for Outlet<'_> {
     fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
         Outlet::send(self, part, is_wanted)
     }
@@ -230,8 +230,8 @@ mod tests {
     use super::*;
     use crate::db::outcome::Rows;
 
-    const PLAIN: Form = Form {
-        endpoint: Endpoint::Request,
+    const PLAIN: ResultOptions = ResultOptions {
+        endpoint: SqlEndpoint::Request,
         associative: false,
         blob_array: false,
         stored: false,
@@ -244,9 +244,9 @@ mod tests {
         text: None,
     };
 
-    fn text(result: StatementResult, seconds: Option<f64>, form: Form) -> String {
+    fn text(result: StatementResult, seconds: Option<f64>, form: ResultOptions) -> String {
         let outcomes = [Outcome { result, seconds }];
-        let all = String::from_utf8(encode(&outcomes, Envelope::default(), form)).unwrap();
+        let all = String::from_utf8(encode(&outcomes, ResponseEnvelope::default(), form)).unwrap();
         let inner = all.strip_prefix("{\"results\":[").unwrap();
         inner.split_once("],\"time\":0}").map_or_else(
             || inner.strip_suffix("]}").unwrap().to_owned(),
@@ -268,9 +268,9 @@ mod tests {
         let written =
             |id, changed| StatementResult::Written { last_insert_id: id, rows_affected: changed };
         let failed = || StatementResult::Failed("near \"x\"".to_owned());
-        let timed = Form { timings: true, ..PLAIN };
-        let objects = Form { associative: true, ..PLAIN };
-        let query = Form { endpoint: Endpoint::Query, associative: true, ..PLAIN };
+        let timed = ResultOptions { timings: true, ..PLAIN };
+        let objects = ResultOptions { associative: true, ..PLAIN };
+        let query = ResultOptions { endpoint: SqlEndpoint::Query, associative: true, ..PLAIN };
         for (result, form, expected) in [
             (written(0, 0), PLAIN, "{}"),
             (written(-3, 2), PLAIN, r#"{"last_insert_id":-3,"rows_affected":2}"#),
@@ -294,15 +294,15 @@ mod tests {
         let expected =
             r#"{"columns":["id","b"],"types":["integer","text"],"values":[[1,"a"],[2,null]]}"#;
         assert_eq!(text(table(), Some(1.0), PLAIN), expected);
-        let objects = Form { associative: true, timings: true, ..PLAIN };
+        let objects = ResultOptions { associative: true, timings: true, ..PLAIN };
         let expected = r#"{"types":{"b":"text","id":"integer"},"rows":[{"b":"a","id":1},{"b":null,"id":2}],"time":1}"#;
         assert_eq!(text(table(), Some(1.0), objects), expected);
         let twice = rows(&["a", "a"], &["", "real"], vec![Value::Integer(1), Value::Real(2.0)]);
         let expected = r#"{"types":{"a":"real"},"rows":[{"a":2}]}"#;
-        assert_eq!(text(twice, None, Form { associative: true, ..PLAIN }), expected);
+        assert_eq!(text(twice, None, ResultOptions { associative: true, ..PLAIN }), expected);
         let empty = || rows(&["a"], &[""], vec![]);
         assert_eq!(text(empty(), None, PLAIN), r#"{"columns":["a"],"types":[""]}"#);
-        let objects = Form { associative: true, ..PLAIN };
+        let objects = ResultOptions { associative: true, ..PLAIN };
         assert_eq!(text(empty(), None, objects), r#"{"types":{"a":""},"rows":[]}"#);
     }
 
@@ -337,24 +337,24 @@ mod tests {
                 format!("{{\"columns\":[\"c\"],\"types\":[\"{kind}\"],\"values\":[[{expected}]]}}");
             assert_eq!(text(rows(&["c"], &[declared], vec![value]), None, PLAIN), expected);
         }
-        let array = Form { blob_array: true, ..PLAIN };
+        let array = ResultOptions { blob_array: true, ..PLAIN };
         let expected = r#"{"columns":["c"],"types":["blob"],"values":[[[97,255]]]}"#;
         assert_eq!(text(rows(&["c"], &["blob"], vec![blob()]), None, array), expected);
     }
 
     #[test]
     fn the_envelope_has_its_fields_in_order() {
-        let envelope = Envelope {
+        let envelope = ResponseEnvelope {
             error: Some("stale read"),
             seconds: 0.25,
             sequence_number: Some(3),
             raft_index: 9,
         };
-        let form = Form { timings: true, ..PLAIN };
+        let form = ResultOptions { timings: true, ..PLAIN };
         let expected =
             r#"{"results":[],"error":"stale read","time":0.25,"sequence_number":3,"raft_index":9}"#;
         assert_eq!(String::from_utf8(encode(&[], envelope, form)).unwrap(), expected);
-        let pretty = encode(&[], Envelope::default(), Form { pretty: true, ..PLAIN });
+        let pretty = encode(&[], ResponseEnvelope::default(), ResultOptions { pretty: true, ..PLAIN });
         assert_eq!(pretty, b"{\n    \"results\": []\n}");
     }
 }

@@ -8,19 +8,19 @@ use super::json::{
     push_array, push_base64, push_byte_array, push_double, push_integer, push_real, push_string,
 };
 use super::pieces::{self, Spill};
-use super::results::Form;
+use super::results::ResultOptions;
 use crate::db::outcome::{Cell, Columns, Row};
 
 /// The encoder for one result set.
-pub(in crate::api) struct Table {
-    columns: Vec<Column>,
-    /// Column order for associative output; see `sorted_places`.
-    places: Vec<usize>,
-    form: Form,
+pub(in crate::api) struct ResultSetEncoder {
+    columns: Vec<OutputColumn>,
+    /// Column order for associative output; see `sorted_indexes`.
+    order: Vec<usize>,
+    form: ResultOptions,
     has_rows: bool,
 }
 
-struct Column {
+struct OutputColumn {
     name: String,
     /// `"name":`, for objects.
     key: Vec<u8>,
@@ -30,9 +30,9 @@ struct Column {
     blob_array: bool,
 }
 
-impl Table {
-    pub(in crate::api) fn new(columns: Columns, form: Form) -> Self {
-        let places = if form.associative { sorted_places(&columns.names) } else { Vec::new() };
+impl ResultSetEncoder {
+    pub(in crate::api) fn new(columns: Columns, form: ResultOptions) -> Self {
+        let order = if form.associative { sorted_indexes(&columns.names) } else { Vec::new() };
         let columns = columns.names.into_iter().zip(columns.declared);
         let column = |(name, declared): (String, String)| {
             let key = if form.associative { key(&name) } else { Vec::new() };
@@ -42,9 +42,9 @@ impl Table {
                 Rendering::Boolean | Rendering::Moment if form.stored => Rendering::Plain,
                 other => other,
             };
-            Column { key, name, rendering, declared, blob_array: form.blob_array }
+            OutputColumn { key, name, rendering, declared, blob_array: form.blob_array }
         };
-        Self { columns: columns.map(column).collect(), places, form, has_rows: false }
+        Self { columns: columns.map(column).collect(), order, form, has_rows: false }
     }
 
     /// Appends a row, preceded by the heading if it is the first.
@@ -66,7 +66,7 @@ impl Table {
         &mut self,
         out: &mut Vec<u8>,
         row: &dyn Row,
-        mut push: impl FnMut(&mut Vec<u8>, usize, &Column),
+        mut push: impl FnMut(&mut Vec<u8>, usize, &OutputColumn),
     ) {
         if self.has_rows {
             out.push(b',');
@@ -81,11 +81,11 @@ impl Table {
         push_array(out, self.columns.iter().enumerate(), |out, (at, column)| push(out, at, column));
     }
 
-    fn push_object(&self, out: &mut Vec<u8>, mut push: impl FnMut(&mut Vec<u8>, usize, &Column)) {
+    fn push_object(&self, out: &mut Vec<u8>, mut push: impl FnMut(&mut Vec<u8>, usize, &OutputColumn)) {
         out.push(b'{');
-        for &place in &self.places {
-            out.extend_from_slice(&self.columns[place].key);
-            push(out, place, &self.columns[place]);
+        for &index in &self.order {
+            out.extend_from_slice(&self.columns[index].key);
+            push(out, index, &self.columns[index]);
             out.push(b',');
         }
         out.pop_if(|last| *last == b',');
@@ -105,19 +105,19 @@ impl Table {
     }
 
     fn push_heading(&self, out: &mut Vec<u8>, first: Option<&dyn Row>) {
-        let kind = |place: usize| match (first, self.columns[place].declared.as_str()) {
-            (Some(row), "") if row.text_bytes(place).is_some() => "text",
-            (Some(row), "") => storage_class(&row.cell(place)),
+        let kind = |index: usize| match (first, self.columns[index].declared.as_str()) {
+            (Some(row), "") if row.text_bytes(index).is_some() => "text",
+            (Some(row), "") => storage_class(&row.cell(index)),
             (_, declared) => declared,
         };
         if self.form.associative {
             out.extend(b"\"types\":");
-            self.push_object(out, |out, place, _| push_string(out, kind(place)));
+            self.push_object(out, |out, index, _| push_string(out, kind(index)));
         } else {
             out.extend(b"\"columns\":");
             push_array(out, &self.columns, |out, column| push_string(out, &column.name));
             out.extend(b",\"types\":");
-            push_array(out, 0..self.columns.len(), |out, place| push_string(out, kind(place)));
+            push_array(out, 0..self.columns.len(), |out, index| push_string(out, kind(index)));
         }
         out.push(b',');
         // An older server ignores the parameter, so the client needs this confirmation.
@@ -135,11 +135,11 @@ fn key(name: &str) -> Vec<u8> {
 }
 
 /// Returns the column indexes sorted by name. The last of several equal names wins.
-fn sorted_places(names: &[String]) -> Vec<usize> {
-    let mut places: Vec<usize> = (0..names.len()).rev().collect();
-    places.sort_by_key(|place| &names[*place]);
-    places.dedup_by_key(|place| &names[*place]);
-    places
+fn sorted_indexes(names: &[String]) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..names.len()).rev().collect();
+    order.sort_by_key(|index| &names[*index]);
+    order.dedup_by_key(|index| &names[*index]);
+    order
 }
 
 /// How a column's values are formatted, by declared type.
@@ -183,7 +183,7 @@ fn storage_class(value: &Cell<'_>) -> &'static str {
     }
 }
 
-fn push_large(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &Column, spill: Spill<'_>) {
+fn push_large(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn, spill: Spill<'_>) {
     spill(out);
     let is_large = |bytes: &&[u8]| bytes.len() > pieces::BYTES;
     if let Some(bytes) = row.text_bytes(at).filter(is_large) {
@@ -209,7 +209,7 @@ fn push_large(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &Column, spil
 }
 
 #[inline]
-fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &Column) {
+fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn) {
     let value = row.cell(at);
     // A stored U+FFFD also goes as bytes. One in a string then tells that the bytes are unknown.
     if column.rendering == Rendering::Lossless

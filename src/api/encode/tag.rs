@@ -4,7 +4,7 @@
 
 use sha2::{Digest as _, Sha256};
 
-use crate::api::copies::conditions::WEAK;
+use crate::api::backups::conditions::WEAK;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row};
 use crate::hex;
 
@@ -12,12 +12,12 @@ use crate::hex;
 const TAG_BYTES: usize = 16;
 
 #[derive(Default)]
-pub(in crate::api) struct Tag {
+pub(in crate::api) struct ResultEtag {
     digest: Sha256,
     width: usize,
 }
 
-impl Tag {
+impl ResultEtag {
     /// The value of `ETag`.
     pub(in crate::api) fn finish(self) -> String {
         format!("{WEAK}\"{}\"", hex::encode(&self.digest.finalize()[..TAG_BYTES]))
@@ -48,9 +48,9 @@ impl Tag {
 }
 
 /// Adds results to a tag on their way to an encoder.
-pub(super) struct Tagging<'t>(pub(super) &'t mut Tag, pub(super) &'t mut dyn Receiver);
+pub(super) struct EtagReceiver<'t>(pub(super) &'t mut ResultEtag, pub(super) &'t mut dyn Receiver);
 
-impl Receiver for Tagging<'_> {
+impl Receiver for EtagReceiver<'_> {
     fn columns(&mut self, columns: Columns) {
         self.0.width = columns.names.len();
         for name in columns.names.iter().chain(&columns.declared) {

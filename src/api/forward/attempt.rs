@@ -10,9 +10,9 @@ use std::time::Duration;
 use ureq::http::Response;
 use ureq::{Body, BodyReader, Error, RequestBuilder, SendBody};
 
-use super::pool::{Link, Pool};
-use super::verdict::{Evidence, Fate};
-use super::wire::Signals;
+use super::pool::{PooledAgent, LeaderPool};
+use super::retry::{AttemptFacts, Fate};
+use super::connection::SendSignals;
 use super::{Outgoing, SecretHeader, Terms, Upload, headers};
 use crate::http::{Content, Method, Reply};
 use crate::tls;
@@ -22,19 +22,19 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Timeout for sending the request head, and for the leader's `100 Continue`.
 const CONTINUE_MAX: Duration = Duration::from_secs(20);
 /// Stands for no limit.
-const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
+const UNLIMITED: Duration = Duration::from_secs(u32::MAX as u64);
 /// Responses up to this size are buffered before relaying. That frees the connection early, and a
 /// truncation can still be reported with a status code.
 const SHORT_BYTES_MAX: u64 = 64 * 1024;
 
 /// Why an attempt got no response.
-pub(super) struct Failed {
+pub(super) struct AttemptError {
     pub(super) fate: Fate,
     pub(super) why: String,
 }
 
-pub(super) struct Attempt<'r> {
-    pub(super) pool: &'r Arc<Pool>,
+pub(super) struct ForwardAttempt<'r> {
+    pub(super) pool: &'r Arc<LeaderPool>,
     /// The leader's Raft address.
     pub(super) address: &'r str,
     pub(super) secret: Option<&'r SecretHeader>,
@@ -42,9 +42,9 @@ pub(super) struct Attempt<'r> {
     pub(super) terms: &'r Terms,
 }
 
-impl Attempt<'_> {
+impl ForwardAttempt<'_> {
     /// Sends the request and waits for the response to start.
-    pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, Failed> {
+    pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, AttemptError> {
         let link = if self.terms.is_transfer {
             self.pool.link(true)
         } else {
@@ -53,14 +53,14 @@ impl Attempt<'_> {
         let is_upload = matches!(upload, Upload::Stream(_));
         let watch = self.terms.watch.clone();
         link.signals.begin(is_upload, watch.map(|watch| (watch, self.address.to_owned())));
-        let mut sent = Sent::default();
+        let mut sent = SendProgress::default();
         let response = match self.send(&link, upload, &mut sent) {
             Ok(response) => response,
             Err(error) => {
                 super::counts::broken(&error);
                 let is_refused =
                     matches!(&error, Error::Io(error) if tls::is_not_begun(error).is_some());
-                return Err(sent.failed(&link, is_refused, words(&error)));
+                return Err(sent.failed(&link, is_refused, describe(&error)));
             }
         };
         let status = response.status().as_u16();
@@ -70,14 +70,14 @@ impl Attempt<'_> {
             return Err(sent.failed(&link, true, "it does not lead".to_owned()));
         }
         let relayed = self.relay(response, link);
-        relayed.map_err(|why| Failed { fate: Fate::Unknown, why: why.to_string() })
+        relayed.map_err(|why| AttemptError { fate: Fate::Unknown, why: why.to_string() })
     }
 
     fn send(
         &self,
-        link: &Link,
+        link: &PooledAgent,
         upload: &mut Upload<'_>,
-        sent: &mut Sent,
+        sent: &mut SendProgress,
     ) -> Result<Response<Body>, Error> {
         let Outgoing { method, path, query, .. } = self.outgoing;
         let uri = headers::uri(self.address, path, query);
@@ -97,12 +97,12 @@ impl Attempt<'_> {
                 sent.is_whole = bytes.is_empty();
                 let builder = self.prepare(builder, *kind);
                 let builder = builder.header("Content-Length", bytes.len().to_string());
-                let mut source = Source { rest: bytes, sent };
+                let mut source = BytesUpload { rest: bytes, sent };
                 builder.send(SendBody::from_reader(&mut source))
             }
             Upload::Stream(body) => {
                 let builder = self.prepare(builder, None).header("Expect", "100-continue");
-                let mut source = Stream { body: *body, sent, signals: &link.signals };
+                let mut source = StreamUpload { body: *body, sent, signals: &link.signals };
                 builder.send(SendBody::from_reader(&mut source))
             }
         }
@@ -116,7 +116,7 @@ impl Attempt<'_> {
     ) -> RequestBuilder<B> {
         for (name, value) in self.outgoing.headers {
             let is_replaced = kind.is_some() && name.eq_ignore_ascii_case("Content-Type");
-            if headers::goes_on(name)
+            if headers::is_forwarded(name)
                 && !is_replaced
                 && let Some(value) = headers::in_ascii(name, value)
             {
@@ -137,12 +137,12 @@ impl Attempt<'_> {
             .timeout_send_request(Some(CONTINUE_MAX.min(left)))
             .timeout_await_100(Some(CONTINUE_MAX))
             .timeout_send_body(total)
-            .timeout_recv_response(Some(total.unwrap_or(FOR_EVER)))
+            .timeout_recv_response(Some(total.unwrap_or(UNLIMITED)))
             .build()
     }
 
     /// Turns the leader's response into the response to the client.
-    fn relay(&self, response: Response<Body>, link: Link) -> io::Result<Reply> {
+    fn relay(&self, response: Response<Body>, link: PooledAgent) -> io::Result<Reply> {
         let (head, body) = response.into_parts();
         let status = head.status.as_u16();
         let mut headers = headers::returned(&head.headers);
@@ -150,7 +150,7 @@ impl Attempt<'_> {
         let length = head.headers.get("content-length");
         let length: Option<u64> = length.and_then(|value| value.to_str().ok()?.parse().ok());
         let is_head = *self.outgoing.method == Method::Head;
-        let mut source = Relay {
+        let mut source = RelayedBody {
             body: body.into_reader(),
             left: length,
             link: Some(link),
@@ -180,7 +180,7 @@ impl Attempt<'_> {
 
 /// How much of the request body has been sent.
 #[derive(Default)]
-struct Sent {
+struct SendProgress {
     /// The body was read to its end.
     is_whole: bool,
     /// Part of the client's stream has been consumed.
@@ -189,26 +189,26 @@ struct Sent {
     client_error: Option<String>,
 }
 
-impl Sent {
-    fn failed(self, link: &Link, is_refused: bool, why: String) -> Failed {
+impl SendProgress {
+    fn failed(self, link: &PooledAgent, is_refused: bool, why: String) -> AttemptError {
         let signals = &link.signals;
-        let evidence = Evidence {
+        let evidence = AttemptFacts {
             has_client_failed: self.client_error.is_some(),
-            has_all_left: self.is_whole && signals.has_sent() && !signals.has_failed_to_send(),
+            is_fully_sent: self.is_whole && signals.has_sent() && !signals.has_failed_to_send(),
             is_refused,
             is_body_whole: !self.is_stream_begun,
         };
-        Failed { fate: evidence.fate(), why: self.client_error.unwrap_or(why) }
+        AttemptError { fate: evidence.fate(), why: self.client_error.unwrap_or(why) }
     }
 }
 
 /// A request body in memory.
-struct Source<'s> {
+struct BytesUpload<'s> {
     rest: &'s [u8],
-    sent: &'s mut Sent,
+    sent: &'s mut SendProgress,
 }
 
-impl Read for Source<'_> {
+impl Read for BytesUpload<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.rest.read(buffer)?;
         self.sent.is_whole = self.rest.is_empty();
@@ -217,13 +217,13 @@ impl Read for Source<'_> {
 }
 
 /// A request body streamed from the client. Ends early if the leader has already responded.
-struct Stream<'s> {
+struct StreamUpload<'s> {
     body: &'s mut dyn Read,
-    sent: &'s mut Sent,
-    signals: &'s Signals,
+    sent: &'s mut SendProgress,
+    signals: &'s SendSignals,
 }
 
-impl Read for Stream<'_> {
+impl Read for StreamUpload<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.signals.has_stopped_sending() {
             return Ok(0);
@@ -239,16 +239,16 @@ impl Read for Stream<'_> {
 }
 
 /// A response body. Releases its connection once it is fully read.
-struct Relay {
+struct RelayedBody {
     body: BodyReader<'static>,
     /// Bytes remaining, if known.
     left: Option<u64>,
-    link: Option<Link>,
+    link: Option<PooledAgent>,
     address: String,
-    pool: Arc<Pool>,
+    pool: Arc<LeaderPool>,
 }
 
-impl Relay {
+impl RelayedBody {
     fn free(&mut self) {
         if let Some(link) = self.link.take()
             && !link.is_large
@@ -258,7 +258,7 @@ impl Relay {
     }
 }
 
-impl Read for Relay {
+impl Read for RelayedBody {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.body.read(buffer) {
             Ok(0) if !buffer.is_empty() => {
@@ -282,7 +282,7 @@ impl Read for Relay {
     }
 }
 
-pub(super) fn words(error: &Error) -> String {
+pub(super) fn describe(error: &Error) -> String {
     match error {
         Error::Io(error) if let Some(why) = tls::is_not_begun(error) => {
             format!("TLS handshake failed: {why}")

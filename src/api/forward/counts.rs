@@ -4,10 +4,10 @@ use crate::http::Method;
 use crate::stats::{self, Stat};
 
 /// The start of a path, and the counters of its requests: received, served, failed and retried.
-type Kind = (&'static str, Stat, Stat, Option<Stat>, Option<Stat>);
+type PathCounters = (&'static str, Stat, Stat, Option<Stat>, Option<Stat>);
 
 #[rustfmt::skip]
-const KINDS: &[Kind] = &[
+const KINDS: &[PathCounters] = &[
     ("/db/execute", Stat::ExecuteRequests, Stat::RemoteExecutions, Some(Stat::RemoteExecutionsFailed), Some(Stat::ExecuteRetries)),
     ("/db/query", Stat::QueryRequests, Stat::RemoteQueries, Some(Stat::RemoteQueriesFailed), Some(Stat::QueryRetries)),
     ("/db/request", Stat::RequestRequests, Stat::RemoteRequests, Some(Stat::RemoteRequestsFailed), Some(Stat::RequestRetries)),
@@ -46,7 +46,7 @@ pub(super) fn broken(error: &ureq::Error) {
     }
 }
 
-fn count(method: &Method, path: &str, choose: impl FnOnce(&Kind) -> Option<Stat>) {
+fn count(method: &Method, path: &str, choose: impl FnOnce(&PathCounters) -> Option<Stat>) {
     let kind = KINDS.iter().find(|(start, ..)| path.starts_with(start));
     // HEAD takes no backup.
     if *method != Method::Head

@@ -18,7 +18,7 @@ pub(in crate::api) const NOT_LEADER_STATUS: u16 = 421;
 
 /// Request headers that are not forwarded: hop-by-hop headers, headers that the forwarder sets
 /// itself, and browser headers that this node has already checked.
-const STAYS: [&str; 14] = [
+const NOT_FORWARDED: [&str; 14] = [
     "connection",
     "content-length",
     "expect",
@@ -36,7 +36,7 @@ const STAYS: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RETURNS: [&str; 21] = [
+const RELAYED: [&str; 21] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -76,14 +76,14 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b'}');
 
 /// Whether a request header is forwarded.
-pub(super) fn goes_on(name: &str) -> bool {
-    !STAYS.iter().any(|stays| name.eq_ignore_ascii_case(stays))
+pub(super) fn is_forwarded(name: &str) -> bool {
+    !NOT_FORWARDED.iter().any(|stays| name.eq_ignore_ascii_case(stays))
 }
 
 /// Returns the response headers to relay.
 pub(super) fn returned(headers: &HeaderMap) -> Vec<Header> {
     let mut found = Vec::with_capacity(12);
-    for name in RETURNS {
+    for name in RELAYED {
         for value in headers.get_all(name) {
             if let Ok(value) = value.to_str() {
                 found.push((name, value.to_owned().into()));
@@ -124,10 +124,10 @@ mod tests {
     #[test]
     fn credentials_go_on_and_the_connections_own_headers_stay() {
         for name in ["Authorization", "content-type", "If-None-Match", "X-Request-Id"] {
-            assert!(goes_on(name), "{name}");
+            assert!(is_forwarded(name), "{name}");
         }
         for name in ["Host", "Content-Length", "EXPECT", "X-Quorlite-Secret", "Connection"] {
-            assert!(!goes_on(name), "{name}");
+            assert!(!is_forwarded(name), "{name}");
         }
     }
 }

@@ -22,8 +22,8 @@ mod counts;
 mod gate;
 mod headers;
 mod pool;
-mod verdict;
-mod wire;
+mod retry;
+mod connection;
 
 use std::fmt;
 use std::io::Read;
@@ -37,13 +37,13 @@ use crate::http::{Client, Method, Reply};
 use crate::node::Handle;
 use crate::tls::Caller;
 use crate::{os, streams};
-use attempt::{Attempt, Failed};
-use pool::Pool;
-use verdict::Patience;
+use attempt::{ForwardAttempt, AttemptError};
+use pool::LeaderPool;
+use retry::RetryBudget;
 
 pub use gate::{Admits, Gate};
-pub use verdict::Fate;
-pub use wire::Watch;
+pub use retry::Fate;
+pub use connection::Watch;
 
 pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
 
@@ -51,9 +51,9 @@ pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
 pub const PREFIX: &str = "/forward";
 
 /// How long to wait for a new leader before retrying the same one: about one election.
-const LOOK_FOR: Duration = Duration::from_secs(1);
+const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 /// Polling interval while waiting for a new leader.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// Size limit for `/node/` responses, enough for the largest change event as a JSON string.
 const ANSWER_BYTES_MAX: u64 = 20 << 20;
@@ -145,10 +145,10 @@ impl fmt::Debug for SecretHeader {
 }
 
 /// Another node's answer to a question.
-pub(crate) type Asked = Result<Value, Unanswered>;
+pub(crate) type NodeCallResult = Result<Value, NodeCallError>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unanswered {
+pub(crate) enum NodeCallError {
     #[error("{0}")]
     Connection(String),
     #[error("it answers with status {0}")]
@@ -160,7 +160,7 @@ pub(crate) enum Unanswered {
 /// Sends requests to the leader.
 #[derive(Default)]
 pub struct Forwarder {
-    pool: Arc<Pool>,
+    pool: Arc<LeaderPool>,
     secret: Option<SecretHeader>,
 }
 
@@ -173,7 +173,7 @@ impl Forwarder {
     /// Enables TLS for all connections if `caller` is set.
     #[must_use]
     pub fn encrypted(self, caller: Option<Arc<Caller>>) -> Self {
-        Self { pool: Arc::new(Pool::new(caller)), ..self }
+        Self { pool: Arc::new(LeaderPool::new(caller)), ..self }
     }
 
     /// Forwards a request to the leader that `find` returns, retrying when that is safe.
@@ -185,7 +185,7 @@ impl Forwarder {
         find: &dyn Fn() -> Lookup,
     ) -> Passed {
         let deadline = Instant::now() + terms.timeout;
-        let mut patience = Patience::new(terms.retries);
+        let mut budget = RetryBudget::new(terms.retries);
         let mut found = find();
         loop {
             let leader = match found {
@@ -194,14 +194,14 @@ impl Forwarder {
                 Lookup::There(leader) => leader,
             };
             let left = deadline.saturating_duration_since(Instant::now());
-            let attempt = Attempt {
+            let attempt = ForwardAttempt {
                 pool: &self.pool,
                 address: &leader.raft_address,
                 secret: self.secret.as_ref(),
                 outgoing,
                 terms: &Terms { timeout: left, ..terms.clone() },
             };
-            let Failed { fate, why } = match attempt.run(&mut upload) {
+            let AttemptError { fate, why } = match attempt.run(&mut upload) {
                 Ok(reply) => {
                     counts::ended(outgoing.method, outgoing.path, Some(reply.status));
                     return Passed::Answer(reply);
@@ -210,17 +210,17 @@ impl Forwarder {
             };
             let why = format!("the leader at {}: {why}", leader.raft_address);
             log::debug!("{} was not answered by {why} ({fate:?})", outgoing.path);
-            if !patience.allows_another(fate) || Instant::now() >= deadline {
+            if !budget.allows_another(fate) || Instant::now() >= deadline {
                 counts::ended(outgoing.method, outgoing.path, None);
                 return Passed::Failed { fate, why };
             }
             counts::retried(outgoing.method, outgoing.path);
-            found = look_for_another(&leader, deadline.min(Instant::now() + LOOK_FOR), find);
+            found = look_for_another(&leader, deadline.min(Instant::now() + NEW_LEADER_WAIT), find);
         }
     }
 
     /// Sends `POST /node/<name>` on a connection of its own. `wait` covers the whole exchange.
-    pub(super) fn ask(&self, address: &str, name: &str, question: &Value, wait: Duration) -> Asked {
+    pub(super) fn ask(&self, address: &str, name: &str, question: &Value, wait: Duration) -> NodeCallResult {
         let mut builder = self.pool.link(false).agent.post(format!("http://{address}/node/{name}"));
         if let Some(secret) = &self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
@@ -228,13 +228,13 @@ impl Forwarder {
         let builder = builder.header("Content-Type", "application/json");
         let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
         let answer = builder.build().send(question.to_string().as_bytes());
-        let answer = answer.map_err(|error| Unanswered::Connection(attempt::words(&error)))?;
+        let answer = answer.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))?;
         if answer.status() != 200 {
-            return Err(Unanswered::Status(answer.status().as_u16()));
+            return Err(NodeCallError::Status(answer.status().as_u16()));
         }
         let text = streams::start(answer.into_body().into_reader(), ANSWER_BYTES_MAX);
-        let text = text.map_err(|error| Unanswered::Connection(error.to_string()))?;
-        serde_json::from_slice(&text).map_err(|_| Unanswered::Foreign)
+        let text = text.map_err(|error| NodeCallError::Connection(error.to_string()))?;
+        serde_json::from_slice(&text).map_err(|_| NodeCallError::Foreign)
     }
 }
 
@@ -250,17 +250,17 @@ fn look_for_another(failed: &Leader, until: Instant, find: &dyn Fn() -> Lookup) 
         if is_other || Instant::now() >= until {
             return found;
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_EVERY);
     }
 }
 
 /// Finds the leader and forwards requests to it.
-pub(crate) struct Remote {
+pub(crate) struct LeaderClient {
     pub(crate) node: Handle,
     pub(crate) forwarder: Forwarder,
 }
 
-impl Remote {
+impl LeaderClient {
     /// Looks up the leader. Waits briefly if the leadership is being handed over.
     pub(crate) fn find(&self) -> Lookup {
         match self.look() {
@@ -287,10 +287,10 @@ impl Remote {
                     http_address: leader.http_address.clone(),
                 });
             }
-            if began.elapsed() >= TAKING_OFFICE_MAX {
+            if began.elapsed() >= LEADER_READY_MAX {
                 return Lookup::Nobody;
             }
-            sleep(OFFICE_LOOK_EVERY);
+            sleep(READY_POLL_EVERY);
         }
     }
 
@@ -318,10 +318,10 @@ impl Remote {
 }
 
 /// Polling interval while waiting for this node to start serving.
-const OFFICE_LOOK_EVERY: Duration = Duration::from_millis(5);
+const READY_POLL_EVERY: Duration = Duration::from_millis(5);
 
 /// How long to keep waiting for a response from a node that lost leadership.
 const LOST_LEADER_MAX: Duration = Duration::from_secs(5);
 
 /// How long to wait for this node to start serving after it wins an election.
-const TAKING_OFFICE_MAX: Duration = Duration::from_secs(1);
+const LEADER_READY_MAX: Duration = Duration::from_secs(1);

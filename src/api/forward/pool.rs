@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use ureq::Agent;
 
-use super::wire::{Dial, NoResolver, Signals};
+use super::connection::{LeaderConnector, NoResolver, SendSignals};
 use crate::tls::Caller;
 use crate::{memory, os, outbound};
 
 /// Limit on idle connections. Each costs buffers here and a thread on the leader.
-const KEPT_MAX: usize = 128;
+const IDLE_MAX: usize = 128;
 /// Idle timeout, shorter than the listener's.
-const KEPT_FOR: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Buffer size per direction for ordinary requests.
 const SMALL_BYTES: usize = 16 * 1024;
 /// Buffer size per direction for database transfers.
@@ -25,74 +25,74 @@ const LARGE_BYTES: usize = 128 * 1024;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// One connection, open or not.
-pub(super) struct Link {
+pub(super) struct PooledAgent {
     pub(super) agent: Agent,
-    pub(super) signals: Arc<Signals>,
+    pub(super) signals: Arc<SendSignals>,
     /// Made for one transfer, and not kept.
     pub(super) is_large: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Pool {
-    resting: Mutex<Resting>,
+pub(super) struct LeaderPool {
+    idle: Mutex<IdleAgents>,
     /// TLS configuration for new connections.
     caller: Option<Arc<Caller>>,
 }
 
 #[derive(Default)]
-struct Resting {
+struct IdleAgents {
     /// The address that all `links` connect to.
     address: String,
     /// Idle connections. The most recently used is at the end and is reused first.
-    links: VecDeque<(Link, Instant)>,
+    links: VecDeque<(PooledAgent, Instant)>,
 }
 
-impl Pool {
+impl LeaderPool {
     pub(super) fn new(caller: Option<Arc<Caller>>) -> Self {
-        Self { resting: Mutex::default(), caller }
+        Self { idle: Mutex::default(), caller }
     }
 
     /// Makes a connection that is not open yet. A large one is for one transfer.
-    pub(super) fn link(&self, is_large: bool) -> Link {
+    pub(super) fn link(&self, is_large: bool) -> PooledAgent {
         let buffer_bytes = if is_large { LARGE_BYTES } else { SMALL_BYTES };
-        let signals = Arc::new(Signals::default());
+        let signals = Arc::new(SendSignals::default());
         let config = outbound::node_config()
             .max_response_header_size(HEAD_BYTES_MAX)
             .input_buffer_size(buffer_bytes)
             .output_buffer_size(buffer_bytes)
-            .max_idle_age(KEPT_FOR)
+            .max_idle_age(IDLE_TIMEOUT)
             .build();
-        let dial = Dial { signals: Arc::clone(&signals), caller: self.caller.clone() };
-        Link { agent: Agent::with_parts(config, dial, NoResolver), signals, is_large }
+        let dial = LeaderConnector { signals: Arc::clone(&signals), caller: self.caller.clone() };
+        PooledAgent { agent: Agent::with_parts(config, dial, NoResolver), signals, is_large }
     }
 
     /// Returns an idle connection to `address`, or a new one.
-    pub(super) fn take(&self, address: &str) -> Link {
-        let mut resting = os::lock(&self.resting);
-        if resting.address == address
-            && let Some((link, since)) = resting.links.pop_back()
-            && since.elapsed() < KEPT_FOR
+    pub(super) fn take(&self, address: &str) -> PooledAgent {
+        let mut idle = os::lock(&self.idle);
+        if idle.address == address
+            && let Some((link, since)) = idle.links.pop_back()
+            && since.elapsed() < IDLE_TIMEOUT
         {
             return link;
         }
-        resting.links.clear();
-        drop(resting);
+        idle.links.clear();
+        drop(idle);
         self.link(false)
     }
 
     /// Adds a connection to the pool. Its last response must have been fully read.
-    pub(super) fn keep(&self, address: &str, link: Link) {
-        link.signals.rest();
-        let mut resting = os::lock(&self.resting);
-        if resting.address != address {
-            resting.links.clear();
-            address.clone_into(&mut resting.address);
+    pub(super) fn keep(&self, address: &str, link: PooledAgent) {
+        link.signals.set_idle();
+        let mut idle = os::lock(&self.idle);
+        if idle.address != address {
+            idle.links.clear();
+            address.clone_into(&mut idle.address);
         }
-        if resting.links.front().is_some_and(|(_, since)| since.elapsed() >= KEPT_FOR)
-            || resting.links.len() >= memory::scaled(KEPT_MAX)
+        if idle.links.front().is_some_and(|(_, since)| since.elapsed() >= IDLE_TIMEOUT)
+            || idle.links.len() >= memory::scaled(IDLE_MAX)
         {
-            resting.links.pop_front();
+            idle.links.pop_front();
         }
-        resting.links.push_back((link, Instant::now()));
+        idle.links.push_back((link, Instant::now()));
     }
 }

@@ -52,15 +52,15 @@ pub(in crate::api) fn instructions(time: Duration) -> u64 {
 const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
 
 /// Limits how many requests of one kind run at a time. Nobody waits for a permit.
-pub(in crate::api) struct Places {
+pub(in crate::api) struct ConcurrencyLimit {
     taken: Arc<AtomicUsize>,
     max: AtomicUsize,
 }
 
 /// The permit of one request. It is free again on drop.
-pub(in crate::api) struct Place(Arc<AtomicUsize>);
+pub(in crate::api) struct ConcurrencyPermit(Arc<AtomicUsize>);
 
-impl Places {
+impl ConcurrencyLimit {
     pub(in crate::api) fn new(max: usize) -> Self {
         Self { taken: Arc::default(), max: max.into() }
     }
@@ -70,18 +70,18 @@ impl Places {
     }
 
     /// How many are taken, and their limit.
-    pub(in crate::api) fn figures(&self) -> (usize, usize) {
+    pub(in crate::api) fn usage(&self) -> (usize, usize) {
         (self.taken.load(Ordering::Relaxed), self.max.load(Ordering::Relaxed))
     }
 
-    pub(in crate::api) fn enter(&self) -> Option<Place> {
-        let place = Place(Arc::clone(&self.taken));
+    pub(in crate::api) fn try_acquire(&self) -> Option<ConcurrencyPermit> {
+        let permit = ConcurrencyPermit(Arc::clone(&self.taken));
         let before = self.taken.fetch_add(1, Ordering::Relaxed);
-        (before < self.max.load(Ordering::Relaxed)).then_some(place)
+        (before < self.max.load(Ordering::Relaxed)).then_some(permit)
     }
 }
 
-impl Drop for Place {
+impl Drop for ConcurrencyPermit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

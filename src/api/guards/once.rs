@@ -19,9 +19,9 @@ const REPEATED: &str = "the response to this request was lost, and the node does
 
 /// The hashes of the recent values, the newest first.
 #[derive(Default)]
-pub(in crate::api) struct Once(Mutex<VecDeque<[u8; 32]>>);
+pub(in crate::api) struct RepeatGuard(Mutex<VecDeque<[u8; 32]>>);
 
-impl Once {
+impl RepeatGuard {
     /// Remembers the request. Fails if it has come before.
     pub(in crate::api) fn check(&self, request: &Request<'_>) -> Result<(), Reply> {
         let Some(value) = request.header("X-QUORLITE-ONCE") else { return Ok(()) };

@@ -24,10 +24,10 @@ const CHECKSUM_BYTES: usize = 12;
 const BYTES_MAX: usize = 4 << 10;
 
 /// The batons that are known as used. Each takes 50 bytes.
-const SPENT_MAX: usize = 4 << 10;
+const USED_MAX: usize = 4 << 10;
 
 /// After this time, a client that has missed a response can go on with the baton that it has.
-const SPENT_FOR: Duration = Duration::from_secs(30);
+const USED_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::api) struct Baton {
@@ -35,12 +35,12 @@ pub(in crate::api) struct Baton {
     pub(super) nonce: u64,
     pub(super) context: Context,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) kept: Option<Kept>,
+    pub(super) kept: Option<SessionRef>,
 }
 
 /// The part of a session that only one leader has.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct SessionRef {
     pub(super) key: SessionKey,
     pub(super) is_in_transaction: bool,
     pub(super) has_temporary: bool,
@@ -74,7 +74,7 @@ fn checksum(json: &[u8], owner: &str) -> [u8; CHECKSUM_BYTES] {
 
 /// The nonces of the batons that were used last.
 #[derive(Default)]
-pub(in crate::api) struct Spent(Mutex<Nonces>);
+pub(in crate::api) struct UsedBatons(Mutex<Nonces>);
 
 #[derive(Default)]
 struct Nonces {
@@ -82,12 +82,12 @@ struct Nonces {
     in_order: VecDeque<(u64, Instant)>,
 }
 
-impl Spent {
+impl UsedBatons {
     /// Returns false if the baton is in use or was used.
-    pub(super) fn spend(&self, nonce: u64) -> bool {
+    pub(super) fn mark_used(&self, nonce: u64) -> bool {
         let Nonces { all, in_order } = &mut *os::lock(&self.0);
-        let is_old = |(_, at): &(u64, Instant)| os::since(*at) >= SPENT_FOR;
-        while in_order.len() >= SPENT_MAX || in_order.front().is_some_and(is_old) {
+        let is_old = |(_, at): &(u64, Instant)| os::since(*at) >= USED_FOR;
+        while in_order.len() >= USED_MAX || in_order.front().is_some_and(is_old) {
             all.remove(&in_order.pop_front().expect("it has one").0);
         }
         let is_new = all.insert(nonce);
@@ -98,7 +98,7 @@ impl Spent {
     }
 
     /// Makes a baton usable again, because its request has failed and brought no new one.
-    pub(super) fn refund(&self, nonce: u64) {
+    pub(super) fn mark_unused(&self, nonce: u64) {
         os::lock(&self.0).all.remove(&nonce);
     }
 }
@@ -122,10 +122,10 @@ mod tests {
 
     #[test]
     fn a_baton_is_spent_once() {
-        let spent = Spent::default();
-        assert!(spent.spend(1) && !spent.spend(1));
-        spent.refund(1);
-        assert!((1..=3 * SPENT_MAX as u64).all(|nonce| spent.spend(nonce)));
-        assert!(os::lock(&spent.0).all.len() <= SPENT_MAX);
+        let spent = UsedBatons::default();
+        assert!(spent.mark_used(1) && !spent.mark_used(1));
+        spent.mark_unused(1);
+        assert!((1..=3 * USED_MAX as u64).all(|nonce| spent.mark_used(nonce)));
+        assert!(os::lock(&spent.0).all.len() <= USED_MAX);
     }
 }

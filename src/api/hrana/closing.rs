@@ -20,13 +20,13 @@ const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with t
 
 /// What a rollback takes from a step that has succeeded.
 #[derive(Clone, Copy)]
-pub(super) enum Loss {
+pub(super) enum RollbackLoss {
     Nothing,
     Savepoint,
     Write,
 }
 
-impl Loss {
+impl RollbackLoss {
     pub(super) fn of(step: &Step) -> Self {
         match step.class() {
             class if class.is_write() => Self::Write,
@@ -46,16 +46,16 @@ impl Loss {
 /// each step of the request. The open transaction has the session's last `uncommitted` steps.
 pub(super) fn fail_rolled_back<'d>(
     results: impl Iterator<Item = &'d mut Done>,
-    losses: &[Loss],
+    losses: &[RollbackLoss],
     uncommitted: usize,
 ) {
     let has_begun_earlier = uncommitted > losses.len();
     for (done, loss) in results.zip(losses).skip(losses.len().saturating_sub(uncommitted)) {
         let misleads = match loss {
-            Loss::Nothing => false,
+            RollbackLoss::Nothing => false,
             // Its client believes that the transaction goes on.
-            Loss::Savepoint => has_begun_earlier,
-            Loss::Write => true,
+            RollbackLoss::Savepoint => has_begun_earlier,
+            RollbackLoss::Write => true,
         };
         if misleads && done.has_succeeded() {
             *done = Done::Failed(Failure::new(CODE, ROLLED_BACK));

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::stream::Response;
+use super::stream::HranaResponse;
 use crate::api::encode::json::{push_array, push_integer, push_string, push_unsigned};
 use crate::api::encode::pieces::{self, Spill};
 use crate::command::Value;
@@ -17,7 +17,7 @@ const TAKES_ALL: &str = "a Vec takes everything";
 pub(super) fn pipeline(
     out: &mut Vec<u8>,
     baton: Option<&str>,
-    responses: &[Response],
+    responses: &[HranaResponse],
     spill: Spill<'_>,
 ) {
     push_head(out, baton);
@@ -72,11 +72,11 @@ fn escape_line_breaks(out: &mut Vec<u8>, from: usize) {
 }
 
 /// Writes the body of a route of version 1.
-pub(super) fn alone(out: &mut Vec<u8>, response: &Response, spill: Spill<'_>) {
+pub(super) fn alone(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
     out.extend(br#"{"result":"#);
     match response {
-        Response::Execute(Done::Ran(ran)) => push_yield(out, ran, spill),
-        Response::Batch(all) => push_batch(out, all, spill),
+        HranaResponse::Execute(Done::Ran(ran)) => push_output(out, ran, spill),
+        HranaResponse::Batch(all) => push_batch(out, all, spill),
         _ => out.extend(b"null"),
     }
     out.push(b'}');
@@ -99,39 +99,39 @@ fn push_head(out: &mut Vec<u8>, baton: Option<&str>) {
     out.extend(br#","base_url":null"#);
 }
 
-fn push_response(out: &mut Vec<u8>, response: &Response, spill: Spill<'_>) {
+fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
     let begin = |out: &mut Vec<u8>, kind: &str| {
         write!(out, r#"{{"type":"ok","response":{{"type":"{kind}""#).expect(TAKES_ALL);
     };
     match response {
-        Response::Failed(failure)
-        | Response::Execute(Done::Failed(failure))
-        | Response::Describe(Done::Failed(failure)) => {
+        HranaResponse::Failed(failure)
+        | HranaResponse::Execute(Done::Failed(failure))
+        | HranaResponse::Describe(Done::Failed(failure)) => {
             out.extend(br#"{"type":"error","error":"#);
             push_failure(out, failure);
             return out.push(b'}');
         }
-        Response::Execute(Done::Ran(ran)) => {
+        HranaResponse::Execute(Done::Ran(ran)) => {
             begin(out, "execute");
             out.extend(br#","result":"#);
-            push_yield(out, ran, spill);
+            push_output(out, ran, spill);
         }
-        Response::Describe(Done::Described(description)) => {
+        HranaResponse::Describe(Done::Described(description)) => {
             begin(out, "describe");
             out.extend(br#","result":"#);
             push_description(out, description);
         }
-        Response::Execute(_) | Response::Describe(_) => unreachable!("it has no condition"),
-        Response::Batch(all) => {
+        HranaResponse::Execute(_) | HranaResponse::Describe(_) => unreachable!("it has no condition"),
+        HranaResponse::Batch(all) => {
             begin(out, "batch");
             out.extend(br#","result":"#);
             push_batch(out, all, spill);
         }
-        Response::Autocommit(is_autocommit) => {
+        HranaResponse::Autocommit(is_autocommit) => {
             begin(out, "get_autocommit");
             write!(out, r#","is_autocommit":{is_autocommit}"#).expect(TAKES_ALL);
         }
-        Response::Plain(kind) => begin(out, kind),
+        HranaResponse::Plain(kind) => begin(out, kind),
     }
     out.extend(b"}}");
     spill(out);
@@ -142,7 +142,7 @@ fn push_batch(out: &mut Vec<u8>, all: &[Done], spill: Spill<'_>) {
         out.extend(key.as_bytes());
         push_array(out, all, |out, done| {
             match done {
-                Done::Ran(ran) if !lists_errors => push_yield(out, ran, spill),
+                Done::Ran(ran) if !lists_errors => push_output(out, ran, spill),
                 Done::Failed(failure) if lists_errors => push_failure(out, failure),
                 _ => out.extend(b"null"),
             }
@@ -152,7 +152,7 @@ fn push_batch(out: &mut Vec<u8>, all: &[Done], spill: Spill<'_>) {
     out.push(b'}');
 }
 
-fn push_yield(out: &mut Vec<u8>, ran: &Yield, spill: Spill<'_>) {
+fn push_output(out: &mut Vec<u8>, ran: &Yield, spill: Spill<'_>) {
     out.push(b'{');
     push_columns(out, &ran.rows);
     out.extend(br#","rows":"#);

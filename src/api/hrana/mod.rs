@@ -20,4 +20,4 @@ mod stream;
 
 #[cfg(any(test, fuzzing))]
 pub(super) use baton::Baton;
-pub(super) use baton::Spent;
+pub(super) use baton::UsedBatons;

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 use serde_json::value::RawValue;
 
-use crate::api::encode::results::{self, Envelope, Form};
+use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions};
 use crate::api::guards::memory::BODY_COPIES;
 use crate::api::params::Params;
 use crate::command::{Parameters, Value};
@@ -31,7 +31,7 @@ const OBJECT_BYTES: u64 = 320;
 
 /// The routes that run SQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum Endpoint {
+pub(in crate::api) enum HranaEndpoint {
     Pipeline,
     Cursor,
     /// `/v1/execute`.
@@ -43,27 +43,27 @@ pub(in crate::api) enum Endpoint {
 /// A body of any endpoint, as a pipeline.
 pub(in crate::api) struct Pipeline {
     pub(in crate::api) baton: Option<String>,
-    pub(in crate::api) requests: Vec<Request>,
+    pub(in crate::api) requests: Vec<HranaRequest>,
 }
 
-pub(in crate::api) enum Request {
-    Execute(Statement),
-    Batch(Vec<(Option<Condition>, Statement)>),
-    Sequence(Sql),
-    Describe(Sql),
+pub(in crate::api) enum HranaRequest {
+    Execute(HranaStatement),
+    Batch(Vec<(Option<Condition>, HranaStatement)>),
+    Sequence(SqlSource),
+    Describe(SqlSource),
     StoreSql(i32, String),
     CloseSql(i32),
     GetAutocommit,
     Close,
 }
 
-pub(in crate::api) enum Sql {
+pub(in crate::api) enum SqlSource {
     Text(String),
     Stored(i32),
 }
 
-pub(in crate::api) struct Statement {
-    pub(super) sql: Sql,
+pub(in crate::api) struct HranaStatement {
+    pub(super) sql: SqlSource,
     /// `Mixed` if both kinds were given, which fails the statement.
     pub(super) parameters: Parameters,
     pub(super) wants_rows: bool,
@@ -71,7 +71,7 @@ pub(in crate::api) struct Statement {
 
 /// Why a body is refused. Nothing of it has run.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::api) enum BadBody {
+pub(in crate::api) enum BadHranaBody {
     #[error("the body is no Hrana request: {0}")]
     Json(#[from] serde_json::Error),
     #[error("the field {0} is missing")]
@@ -90,19 +90,19 @@ pub(super) fn weight(body: &[u8]) -> u64 {
     body.len() as u64 * BODY_COPIES + objects * OBJECT_BYTES
 }
 
-pub(in crate::api) fn parse(body: &[u8], endpoint: Endpoint) -> Result<Pipeline, BadBody> {
+pub(in crate::api) fn parse(body: &[u8], endpoint: HranaEndpoint) -> Result<Pipeline, BadHranaBody> {
     let WireBody { baton, requests, stmt, batch } = serde_json::from_slice(body)?;
     let requests = match endpoint {
-        Endpoint::Pipeline => {
-            let requests = requests.ok_or(BadBody::Missing("requests"))?;
+        HranaEndpoint::Pipeline => {
+            let requests = requests.ok_or(BadHranaBody::Missing("requests"))?;
             requests.into_iter().map(WireRequest::check).collect::<Result<_, _>>()?
         }
-        Endpoint::Cursor => vec![check_batch(batch)?],
-        Endpoint::Execute => vec![check_statement(stmt)?, Request::Close],
-        Endpoint::Batch => vec![check_batch(batch)?, Request::Close],
+        HranaEndpoint::Cursor => vec![check_batch(batch)?],
+        HranaEndpoint::Execute => vec![check_statement(stmt)?, HranaRequest::Close],
+        HranaEndpoint::Batch => vec![check_batch(batch)?, HranaRequest::Close],
     };
-    if requests.iter().rev().skip(1).any(|request| matches!(request, Request::Close)) {
-        return Err(BadBody::AfterClose);
+    if requests.iter().rev().skip(1).any(|request| matches!(request, HranaRequest::Close)) {
+        return Err(BadHranaBody::AfterClose);
     }
     Ok(Pipeline { baton, requests })
 }
@@ -138,42 +138,42 @@ enum RequestType {
 }
 
 impl WireRequest {
-    fn check(self) -> Result<Request, BadBody> {
+    fn check(self) -> Result<HranaRequest, BadHranaBody> {
         let Self { r#type, stmt, batch, sql, sql_id } = self;
-        let id = || sql_id.ok_or(BadBody::Missing("sql_id"));
+        let id = || sql_id.ok_or(BadHranaBody::Missing("sql_id"));
         Ok(match r#type {
             RequestType::Execute => check_statement(stmt)?,
             RequestType::Batch => check_batch(batch)?,
-            RequestType::Sequence => Request::Sequence(Sql::of(sql, sql_id)?),
-            RequestType::Describe => Request::Describe(Sql::of(sql, sql_id)?),
-            RequestType::StoreSql => Request::StoreSql(id()?, sql.ok_or(BadBody::Missing("sql"))?),
-            RequestType::CloseSql => Request::CloseSql(id()?),
-            RequestType::GetAutocommit => Request::GetAutocommit,
-            RequestType::Close => Request::Close,
+            RequestType::Sequence => HranaRequest::Sequence(SqlSource::of(sql, sql_id)?),
+            RequestType::Describe => HranaRequest::Describe(SqlSource::of(sql, sql_id)?),
+            RequestType::StoreSql => HranaRequest::StoreSql(id()?, sql.ok_or(BadHranaBody::Missing("sql"))?),
+            RequestType::CloseSql => HranaRequest::CloseSql(id()?),
+            RequestType::GetAutocommit => HranaRequest::GetAutocommit,
+            RequestType::Close => HranaRequest::Close,
         })
     }
 }
 
-impl Sql {
-    fn of(text: Option<String>, id: Option<i32>) -> Result<Self, BadBody> {
+impl SqlSource {
+    fn of(text: Option<String>, id: Option<i32>) -> Result<Self, BadHranaBody> {
         match (text, id) {
             (Some(text), None) => Ok(Self::Text(text)),
             (None, Some(id)) => Ok(Self::Stored(id)),
-            _ => Err(BadBody::NotOneSql),
+            _ => Err(BadHranaBody::NotOneSql),
         }
     }
 }
 
-fn check_statement(statement: Option<WireStatement>) -> Result<Request, BadBody> {
-    statement.ok_or(BadBody::Missing("stmt"))?.check().map(Request::Execute)
+fn check_statement(statement: Option<WireStatement>) -> Result<HranaRequest, BadHranaBody> {
+    statement.ok_or(BadHranaBody::Missing("stmt"))?.check().map(HranaRequest::Execute)
 }
 
-fn check_batch(batch: Option<WireBatch>) -> Result<Request, BadBody> {
-    let steps = batch.ok_or(BadBody::Missing("batch"))?.steps.into_iter().enumerate();
-    let check = |(place, step): (usize, WireStep)| {
-        Ok((step.condition.map(|it| it.check(place)).transpose()?, step.stmt.check()?))
+fn check_batch(batch: Option<WireBatch>) -> Result<HranaRequest, BadHranaBody> {
+    let steps = batch.ok_or(BadHranaBody::Missing("batch"))?.steps.into_iter().enumerate();
+    let check = |(position, step): (usize, WireStep)| {
+        Ok((step.condition.map(|it| it.check(position)).transpose()?, step.stmt.check()?))
     };
-    steps.map(check).collect::<Result<_, _>>().map(Request::Batch)
+    steps.map(check).collect::<Result<_, _>>().map(HranaRequest::Batch)
 }
 
 #[derive(Deserialize)]
@@ -208,21 +208,21 @@ enum ConditionType {
 
 impl WireCondition {
     /// `position` is that of its own step.
-    fn check(self, place: usize) -> Result<Condition, BadBody> {
+    fn check(self, position: usize) -> Result<Condition, BadHranaBody> {
         let Self { r#type, step, cond, conds } = self;
         let succeeded = || match step {
-            Some(step) if step < place => Ok(Condition::Succeeded(step)),
-            _ => Err(BadBody::LaterStep(place)),
+            Some(step) if step < position => Ok(Condition::Succeeded(step)),
+            _ => Err(BadHranaBody::LaterStep(position)),
         };
-        let all = || -> Result<Vec<Condition>, BadBody> {
-            conds.ok_or(BadBody::Missing("conds"))?.into_iter().map(|it| it.check(place)).collect()
+        let all = || -> Result<Vec<Condition>, BadHranaBody> {
+            conds.ok_or(BadHranaBody::Missing("conds"))?.into_iter().map(|it| it.check(position)).collect()
         };
         Ok(match r#type {
             ConditionType::Ok => succeeded()?,
             // As in libSQL's server, a skipped step counts too.
             ConditionType::Error => Condition::Not(Box::new(succeeded()?)),
             ConditionType::Not => {
-                Condition::Not(Box::new(cond.ok_or(BadBody::Missing("cond"))?.check(place)?))
+                Condition::Not(Box::new(cond.ok_or(BadHranaBody::Missing("cond"))?.check(position)?))
             }
             ConditionType::And => Condition::All(all()?),
             ConditionType::Or => Condition::Any(all()?),
@@ -241,7 +241,7 @@ struct WireStatement {
 }
 
 impl WireStatement {
-    fn check(self) -> Result<Statement, BadBody> {
+    fn check(self) -> Result<HranaStatement, BadHranaBody> {
         let values: Vec<Value> = self.args.into_iter().flatten().map(|it| it.0).collect();
         let names = self.named_args.into_iter().flatten().map(|it| (it.name, it.value.0));
         let names: Vec<(String, Value)> = names.collect();
@@ -252,8 +252,8 @@ impl WireStatement {
         } else {
             Parameters::Mixed { names, values }
         };
-        let (sql, wants_rows) = (Sql::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
-        Ok(Statement { sql, parameters, wants_rows })
+        let (sql, wants_rows) = (SqlSource::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
+        Ok(HranaStatement { sql, parameters, wants_rows })
     }
 }
 
@@ -314,7 +314,7 @@ impl<'de> Deserialize<'de> for Argument {
 /// The result of a statement in a response.
 #[derive(Deserialize)]
 pub(crate) struct HranaResult {
-    cols: Vec<Column>,
+    cols: Vec<WireColumn>,
     rows: Vec<Vec<Argument>>,
     pub(crate) affected_row_count: i64,
     pub(crate) last_insert_rowid: Option<String>,
@@ -322,7 +322,7 @@ pub(crate) struct HranaResult {
 }
 
 #[derive(Deserialize)]
-struct Column {
+struct WireColumn {
     name: String,
     decltype: Option<String>,
 }
@@ -339,16 +339,16 @@ impl HranaResult {
     /// The body that `/db/query` has for these rows and this query string. `None` if either is
     /// malformed.
     pub(crate) fn into_response(self, query: &str) -> Option<Vec<u8>> {
-        let form = Form::new(results::Endpoint::Query, &Params::parse(query).ok()?);
+        let form = ResultOptions::new(results::SqlEndpoint::Query, &Params::parse(query).ok()?);
         let seconds = self.seconds();
         if self.rows.iter().any(|row| row.len() != self.cols.len()) {
             return None;
         }
-        let column = |it: Column| (it.name, it.decltype.unwrap_or_default().to_lowercase());
+        let column = |it: WireColumn| (it.name, it.decltype.unwrap_or_default().to_lowercase());
         let (columns, declared) = self.cols.into_iter().map(column).unzip();
         let values = self.rows.into_iter().flatten().map(|value| value.0).collect();
         let result = StatementResult::Rows(Rows { columns, declared, values });
-        Some(results::encode(&[Outcome { result, seconds }], Envelope::default(), form))
+        Some(results::encode(&[Outcome { result, seconds }], ResponseEnvelope::default(), form))
     }
 }
 
@@ -391,10 +391,10 @@ mod tests {
             let body = format!(
                 r#"{{"batch": {{"steps": [{{{step}}}, {{{step}, "condition": {condition}}}]}}}}"#
             );
-            parse(body.as_bytes(), Endpoint::Cursor).map(drop)
+            parse(body.as_bytes(), HranaEndpoint::Cursor).map(drop)
         };
         assert!(batch(r#"{"type": "error", "step": 0}"#).is_ok());
-        assert!(matches!(batch(r#"{"type": "ok", "step": 1}"#), Err(BadBody::LaterStep(1))));
+        assert!(matches!(batch(r#"{"type": "ok", "step": 1}"#), Err(BadHranaBody::LaterStep(1))));
         let nested = |depth: usize| {
             r#"{"type": "not", "cond": "#.repeat(depth)
                 + r#"{"type": "is_autocommit"}"#

@@ -6,18 +6,18 @@
 use std::io::ErrorKind;
 
 use super::encode;
-use super::parse::{self, Endpoint, Pipeline};
-use super::stream::{Answered, Caller, Response, StreamError};
+use super::parse::{self, HranaEndpoint, Pipeline};
+use super::stream::{PipelineResponse, HranaCaller, HranaResponse, PipelineError};
 use crate::api::VERSION;
-use crate::api::body::{Body, WEIGHT_FREE};
-use crate::api::call::{Call, Routed};
-use crate::api::copies::backup;
-use crate::api::dispatch::obey;
+use crate::api::body::{BufferedBody, WEIGHT_FREE};
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::backups::backup;
+use crate::api::dispatch::enforce;
 use crate::api::encode::{errors, reply};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::refusal;
 use crate::api::params::Params;
-use crate::api::remote::Task;
+use crate::api::remote::ForwardKind;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::db::session::{Done, Failure};
 use crate::db::stepping::Results;
@@ -29,7 +29,7 @@ use crate::node::{Sender, SessionError, Visit};
 const JSON: &str = "application/json";
 
 /// Bytes buffered per response before sending.
-const KEPT_BYTES_MAX: usize = 64 << 10;
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Whether a new session enforces foreign keys: `on`, `off`, as the `cluster` does, or at least
 /// for `rows`, which leaves DROP and ALTER to the cluster's setting.
@@ -42,24 +42,24 @@ const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it
                           lead to an upgraded node";
 
 /// Tells a probing client that this version of the protocol exists.
-pub(in crate::api) fn probe(_: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn probe(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::text(200, "Hrana over HTTP, in JSON"))
 }
 
 /// Says that the process answers. `/readyz` says more.
-pub(in crate::api) fn health(_: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn health(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::empty(200))
 }
 
-pub(in crate::api) fn version(_: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn version(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::text(200, &format!("quorlited {VERSION}")))
 }
 
 /// libSQL's name for `/db/backup?fmt=sql`.
-pub(in crate::api) fn dump(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn dump(call: &mut RouteCall<'_, '_>) -> RouteResult {
     (call.request.path, call.request.query) = ("/db/backup".to_owned(), "fmt=sql".to_owned());
     let params = &Params::parse(&call.request.query).expect("it is valid");
-    Ok(Call { request: call.request, params, ..*call }.run(backup::backup))
+    Ok(RouteCall { request: call.request, params, ..*call }.run(backup::backup))
 }
 
 /// Gives an error of the rest of the API the form that Hrana's clients read.
@@ -96,52 +96,52 @@ fn failed(status: u16, failure: &Failure) -> Reply {
 }
 
 /// A body, and the endpoint that it was sent to.
-type Sent<'b> = (&'b [u8], Endpoint);
+type RawPipeline<'b> = (&'b [u8], HranaEndpoint);
 
 /// Runs the SQL of a request to any of the endpoints.
-pub(in crate::api) fn serve(call: &mut Call<'_, '_>, endpoint: Endpoint) -> Routed {
+pub(in crate::api) fn serve(call: &mut RouteCall<'_, '_>, endpoint: HranaEndpoint) -> RouteResult {
     let mut caller = caller(call)?;
-    let Body { bytes, held } = call.body()?;
+    let BufferedBody { bytes, held } = call.body()?;
     caller.held = held;
     let sent = (bytes.as_slice(), endpoint);
     let (baton, responses) = run_body(call, sent, &mut caller)
         .or_else(|reply| as_results(&reply, sent, &mut caller).ok_or(reply))?;
-    Ok(call.served(answer(endpoint, baton, responses, (caller.held, caller.visit.held))))
+    Ok(call.served(answer(endpoint, baton, responses, (caller.held, caller.request_state.held))))
 }
 
 /// Runs a body on this node. `Err` holds the final response, which may be the leader's success.
 fn run_body(
-    call: &mut Call<'_, '_>,
-    sent: Sent<'_>,
-    caller: &mut Caller<'_>,
-) -> Result<Answered, Reply> {
+    call: &mut RouteCall<'_, '_>,
+    sent: RawPipeline<'_>,
+    caller: &mut HranaCaller<'_>,
+) -> Result<PipelineResponse, Reply> {
     let (body, _) = sent;
     if !call.node.is_leader() {
-        call.lead_within_budget(body, Task::Session)?;
+        call.forward_within_budget(body, ForwardKind::Session)?;
     }
     let pipeline = caller.parse(sent)?;
     let failure = match caller.run_pipeline(pipeline) {
         Ok(answered) => return Ok(answered),
-        Err(StreamError::Refused(failure)) => return Err(failed(400, &failure)),
-        Err(StreamError::SessionLost(code, failure)) => {
+        Err(PipelineError::Refused(failure)) => return Err(failed(400, &failure)),
+        Err(PipelineError::SessionLost(code, failure)) => {
             return Err(failed(400, &failure).with_code(code));
         }
-        Err(StreamError::TooManyStatements) => {
+        Err(PipelineError::TooManyStatements) => {
             let limit = call.api.settings.limits.statements_max;
             return Err(reply::text(413, &format!("a request may hold {limit} statements")));
         }
-        Err(StreamError::Session(SessionError::Memory(short))) => short.into(),
-        Err(StreamError::Session(SessionError::Read(error))) => error.into(),
-        Err(StreamError::Session(SessionError::Write(error))) => error.into(),
+        Err(PipelineError::Session(SessionError::Memory(short))) => short.into(),
+        Err(PipelineError::Session(SessionError::Read(error))) => error.into(),
+        Err(PipelineError::Session(SessionError::Write(error))) => error.into(),
     };
-    if failure == errors::Failure::NotLeader && !caller.visit.has_committed {
-        call.lead_within_budget(body, Task::Session)?;
+    if failure == errors::ApiError::NotLeader && !caller.request_state.has_committed {
+        call.forward_within_budget(body, ForwardKind::Session)?;
     }
-    Err(call.fail(with_outcome(failure, caller.visit.has_committed)))
+    Err(call.fail(with_outcome(failure, caller.request_state.has_committed)))
 }
 
 /// Turns this node's failure to get a request served into errors of its statements.
-fn as_results(reply: &Reply, sent: Sent<'_>, caller: &mut Caller<'_>) -> Option<Answered> {
+fn as_results(reply: &Reply, sent: RawPipeline<'_>, caller: &mut HranaCaller<'_>) -> Option<PipelineResponse> {
     let (500.., Content::Bytes(said)) = (reply.status, &reply.content) else { return None };
     if is_json(reply) {
         return None;
@@ -151,8 +151,8 @@ fn as_results(reply: &Reply, sent: Sent<'_>, caller: &mut Caller<'_>) -> Option<
 }
 
 /// Finds the user. A statement that needs a permission which the user lacks fails by itself.
-fn caller<'a>(call: &Call<'a, '_>) -> Result<Caller<'a>, Reply> {
-    let Call { api, request, params, .. } = call;
+fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
+    let RouteCall { api, request, params, .. } = call;
     let has = |name| request.header(name).is_some_and(|it| !it.is_empty() && it != "default");
     if let Some(name) = ["x-turso-encryption-key", "x-namespace"].into_iter().find(|it| has(it)) {
         return Err(reply::text(400, &format!("the header {name} is not supported")));
@@ -162,7 +162,7 @@ fn caller<'a>(call: &Call<'a, '_>) -> Result<Caller<'a>, Reply> {
         let given = Credentials::read(request.headers_named("Authorization"));
         let address = request.peer.ip();
         if given != Credentials::None {
-            obey(&users.identify(&given, address))?;
+            enforce(&users.identify(&given, address))?;
             user = users.name_of(&given);
         }
         let check = |it| users.check(&given, address, Needed::All(&[it])) == Verdict::Allowed;
@@ -172,11 +172,11 @@ fn caller<'a>(call: &Call<'a, '_>) -> Result<Caller<'a>, Reply> {
     let limits = &api.settings.limits;
     let write_time_max = shorter(params.db_timeout, limits.write_time_max);
     let query_time_max = shorter(params.db_timeout, limits.query_time_max);
-    let visit = Visit {
+    let request_state = Visit {
         sender: Sender { user, address: request.peer },
         may_write,
         gone: call.gone(),
-        patience: call.patience(),
+        patience: call.memory_timeout(),
         query_time_max,
         instructions_max: write_time_max.map_or(0, instructions),
         results: Results {
@@ -188,28 +188,28 @@ fn caller<'a>(call: &Call<'a, '_>) -> Result<Caller<'a>, Reply> {
         has_committed: false,
         held: None,
     };
-    let foreign_keys = request.header(FOREIGN_KEYS).and_then(|wish| match wish {
+    let foreign_keys = request.header(FOREIGN_KEYS).and_then(|setting| match setting {
         "cluster" => Some(api.node.has_foreign_keys()),
         "rows" if !api.node.has_foreign_keys() => None,
         other => Some(other != "off"),
     });
     let is_knex = request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
-    Ok(Caller { api, visit, may_read, foreign_keys, is_knex, held: api.requests.hold() })
+    Ok(HranaCaller { api, request_state, may_read, foreign_keys, is_knex, held: api.requests.hold() })
 }
 
-impl Caller<'_> {
-    fn parse(&mut self, (body, endpoint): Sent<'_>) -> Result<Pipeline, Reply> {
+impl HranaCaller<'_> {
+    fn parse(&mut self, (body, endpoint): RawPipeline<'_>) -> Result<Pipeline, Reply> {
         let weight = parse::weight(body);
         if weight > WEIGHT_FREE {
-            self.held.grow_to(weight, &self.visit.patience).map_err(refusal)?;
+            self.held.grow_to(weight, &self.request_state.patience).map_err(refusal)?;
         }
         parse::parse(body, endpoint).map_err(|bad| reply::text(400, &bad.to_string()))
     }
 }
 
 /// Makes a failure say whether the request may have written.
-fn with_outcome(failure: errors::Failure, has_committed: bool) -> errors::Failure {
-    use errors::Failure as F;
+fn with_outcome(failure: errors::ApiError, has_committed: bool) -> errors::ApiError {
+    use errors::ApiError as F;
     let why = match failure {
         F::Unknown(why) => why,
         F::InResults(why) if !has_committed => return F::NotDone(why),
@@ -221,7 +221,7 @@ fn with_outcome(failure: errors::Failure, has_committed: bool) -> errors::Failur
         | F::NotDone(why)
         | F::NotDoneBecause(_, why)
         | F::MemoryLimit(why)
-        | F::NoRoom(why)
+        | F::NoSpace(why)
         | F::Text(_, why)
         | F::Busy(why) => {
             format!("its first statements are committed, and a later one has failed: {why}")
@@ -233,12 +233,12 @@ fn with_outcome(failure: errors::Failure, has_committed: bool) -> errors::Failur
 }
 
 fn answer(
-    endpoint: Endpoint,
+    endpoint: HranaEndpoint,
     baton: Option<String>,
-    responses: Vec<Response>,
+    responses: Vec<HranaResponse>,
     held: (Held, Option<Held>),
 ) -> Reply {
-    if let (Endpoint::Execute, Some(Response::Execute(Done::Failed(failure)))) =
+    if let (HranaEndpoint::Execute, Some(HranaResponse::Execute(Done::Failed(failure)))) =
         (endpoint, responses.first())
     {
         return failed(400, failure);
@@ -246,21 +246,21 @@ fn answer(
     let reply = reply::pushed(Box::new(move |outlet| {
         let (_until_the_last_row, mut out, mut is_lost) = (held, Vec::with_capacity(1024), false);
         let spill = &mut |out: &mut Vec<u8>| {
-            if out.len() >= KEPT_BYTES_MAX {
+            if out.len() >= BUFFER_BYTES_MAX {
                 is_lost = is_lost || outlet.send(out, &|| true).is_err();
                 out.clear();
             }
         };
         match (endpoint, responses.as_slice()) {
-            (Endpoint::Cursor, [Response::Batch(all)]) => {
+            (HranaEndpoint::Cursor, [HranaResponse::Batch(all)]) => {
                 encode::cursor(&mut out, baton.as_deref(), all, spill);
             }
-            (Endpoint::Execute | Endpoint::Batch, [first, ..]) => {
+            (HranaEndpoint::Execute | HranaEndpoint::Batch, [first, ..]) => {
                 encode::alone(&mut out, first, spill);
             }
             (_, all) => encode::pipeline(&mut out, baton.as_deref(), all, spill),
         }
         if is_lost { Err(ErrorKind::ConnectionAborted.into()) } else { Ok(out) }
     }));
-    reply.with("Content-Type", if endpoint == Endpoint::Cursor { reply::PLAIN } else { JSON })
+    reply.with("Content-Type", if endpoint == HranaEndpoint::Cursor { reply::PLAIN } else { JSON })
 }

@@ -2,9 +2,9 @@
 //!
 //! All requests become steps before the first runs. So a body that is refused has done nothing.
 
-use super::baton::{Baton, Kept};
-use super::closing::{self, Loss};
-use super::parse::{Pipeline, Request, Sql, Statement};
+use super::baton::{Baton, SessionRef};
+use super::closing::{self, RollbackLoss};
+use super::parse::{Pipeline, HranaRequest, SqlSource, HranaStatement};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
@@ -29,9 +29,9 @@ const GONE: &str = "this leader does not have the session: it was idle for too l
                     has changed, or the node had too many";
 
 /// Who may do what in one request.
-pub(super) struct Caller<'a> {
+pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
-    pub(super) visit: Visit,
+    pub(super) request_state: Visit,
     pub(super) may_read: bool,
     /// Whether a new session enforces foreign keys, if the client says so.
     pub(super) foreign_keys: Option<bool>,
@@ -42,7 +42,7 @@ pub(super) struct Caller<'a> {
 }
 
 /// The answer to one request.
-pub(super) enum Response {
+pub(super) enum HranaResponse {
     Execute(Done),
     Batch(Vec<Done>),
     Describe(Done),
@@ -54,7 +54,7 @@ pub(super) enum Response {
 
 /// Why a whole body fails.
 #[derive(Debug)]
-pub(super) enum StreamError {
+pub(super) enum PipelineError {
     /// The client has made a mistake, or has lost its stored SQL. Nothing has run.
     Refused(Failure),
     /// The baton leads to no session. Nothing has run.
@@ -64,36 +64,36 @@ pub(super) enum StreamError {
 }
 
 /// A request that is ready to run.
-enum Prepared {
-    Steps(Vec<Step>, fn(Vec<Done>) -> Response),
+enum PreparedRequest {
+    Steps(Vec<Step>, fn(Vec<Done>) -> HranaResponse),
     Autocommit,
-    Done(Response),
+    Done(HranaResponse),
 }
 
 /// A request that has run. The results of its steps may still change.
-enum Ran {
-    Steps(Vec<Done>, fn(Vec<Done>) -> Response),
-    Other(Response),
+enum FinishedRequest {
+    Steps(Vec<Done>, fn(Vec<Done>) -> HranaResponse),
+    Other(HranaResponse),
 }
 
 /// Runs a batch of a session.
-type Runner<'r> =
+type StepRunner<'r> =
     &'r dyn Fn(&mut Session, Vec<Step>, &mut Visit) -> Result<Vec<Done>, SessionError>;
 
 /// The next baton, and a response for each request.
-pub(super) type Answered = (Option<String>, Vec<Response>);
+pub(super) type PipelineResponse = (Option<String>, Vec<HranaResponse>);
 
-impl Caller<'_> {
-    pub(super) fn run_pipeline(&mut self, pipeline: Pipeline) -> Result<Answered, StreamError> {
+impl HranaCaller<'_> {
+    pub(super) fn run_pipeline(&mut self, pipeline: Pipeline) -> Result<PipelineResponse, PipelineError> {
         let Pipeline { baton, requests } = pipeline;
-        let Api { node, settings, spent, .. } = self.api;
+        let Api { node, settings, used_batons, .. } = self.api;
         // This keeps the session, so that the client can send less at a time.
-        let steps = |it: &Request| if let Request::Batch(steps) = it { steps.len() } else { 0 };
+        let steps = |it: &HranaRequest| if let HranaRequest::Batch(steps) = it { steps.len() } else { 0 };
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
         if requests.iter().map(steps).sum::<usize>() > steps_max {
-            return Err(StreamError::TooManyStatements);
+            return Err(PipelineError::TooManyStatements);
         }
-        let run: Runner<'_> = &|session, steps, it| session.run_steps(node, steps, it, wait_max);
+        let run: StepRunner<'_> = &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
             let session = Session::new(Context::new(self.foreign_keys));
             return self.run_requests(session, requests, run);
@@ -102,7 +102,7 @@ impl Caller<'_> {
         let nonce = baton.nonce;
         let session = self.resume(baton, &requests);
         let answered = session.and_then(|session| self.run_requests(session, requests, run));
-        answered.inspect_err(|_| spent.refund(nonce))
+        answered.inspect_err(|_| used_batons.mark_unused(nonce))
     }
 
     /// Answers a request that no leader has served, so that its session goes on.
@@ -115,7 +115,7 @@ impl Caller<'_> {
         Pipeline { baton, requests }: Pipeline,
         said: &str,
         may_have_run: bool,
-    ) -> Option<Answered> {
+    ) -> Option<PipelineResponse> {
         let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner())?;
         if kept.as_ref().is_some_and(|kept| !kept.is_in_transaction || kept.has_temporary) {
             return None;
@@ -126,7 +126,7 @@ impl Caller<'_> {
         } else if context.has_failed_commit && texts(&requests).all(|sql| class_of(sql).is_end()) {
             (Session::new(context), Failure::new("UNAVAILABLE", said))
         } else {
-            let [Request::Execute(Statement { sql, .. })] = &requests[..] else { return None };
+            let [HranaRequest::Execute(HranaStatement { sql, .. })] = &requests[..] else { return None };
             let leaves_none_open = kept.is_none() || class_of(sql) == Class::Commit;
             if !self.is_knex || !leaves_none_open {
                 return None;
@@ -134,20 +134,20 @@ impl Caller<'_> {
             let code = if may_have_run { "OUTCOME_UNKNOWN" } else { "UNAVAILABLE" };
             (Session::new(context), Failure::new(code, said))
         };
-        let run: Runner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
+        let run: StepRunner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
         self.run_requests(session, requests, run).ok()
     }
 
     fn owner(&self) -> String {
-        let user = self.visit.sender.user.as_deref().unwrap_or("*");
+        let user = self.request_state.sender.user.as_deref().unwrap_or("*");
         format!("{} {user}", self.api.node.cluster_name())
     }
 
-    fn accept(&self, text: &str) -> Result<Baton, StreamError> {
+    fn accept(&self, text: &str) -> Result<Baton, PipelineError> {
         let baton = Baton::decode(text, &self.owner()).ok_or_else(|| {
             bad_baton("BATON_INVALID", "this cluster has not given this baton to this user")
         })?;
-        if self.api.spent.spend(baton.nonce) {
+        if self.api.used_batons.mark_used(baton.nonce) {
             return Ok(baton);
         }
         let message = "this baton is in use or was used already: send one request at a time, each \
@@ -155,19 +155,19 @@ impl Caller<'_> {
         Err(bad_baton("BATON_REUSED", message))
     }
 
-    fn resume(&self, baton: Baton, requests: &[Request]) -> Result<Session, StreamError> {
+    fn resume(&self, baton: Baton, requests: &[HranaRequest]) -> Result<Session, PipelineError> {
         let Baton { context, kept, .. } = baton;
         let Some(kept) = kept else { return Ok(Session::new(context)) };
-        let user = self.visit.sender.user.as_deref();
+        let user = self.request_state.sender.user.as_deref();
         if let Some(session) = self.api.node.take_session(kept.key, user) {
             return Ok(session);
         }
         // A statement for a temporary table could meet a lasting one of the same name.
-        if kept.has_temporary && !matches!(requests, [Request::Close]) {
+        if kept.has_temporary && !matches!(requests, [HranaRequest::Close]) {
             let message = format!("the temporary tables are lost, because {GONE}. Connect again");
             let code = if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" };
             let failure = Failure::new(code, &message);
-            return Err(StreamError::SessionLost(ErrorCode::TemporaryTablesLost, failure));
+            return Err(PipelineError::SessionLost(ErrorCode::TemporaryTablesLost, failure));
         }
         if !kept.is_in_transaction {
             return Ok(Session::new(context));
@@ -182,18 +182,18 @@ impl Caller<'_> {
     fn run_prepared(
         &mut self,
         session: &mut Session,
-        mut prepared: Vec<Prepared>,
+        mut prepared: Vec<PreparedRequest>,
         closes: bool,
-        run: Runner<'_>,
-    ) -> Result<Vec<Response>, StreamError> {
+        run: StepRunner<'_>,
+    ) -> Result<Vec<HranaResponse>, PipelineError> {
         let (count, mut losses) = (prepared.len(), Vec::new());
         if closes {
             let steps = prepared.iter_mut().flat_map(|request| match request {
-                Prepared::Steps(steps, _) => steps.as_mut_slice(),
-                Prepared::Autocommit | Prepared::Done(_) => &mut [],
+                PreparedRequest::Steps(steps, _) => steps.as_mut_slice(),
+                PreparedRequest::Autocommit | PreparedRequest::Done(_) => &mut [],
             });
             let steps: Vec<_> = steps.collect();
-            losses.extend(steps.iter().map(|step| Loss::of(step)));
+            losses.extend(steps.iter().map(|step| RollbackLoss::of(step)));
             closing::refuse_lost_state(steps, count == 2);
         }
         let mut ran = Vec::with_capacity(count);
@@ -202,26 +202,26 @@ impl Caller<'_> {
             // failed, it would send no BEGIN there.
             let is_closing = closes && ran.len() + 2 == count;
             ran.push(match request {
-                Prepared::Steps(steps, respond) => {
-                    let done = run(session, steps, &mut self.visit);
-                    Ran::Steps(done.map_err(StreamError::Session)?, respond)
+                PreparedRequest::Steps(steps, respond) => {
+                    let done = run(session, steps, &mut self.request_state);
+                    FinishedRequest::Steps(done.map_err(PipelineError::Session)?, respond)
                 }
-                Prepared::Autocommit => {
-                    Ran::Other(Response::Autocommit(is_closing || session.is_autocommit()))
+                PreparedRequest::Autocommit => {
+                    FinishedRequest::Other(HranaResponse::Autocommit(is_closing || session.is_autocommit()))
                 }
-                Prepared::Done(response) => Ran::Other(response),
+                PreparedRequest::Done(response) => FinishedRequest::Other(response),
             });
         }
         if closes {
             let results = ran.iter_mut().flat_map(|request| match request {
-                Ran::Steps(done, _) => done.as_mut_slice(),
-                Ran::Other(_) => &mut [],
+                FinishedRequest::Steps(done, _) => done.as_mut_slice(),
+                FinishedRequest::Other(_) => &mut [],
             });
             closing::fail_rolled_back(results, &losses, session.uncommitted_steps());
         }
         let respond = |request| match request {
-            Ran::Steps(done, respond) => respond(done),
-            Ran::Other(response) => response,
+            FinishedRequest::Steps(done, respond) => respond(done),
+            FinishedRequest::Other(response) => response,
         };
         Ok(ran.into_iter().map(respond).collect())
     }
@@ -229,31 +229,31 @@ impl Caller<'_> {
     fn run_requests(
         &mut self,
         mut session: Session,
-        requests: Vec<Request>,
-        run: Runner<'_>,
-    ) -> Result<Answered, StreamError> {
-        let closes = matches!(requests.last(), Some(Request::Close));
+        requests: Vec<HranaRequest>,
+        run: StepRunner<'_>,
+    ) -> Result<PipelineResponse, PipelineError> {
+        let closes = matches!(requests.last(), Some(HranaRequest::Close));
         let statements_left = self.api.settings.limits.statements_max;
-        let mut preparing = Preparing { session: &mut session, statements_left, caller: self };
-        let prepared = requests.into_iter().map(|request| preparing.request(request));
+        let mut builder = StepBuilder { session: &mut session, statements_left, caller: self };
+        let prepared = requests.into_iter().map(|request| builder.request(request));
         let prepared = prepared.collect::<Result<_, _>>()?;
         let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
         if closes {
-            session.close(&self.api.node, &mut self.visit, wait_max);
+            session.close(&self.api.node, &mut self.request_state, wait_max);
             return Ok((None, responses));
         }
         // A client that has gone would keep others waiting until its time is up. One that has only
         // stopped sending still reads the baton, and must learn of the rollback through it.
-        if session.is_writing() && (self.visit.gone)() {
+        if session.is_writing() && (self.request_state.gone)() {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
             let whole = std::mem::replace(&mut session, rest);
-            whole.close(&self.api.node, &mut self.visit, wait_max);
+            whole.close(&self.api.node, &mut self.request_state, wait_max);
         }
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
-        let kept = (!session.is_portable()).then(|| Kept {
-            key: self.api.node.keep_session(session, self.visit.sender.user.as_deref()),
+        let kept = (!session.is_portable()).then(|| SessionRef {
+            key: self.api.node.keep_session(session, self.request_state.sender.user.as_deref()),
             is_in_transaction,
             has_temporary: context.has_temporary(),
         });
@@ -263,44 +263,44 @@ impl Caller<'_> {
 }
 
 /// The SQL of all statements and scripts.
-fn texts(requests: &[Request]) -> impl Iterator<Item = &Sql> {
+fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSource> {
     requests.iter().flat_map(|request| match request {
-        Request::Execute(statement) => vec![&statement.sql],
-        Request::Batch(steps) => steps.iter().map(|(_, statement)| &statement.sql).collect(),
-        Request::Sequence(sql) => vec![sql],
+        HranaRequest::Execute(statement) => vec![&statement.sql],
+        HranaRequest::Batch(steps) => steps.iter().map(|(_, statement)| &statement.sql).collect(),
+        HranaRequest::Sequence(sql) => vec![sql],
         _ => Vec::new(),
     })
 }
 
 /// `Blank` stands for stored SQL, and for a text that is not one statement.
-fn class_of(sql: &Sql) -> Class {
-    let Sql::Text(text) = sql else { return Class::Blank };
+fn class_of(sql: &SqlSource) -> Class {
+    let SqlSource::Text(text) = sql else { return Class::Blank };
     if let Kind::Run(class) = Kind::of(text) { class } else { Class::Blank }
 }
 
 /// Whether these requests could commit something if a transaction is open before them. Any failed
 /// statement may end it, so only a SELECT may follow the first.
-fn may_commit(requests: &[Request]) -> bool {
+fn may_commit(requests: &[HranaRequest]) -> bool {
     let mut classes = texts(requests).map(class_of);
     classes.next().is_some_and(|first| first == Class::Blank || first.commits())
         || classes.any(|class| class != Class::Query)
 }
 
-fn bad_baton(code: &'static str, message: &str) -> StreamError {
-    StreamError::SessionLost(ErrorCode::SessionLost, Failure::new(code, message))
+fn bad_baton(code: &'static str, message: &str) -> PipelineError {
+    PipelineError::SessionLost(ErrorCode::SessionLost, Failure::new(code, message))
 }
 
 /// Turns requests into steps.
-struct Preparing<'p, 'a> {
+struct StepBuilder<'p, 'a> {
     session: &'p mut Session,
     statements_left: usize,
-    caller: &'p mut Caller<'a>,
+    caller: &'p mut HranaCaller<'a>,
 }
 
-impl Preparing<'_, '_> {
-    fn request(&mut self, request: Request) -> Result<Prepared, StreamError> {
+impl StepBuilder<'_, '_> {
+    fn request(&mut self, request: HranaRequest) -> Result<PreparedRequest, PipelineError> {
         Ok(match request {
-            Request::Execute(statement) => {
+            HranaRequest::Execute(statement) => {
                 let mut steps = vec![self.step(None, statement)?];
                 // A deferred foreign key leaves the transaction open, and the pool's next writes
                 // would be lost with it.
@@ -309,62 +309,62 @@ impl Preparing<'_, '_> {
                     let rollback = Step::new(command::Statement::plain("ROLLBACK"));
                     steps.push(Step { condition, ..rollback });
                 }
-                Prepared::Steps(steps, |mut done| Response::Execute(done.remove(0)))
+                PreparedRequest::Steps(steps, |mut done| HranaResponse::Execute(done.remove(0)))
             }
-            Request::Batch(steps) => {
+            HranaRequest::Batch(steps) => {
                 let steps = steps.into_iter().map(|(condition, it)| self.step(condition, it));
-                Prepared::Steps(steps.collect::<Result<_, _>>()?, Response::Batch)
+                PreparedRequest::Steps(steps.collect::<Result<_, _>>()?, HranaResponse::Batch)
             }
-            Request::Sequence(sql) => Prepared::Steps(self.script(sql)?, |done| {
+            HranaRequest::Sequence(sql) => PreparedRequest::Steps(self.script(sql)?, |done| {
                 let failed = |it| if let Done::Failed(failure) = it { Some(failure) } else { None };
                 // The last error has ended the script. Any before it only report the rollback.
                 let failure = done.into_iter().rev().find_map(failed);
-                failure.map_or(Response::Plain("sequence"), Response::Failed)
+                failure.map_or(HranaResponse::Plain("sequence"), HranaResponse::Failed)
             }),
-            Request::Describe(sql) => {
+            HranaRequest::Describe(sql) => {
                 let steps = vec![Step::describing(&self.text(sql)?)];
-                Prepared::Steps(steps, |mut done| Response::Describe(done.remove(0)))
+                PreparedRequest::Steps(steps, |mut done| HranaResponse::Describe(done.remove(0)))
             }
-            Request::StoreSql(id, text) => Prepared::Done(self.store(id, text)),
-            Request::CloseSql(id) => {
+            HranaRequest::StoreSql(id, text) => PreparedRequest::Done(self.store(id, text)),
+            HranaRequest::CloseSql(id) => {
                 self.session.texts.remove(&id);
-                Prepared::Done(Response::Plain("close_sql"))
+                PreparedRequest::Done(HranaResponse::Plain("close_sql"))
             }
-            Request::GetAutocommit => Prepared::Autocommit,
-            Request::Close => Prepared::Done(Response::Plain("close")),
+            HranaRequest::GetAutocommit => PreparedRequest::Autocommit,
+            HranaRequest::Close => PreparedRequest::Done(HranaResponse::Plain("close")),
         })
     }
 
-    fn store(&mut self, id: i32, text: String) -> Response {
+    fn store(&mut self, id: i32, text: String) -> HranaResponse {
         self.session.texts.remove(&id);
         if text.len() > STORED_BYTES_MAX {
             let message = format!("a stored text may have {STORED_BYTES_MAX} bytes");
-            return Response::Failed(Failure::new("SQL_STORE_TOO_LARGE", &message));
+            return HranaResponse::Failed(Failure::new("SQL_STORE_TOO_LARGE", &message));
         }
         if self.session.texts.len() >= STORED_MAX {
             let message = format!("a session may store {STORED_MAX} texts: close one first");
-            return Response::Failed(Failure::new("SQL_STORE_TOO_MANY", &message));
+            return HranaResponse::Failed(Failure::new("SQL_STORE_TOO_MANY", &message));
         }
         self.session.texts.insert(id, text);
-        Response::Plain("store_sql")
+        HranaResponse::Plain("store_sql")
     }
 
-    fn script(&mut self, sql: Sql) -> Result<Vec<Step>, StreamError> {
+    fn script(&mut self, sql: SqlSource) -> Result<Vec<Step>, PipelineError> {
         let text = self.text(sql)?;
         self.charge(memchr::memchr_iter(b';', text.as_bytes()).count() as u64 * STEP_BYTES)?;
-        let step = |(place, piece): (usize, &str)| {
+        let step = |(position, piece): (usize, &str)| {
             let (sql, parameters) =
-                (Sql::Text(piece.to_owned()), Parameters::Positional(Vec::new()));
-            let condition = place.checked_sub(1).map(Condition::Succeeded);
-            self.step(condition, Statement { sql, parameters, wants_rows: false })
+                (SqlSource::Text(piece.to_owned()), Parameters::Positional(Vec::new()));
+            let condition = position.checked_sub(1).map(Condition::Succeeded);
+            self.step(condition, HranaStatement { sql, parameters, wants_rows: false })
         };
         Splitter::pieces(&text).into_iter().enumerate().map(step).collect()
     }
 
-    fn step(&mut self, condition: Option<Condition>, it: Statement) -> Result<Step, StreamError> {
+    fn step(&mut self, condition: Option<Condition>, it: HranaStatement) -> Result<Step, PipelineError> {
         let left = self.statements_left.checked_sub(1);
-        self.statements_left = left.ok_or(StreamError::TooManyStatements)?;
-        let Statement { sql, parameters, wants_rows } = it;
+        self.statements_left = left.ok_or(PipelineError::TooManyStatements)?;
+        let HranaStatement { sql, parameters, wants_rows } = it;
         let mut step = Step::new(command::Statement { sql: self.text(sql)?, parameters });
         if matches!(step.statement.parameters, Parameters::Mixed { .. }) {
             let message = "a statement takes either args or named_args";
@@ -378,25 +378,25 @@ impl Preparing<'_, '_> {
         Ok(Step { condition, wants_rows, ..step })
     }
 
-    fn text(&mut self, sql: Sql) -> Result<String, StreamError> {
+    fn text(&mut self, sql: SqlSource) -> Result<String, PipelineError> {
         let id = match sql {
-            Sql::Text(text) => return Ok(text),
-            Sql::Stored(id) => id,
+            SqlSource::Text(text) => return Ok(text),
+            SqlSource::Stored(id) => id,
         };
         let Some(text) = self.session.texts.get(&id).cloned() else {
             // The stored texts may have been lost with the transaction.
             if let Some(loss) = self.session.loss() {
-                return Err(StreamError::Refused(loss.clone()));
+                return Err(PipelineError::Refused(loss.clone()));
             }
             let message = format!("the session has no SQL with the id {id}: store it again");
-            return Err(StreamError::Refused(Failure::new("SQL_NOT_FOUND", &message)));
+            return Err(PipelineError::Refused(Failure::new("SQL_NOT_FOUND", &message)));
         };
         self.charge(text.len() as u64 * BODY_COPIES).map(|()| text)
     }
 
-    fn charge(&mut self, bytes: u64) -> Result<(), StreamError> {
-        let Caller { held, visit, .. } = &mut *self.caller;
-        let short = |short: Short| StreamError::Session(SessionError::Memory(short));
-        held.grow_to(held.bytes() + bytes, &visit.patience).map_err(short)
+    fn charge(&mut self, bytes: u64) -> Result<(), PipelineError> {
+        let HranaCaller { held, request_state, .. } = &mut *self.caller;
+        let short = |short: Short| PipelineError::Session(SessionError::Memory(short));
+        held.grow_to(held.bytes() + bytes, &request_state.patience).map_err(short)
     }
 }

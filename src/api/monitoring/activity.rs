@@ -26,7 +26,7 @@ const STOP_MAX: Duration = Duration::from_millis(100);
 
 /// One node's figures of one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
-pub(super) struct Step {
+pub(super) struct ActivitySample {
     /// `None` if the node did not lead, and so knows nothing of the writes.
     writes: Option<u64>,
     /// The time that these writes took together.
@@ -36,17 +36,17 @@ pub(super) struct Step {
 
 /// This node's steps, the oldest first.
 #[derive(Default)]
-pub(in crate::api) struct Activity(Mutex<VecDeque<Step>>);
+pub(in crate::api) struct ActivityLog(Mutex<VecDeque<ActivitySample>>);
 
-impl Activity {
-    pub(super) fn steps(&self) -> Vec<Step> {
+impl ActivityLog {
+    pub(super) fn steps(&self) -> Vec<ActivitySample> {
         os::lock(&self.0).iter().copied().collect()
     }
 
     /// Spreads a sample over `count` steps. There are several if the thread was held up.
-    fn push(&self, sample: Step, count: u64) {
+    fn push(&self, sample: ActivitySample, count: u64) {
         let share = |total: u64, at: u64| total / count + u64::from(at < total % count);
-        let shares = (0..count).take(STEPS_MAX).map(|at| Step {
+        let shares = (0..count).take(STEPS_MAX).map(|at| ActivitySample {
             writes: sample.writes.map(|writes| share(writes, at)),
             micros: share(sample.micros, at),
             bytes: sample.bytes,
@@ -82,25 +82,25 @@ fn record(api: &Api, sleeper: &Sleeper) {
         }
         let (writes, micros) = (now[0] - before[0], now[1] - before[1]);
         let writes = (writes > 0 || api.node.is_leader()).then_some(writes);
-        api.activity.push(Step { writes, micros, bytes }, count);
+        api.activity.push(ActivitySample { writes, micros, bytes }, count);
         before = now;
     }
 }
 
 /// Adds the members' steps, whose last ones are at most a step apart. The first member that knows a
 /// size gives it. A figure is null if no member knows it.
-pub(super) fn last_hour(members: &[Vec<Step>]) -> Value {
+pub(super) fn last_hour(members: &[Vec<ActivitySample>]) -> Value {
     let length = members.iter().map(Vec::len).max().unwrap_or(0).min(STEPS_MAX);
     let sums = (0..length).rev().map(|age| {
         let steps = members.iter().filter_map(|steps| steps.iter().rev().nth(age));
-        steps.fold(Step::default(), |sum, step| Step {
+        steps.fold(ActivitySample::default(), |sum, step| ActivitySample {
             writes: sum.writes.into_iter().chain(step.writes).reduce(u64::saturating_add),
             micros: sum.micros.saturating_add(step.micros),
             bytes: sum.bytes.or(step.bytes),
         })
     });
-    let sums: Vec<Step> = sums.collect();
-    let each = |figure: fn(&Step) -> Option<u64>| sums.iter().map(figure).collect::<Vec<_>>();
+    let sums: Vec<ActivitySample> = sums.collect();
+    let each = |figure: fn(&ActivitySample) -> Option<u64>| sums.iter().map(figure).collect::<Vec<_>>();
     json!({
         "step_seconds": STEP.as_secs(),
         "writes": each(|step| step.writes),
@@ -113,13 +113,13 @@ pub(super) fn last_hour(members: &[Vec<Step>]) -> Value {
 mod tests {
     use super::*;
 
-    fn step(writes: Option<u64>, micros: u64, bytes: u64) -> Step {
-        Step { writes, micros, bytes: Some(bytes) }
+    fn step(writes: Option<u64>, micros: u64, bytes: u64) -> ActivitySample {
+        ActivitySample { writes, micros, bytes: Some(bytes) }
     }
 
     #[test]
     fn a_node_keeps_one_hour_and_spreads_a_late_sample() {
-        let activity = Activity::default();
+        let activity = ActivityLog::default();
         activity.push(step(None, 0, 1), 100_000);
         activity.push(step(Some(5), 50, 2), 2);
         let steps = activity.steps();

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::forward::Unanswered;
-use crate::api::params::{Flag, Params};
+use crate::api::forward::NodeCallError;
+use crate::api::params::{QueryFlag, Params};
 use crate::http::Reply;
 use crate::{backup, duration, os};
 
@@ -41,13 +41,13 @@ const FOLLOWS: &str = "[+]this node is not the leader";
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the report with status 200 if the node is ready, else 503.
-pub(in crate::api) fn readyz(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut report = vec!["[+]node ok".to_owned()];
     let failed =
-        if call.has(Flag::NoLeader) { None } else { check(call.api, call.params, &mut report) };
+        if call.has(QueryFlag::NoLeader) { None } else { check(call.api, call.params, &mut report) };
     let mut is_ready = failed.is_none();
     report.extend(failed);
-    if is_ready && call.has(Flag::Leader) {
+    if is_ready && call.has(QueryFlag::Leader) {
         // A leader that was paused or cut off may not know yet that it has a successor.
         is_ready = call.node.is_leader() && call.node.confirm_lead(call.params.timeout()).is_ok();
         report.push(if is_ready { LEADS } else { FOLLOWS }.to_owned());
@@ -148,7 +148,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
         return Some("[+]store not ready: the first database is being restored".to_owned());
     }
     report.push("[+]store ok".to_owned());
-    if params.has(Flag::Sync) {
+    if params.has(QueryFlag::Sync) {
         if let Err(why) = api.node.wait_applied(params.timeout()) {
             return Some(format!("[+]sync {why}"));
         }
@@ -177,7 +177,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
 
 /// The age of the last verified backup, or the reason it is unknown. Of several targets, it is that
 /// of the one with this label.
-type Age = (Result<Duration, NoRecentBackup>, Option<String>);
+type BackupAge = (Result<Duration, NoRecentBackup>, Option<String>);
 
 /// Why the check fails.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -202,12 +202,12 @@ pub(in crate::api) enum NoRecentBackup {
     #[error("there is no leader to ask")]
     NoLeader,
     #[error("cannot get the backup age from the leader: {0}")]
-    Unanswered(Unanswered),
+    Unanswered(NodeCallError),
 }
 
 /// The leader's cached response, the time it arrived, and the label that was asked for.
 #[derive(Default)]
-pub(in crate::api) struct LastAnswer(Mutex<Option<(Instant, Option<String>, Age)>>);
+pub(in crate::api) struct BackupAgeCache(Mutex<Option<(Instant, Option<String>, BackupAge)>>);
 
 /// Checks that the last verified backup is at most `age_max` old, at the target with this
 /// label or at each one.
@@ -224,7 +224,7 @@ fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), No
     })
 }
 
-fn backup_age(api: &Api, label: Option<&str>) -> Age {
+fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
     let question = json!({ "look": true, "label": label });
     if api.node.is_leader() {
         return age_in(&backup::report(api.settings.backups.as_ref(), &question), label);
@@ -249,7 +249,7 @@ fn ask_leader(api: &Api, question: &Value) -> Result<Value, NoRecentBackup> {
 }
 
 /// Reads the leader's report.
-fn age_in(report: &Value, label: Option<&str>) -> Age {
+fn age_in(report: &Value, label: Option<&str>) -> BackupAge {
     let refusal = match (report["alarm"].as_str(), label) {
         (Some(alarm), _) => NoRecentBackup::Alarm(alarm.to_owned()),
         _ if report["configured"] != true => NoRecentBackup::NotConfigured,

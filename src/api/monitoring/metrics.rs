@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::api::Api;
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::guards::memory;
 use crate::backup::Board;
@@ -50,7 +50,7 @@ fn samples_in_maps(api: &Api) -> Vec<Sample> {
 }
 
 /// Returns all counters in the layout of Go's expvar package.
-pub(in crate::api) fn vars(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn vars(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut maps = maps(&samples_in_maps(call.api));
     let arguments = std::env::args_os().map(|one| without_secret(&one.to_string_lossy()));
     maps.insert("cmdline".to_owned(), arguments.collect());
@@ -108,7 +108,7 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
 }
 
 /// Returns counters and gauges in the Prometheus text format.
-pub(in crate::api) fn metrics(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut text = String::new();
     for sample in samples(call.api) {
         push_metric(&mut text, sample);
@@ -219,7 +219,7 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     all
 }
 
-pub(in crate::api) fn licenses(_: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn licenses(_: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::bytes(license_text().into_bytes()))
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::{activity, health};
 use crate::api::Api;
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::dates::moment;
 use crate::backup::Board;
 use crate::node::Member;
@@ -20,7 +20,7 @@ use crate::os;
 const ASK_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the members' reports by id, and the last hour.
-pub(in crate::api) fn overview(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn overview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (api, cluster) = (call.api, call.node.cluster());
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
         let others = cluster.members.values().filter(|member| member.id != cluster.id);

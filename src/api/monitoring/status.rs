@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::metrics;
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::scrub;
 use crate::api::encode::dates::moment;
 use crate::api::encode::json::without_nulls;
@@ -25,7 +25,7 @@ use crate::{auth, db, duration, os, stats, utc};
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the status tree, or the part that `key` selects.
-pub(in crate::api) fn status(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn status(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let tree = tree(call.api);
     Ok(match &call.params.key {
         None => call.json(&tree),
@@ -98,7 +98,7 @@ fn cluster(api: &Api, status: &Status) -> Value {
 
 fn http(api: &Api) -> Value {
     let (queue, sequence_number) = api.queue.state();
-    let (waiting, waiting_max) = api.waiters.figures();
+    let (waiting, waiting_max) = api.waiters.usage();
     without_nulls(json!({
         "watch": { "waiting": waiting, "waiting_max": waiting_max },
         "auth": if api.settings.users.is_some() { "enabled" } else { "disabled" },

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::api::forward::{Fate, Outgoing, Passed, Remote, Terms, Upload};
+use crate::api::forward::{Fate, Outgoing, Passed, LeaderClient, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::error_code::ErrorCode;
@@ -25,22 +25,22 @@ const FAILED: &[u8] = b"{\"results\":[],\"error\":";
 
 /// A statement that failed in an executed batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct FailedStatement {
     /// Index of the statement in the batch.
     pub(super) statement: usize,
     pub(super) why: String,
 }
 
 /// Collects the failures from each statement's optional error.
-pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<Failure> {
+pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<FailedStatement> {
     let failure =
-        |(statement, why): (usize, Option<String>)| Some(Failure { statement, why: why? });
+        |(statement, why): (usize, Option<String>)| Some(FailedStatement { statement, why: why? });
     errors.enumerate().filter_map(failure).collect()
 }
 
 /// Why a batch is not known to be written.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Undelivered {
+pub(super) enum BatchWriteError {
     /// Not written. A retry is safe.
     Refused(String),
     /// It may have been written.
@@ -50,25 +50,25 @@ pub(super) enum Undelivered {
 }
 
 /// The failed statements of a batch that was written.
-type Delivered = Result<Vec<Failure>, Undelivered>;
+type BatchWriteResult = Result<Vec<FailedStatement>, BatchWriteError>;
 
 /// Writes batches.
-pub(super) struct Delivery {
-    pub(super) remote: std::sync::Arc<Remote>,
+pub(super) struct BatchSender {
+    pub(super) remote: std::sync::Arc<LeaderClient>,
     pub(super) apply_timeout: Duration,
     pub(super) is_transaction: bool,
     /// Instruction limit per statement; 0 means the default. A remote leader applies its own.
     pub(super) instructions_max: u64,
 }
 
-impl Delivery {
+impl BatchSender {
     /// Writes a batch and returns its failed statements in order. `payload` is the batch as JSON.
     pub(super) fn write(
         &self,
         statements: Vec<Statement>,
         payload: &[u8],
         credentials: Option<&str>,
-    ) -> Delivered {
+    ) -> BatchWriteResult {
         if !self.remote.node.is_leader()
             && let Some(result) = self.forward(payload, credentials)
         {
@@ -86,16 +86,16 @@ impl Delivery {
         let answer = answer.map_err(|error| match error {
             ProposeError::OutcomeUnknown(why) => {
                 stats::add(Stat::QueuedLeadershipLost, u64::from(!node.is_leader()));
-                Undelivered::Unknown(why)
+                BatchWriteError::Unknown(why)
             }
-            ProposeError::Stopped => Undelivered::Lost(503, "node has stopped".to_owned()),
+            ProposeError::Stopped => BatchWriteError::Lost(503, "node has stopped".to_owned()),
             ProposeError::NotLeader => no_leader(Stat::QueuedNotLeader),
             ProposeError::Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => {
-                Undelivered::Lost(413, why)
+                BatchWriteError::Lost(413, why)
             }
             ProposeError::Refused(why)
             | ProposeError::NoRoom(why)
-            | ProposeError::NotReady(why) => Undelivered::Refused(why),
+            | ProposeError::NotReady(why) => BatchWriteError::Refused(why),
         })?;
         Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
             StatementResult::Failed(why) => Some(why),
@@ -104,7 +104,7 @@ impl Delivery {
     }
 
     /// Forwards the batch to the leader. Returns `None` if this node is the leader.
-    fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<Delivered> {
+    fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<BatchWriteResult> {
         let credentials = credentials.map(|text| ("Authorization".to_owned(), text.to_owned()));
         let headers: Vec<(String, String)> = credentials.into_iter().collect();
         let outgoing = Outgoing {
@@ -119,22 +119,22 @@ impl Delivery {
         Some(match self.remote.forwarder.pass_on(outgoing, upload, &terms, &find) {
             Passed::Here => return None,
             Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
-            Passed::Answer(reply) => judge(reply),
-            Passed::Failed { fate: Fate::Unknown, why } => Err(Undelivered::Unknown(why)),
+            Passed::Answer(reply) => classify(reply),
+            Passed::Failed { fate: Fate::Unknown, why } => Err(BatchWriteError::Unknown(why)),
             Passed::Failed { fate: Fate::Unsent | Fate::Undone | Fate::CutByClient, why } => {
-                Err(Undelivered::Refused(why))
+                Err(BatchWriteError::Refused(why))
             }
         })
     }
 }
 
-fn no_leader(stat: Stat) -> Undelivered {
+fn no_leader(stat: Stat) -> BatchWriteError {
     stats::add(stat, 1);
-    Undelivered::Refused("no leader".to_owned())
+    BatchWriteError::Refused("no leader".to_owned())
 }
 
 /// Derives the batch's outcome from the leader's response.
-fn judge(reply: Reply) -> Delivered {
+fn classify(reply: Reply) -> BatchWriteResult {
     // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {
@@ -147,29 +147,29 @@ fn judge(reply: Reply) -> Delivered {
     };
     let text = || String::from_utf8_lossy(&body).trim_end().to_owned();
     if is_unknown {
-        return Err(Undelivered::Unknown(text()));
+        return Err(BatchWriteError::Unknown(text()));
     }
     match reply.status {
-        200 if body.starts_with(FAILED) => Err(Undelivered::Refused(text())),
+        200 if body.starts_with(FAILED) => Err(BatchWriteError::Refused(text())),
         200 => failures_in(body.as_slice()),
         // The leader is throttling password guesses from this address. The batch may be fine.
-        429 => Err(Undelivered::Refused(text())),
-        401 => Err(Undelivered::Lost(401, "remote Execute not authorized".to_owned())),
-        status @ 400..=499 => Err(Undelivered::Lost(status, text())),
-        _ => Err(Undelivered::Refused(text())),
+        429 => Err(BatchWriteError::Refused(text())),
+        401 => Err(BatchWriteError::Lost(401, "remote Execute not authorized".to_owned())),
+        status @ 400..=499 => Err(BatchWriteError::Lost(status, text())),
+        _ => Err(BatchWriteError::Refused(text())),
     }
 }
 
 /// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
-fn failures_in(answer: impl Read) -> Delivered {
-    let unread = |why| Undelivered::Unknown(format!("the leader's answer cannot be read: {why}"));
-    let answer: Said = serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
+fn failures_in(answer: impl Read) -> BatchWriteResult {
+    let unread = |why| BatchWriteError::Unknown(format!("the leader's answer cannot be read: {why}"));
+    let answer: ExecuteResponse = serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
     Ok(failures(answer.results.into_iter().map(|result| result.error)))
 }
 
 /// A response, or one result in it.
 #[derive(Deserialize)]
-struct Said {
+struct ExecuteResponse {
     error: Option<String>,
     #[serde(default)]
     results: Vec<Self>,
@@ -185,22 +185,22 @@ mod tests {
 
     #[test]
     fn the_leaders_answer_decides_whether_a_batch_is_written_again() {
-        let failed = judge(reply(200, "{\"results\":[{},{\"error\":\"no such table\"}]}"));
-        assert_eq!(failed, Ok(vec![Failure { statement: 1, why: "no such table".to_owned() }]));
+        let failed = classify(reply(200, "{\"results\":[{},{\"error\":\"no such table\"}]}"));
+        assert_eq!(failed, Ok(vec![FailedStatement { statement: 1, why: "no such table".to_owned() }]));
         let source = || Box::new(&b"{\"results\":[{}]}"[..]);
         let long =
             Reply { content: Content::Stream { length: None, source: source() }, ..reply(200, "") };
-        assert_eq!(judge(long), Ok(Vec::new()));
-        assert!(matches!(judge(reply(200, "{\"results\":[{}")), Err(Undelivered::Unknown(_))));
+        assert_eq!(classify(long), Ok(Vec::new()));
+        assert!(matches!(classify(reply(200, "{\"results\":[{}")), Err(BatchWriteError::Unknown(_))));
         let full = "{\"results\":[],\"error\":\"disk full\"}";
-        assert_eq!(judge(reply(200, full)), Err(Undelivered::Refused(full.to_owned())));
+        assert_eq!(classify(reply(200, full)), Err(BatchWriteError::Refused(full.to_owned())));
         let lost = reply(200, full).of_unknown_outcome();
-        assert_eq!(judge(lost), Err(Undelivered::Unknown(full.to_owned())));
-        assert!(matches!(judge(reply(500, "internal error")), Err(Undelivered::Unknown(_))));
-        assert!(matches!(judge(reply(401, "")), Err(Undelivered::Lost(401, _))));
-        assert!(matches!(judge(reply(429, "guesses")), Err(Undelivered::Refused(_))));
-        assert!(matches!(judge(reply(413, "too large")), Err(Undelivered::Lost(413, _))));
-        assert!(matches!(judge(reply(503, "stopping")), Err(Undelivered::Refused(_))));
+        assert_eq!(classify(lost), Err(BatchWriteError::Unknown(full.to_owned())));
+        assert!(matches!(classify(reply(500, "internal error")), Err(BatchWriteError::Unknown(_))));
+        assert!(matches!(classify(reply(401, "")), Err(BatchWriteError::Lost(401, _))));
+        assert!(matches!(classify(reply(429, "guesses")), Err(BatchWriteError::Refused(_))));
+        assert!(matches!(classify(reply(413, "too large")), Err(BatchWriteError::Lost(413, _))));
+        assert!(matches!(classify(reply(503, "stopping")), Err(BatchWriteError::Refused(_))));
     }
 
     #[test]

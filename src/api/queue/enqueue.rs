@@ -5,28 +5,28 @@ use std::time::Instant;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
-use super::Message;
-use super::pending::{Item, Unwritten, must_be_alone};
+use super::QueueMessage;
+use super::pending::{WriteQueueItem, QueuedWriteError, must_be_alone};
 use crate::api::body::{self, Submission};
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, Endpoint, Envelope, Form};
-use crate::api::params::Flag;
+use crate::api::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use crate::api::params::QueryFlag;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
 use crate::stats::{self, Stat};
 
 /// Queues a request and responds with its sequence number.
-pub(in crate::api) fn enqueue(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     stats::add(Stat::QueuedExecutions, 1);
-    let form = Form::new(Endpoint::Execute, call.params);
-    let waits = call.has(Flag::Wait);
+    let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
+    let waits = call.has(QueryFlag::Wait);
     let body = call.body()?;
     let is_empty = body.bytes.is_empty();
     // Go writes a list that was never filled as `null`.
     let is_null = body.bytes.trim_ascii() == b"null";
-    let body = body.weighed(body::Form::Json, &call.patience(), true)?;
+    let body = body.reserve_for_parsing(body::BodyFormat::Json, &call.memory_timeout(), true)?;
     let submission = match body::parse_json(body, &call.api.settings.limits) {
         Ok(submission) => submission,
         // An empty array with `wait` waits for the writes already queued.
@@ -41,7 +41,7 @@ pub(in crate::api) fn enqueue(call: &mut Call<'_, '_>) -> Routed {
         return Ok(reply::text(503, &why));
     }
     let has_leader =
-        call.has(Flag::NoLeader) || call.api.queue.has_written_lately() || call.node.has_leader();
+        call.has(QueryFlag::NoLeader) || call.api.queue.has_written_lately() || call.node.has_leader();
     if !has_leader {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
@@ -50,14 +50,14 @@ pub(in crate::api) fn enqueue(call: &mut Call<'_, '_>) -> Routed {
     put(call, submission, form, started)
 }
 
-fn put(call: &Call<'_, '_>, submission: Submission, form: Form, started: Instant) -> Routed {
+fn put(call: &RouteCall<'_, '_>, submission: Submission, form: ResultOptions, started: Instant) -> RouteResult {
     let credentials = call.request.header("Authorization").map(str::to_owned);
-    stats::add(Stat::QueuedWaits, call.has(Flag::Wait).into());
-    let (waiter, result) = call.has(Flag::Wait).then(|| bounded(1)).unzip();
+    stats::add(Stat::QueuedWaits, call.has(QueryFlag::Wait).into());
+    let (waiter, result) = call.has(QueryFlag::Wait).then(|| bounded(1)).unzip();
     let is_alone = must_be_alone(&submission.statements);
-    let (unwritten, number) = (&call.api.queue.signs.unwritten, submission.statements.len() as u64);
+    let (unwritten, number) = (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
     unwritten.fetch_add(number, Ordering::Relaxed);
-    let message = Message::Write(Item { submission, credentials, is_alone, waiter });
+    let message = QueueMessage::Write(WriteQueueItem { submission, credentials, is_alone, waiter });
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {
         unwritten.fetch_sub(number, Ordering::Relaxed);
         let why =
@@ -80,8 +80,8 @@ fn put(call: &Call<'_, '_>, submission: Submission, form: Form, started: Instant
             return Ok(reply.of_unknown_outcome());
         }
     };
-    let envelope = Envelope {
-        error: unwritten.as_ref().map(Unwritten::why),
+    let envelope = ResponseEnvelope {
+        error: unwritten.as_ref().map(QueuedWriteError::why),
         seconds: started.elapsed().as_secs_f64(),
         sequence_number: Some(number),
         raft_index: 0,

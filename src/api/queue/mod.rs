@@ -27,10 +27,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use self::deliver::{Delivery, Failure, Undelivered};
-use self::pending::{Item, Pending, Unwritten};
+use self::deliver::{BatchSender, FailedStatement, BatchWriteError};
+use self::pending::{WriteQueueItem, QueuedBatch, QueuedWriteError};
 use super::Limits;
-use super::forward::Remote;
+use super::forward::LeaderClient;
 use super::guards::limits::instructions;
 use crate::command::{Statement, parse_statements};
 use crate::os;
@@ -38,7 +38,7 @@ use crate::stats::{self, Stat};
 
 pub(super) use enqueue::enqueue;
 #[cfg(any(test, fuzzing))]
-pub(super) use pending::inside;
+pub(super) use pending::array_contents;
 /// Delay before retrying a batch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts per batch during shutdown. More would delay the shutdown.
@@ -62,55 +62,55 @@ pub struct QueueSettings {
 }
 
 /// The sending side of the queue.
-pub(super) struct Queue {
-    messages: Sender<Message>,
+pub(super) struct WriteQueue {
+    messages: Sender<QueueMessage>,
     settings: QueueSettings,
     sequence: AtomicU64,
-    signs: Arc<Signs>,
+    shared: Arc<QueueState>,
 }
 
 /// The thread that writes the batches.
 pub struct QueueThread {
-    messages: Sender<Message>,
-    signs: Arc<Signs>,
+    messages: Sender<QueueMessage>,
+    shared: Arc<QueueState>,
     thread: JoinHandle<()>,
 }
 
 /// State shared between the queue thread and request handlers.
-struct Signs {
+struct QueueState {
     started: Instant,
     /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
     /// The batches for the next process, once it is known that there is one.
-    handed_on: OnceLock<Mutex<Vec<Waiting>>>,
+    handed_on: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
     /// Statements that were accepted, and are neither written nor given up.
     unwritten: AtomicU64,
 }
 
 /// A batch that is not written yet.
 #[derive(serde::Serialize, serde::Deserialize)]
-pub(crate) struct Waiting {
+pub(crate) struct UnwrittenBatch {
     credentials: Option<String>,
     payload: String,
 }
 
-enum Message {
+enum QueueMessage {
     /// The batches of the process before. They come first.
-    Inherited(Vec<Waiting>),
-    Write(Item),
+    Inherited(Vec<UnwrittenBatch>),
+    Write(WriteQueueItem),
     /// Ends the thread after all earlier messages are written.
     Stop,
 }
 
 pub(super) fn start(
-    remote: Arc<Remote>,
+    remote: Arc<LeaderClient>,
     settings: QueueSettings,
     limits: Limits,
     apply_timeout: Duration,
-) -> io::Result<(Queue, QueueThread)> {
+) -> io::Result<(WriteQueue, QueueThread)> {
     let (sender, receiver) = bounded(settings.capacity.max(1));
-    let signs = Arc::new(Signs {
+    let shared = Arc::new(QueueState {
         started: Instant::now(),
         last_written: AtomicU64::new(0),
         is_stopping: AtomicBool::new(false),
@@ -119,41 +119,41 @@ pub(super) fn start(
     });
     let instructions_max = limits.write_time_max.map_or(0, instructions);
     let is_transaction = settings.transaction;
-    let delivery = Delivery { remote, apply_timeout, is_transaction, instructions_max };
-    let writer = Writer {
+    let delivery = BatchSender { remote, apply_timeout, is_transaction, instructions_max };
+    let writer = QueueWriter {
         delivery,
         settings,
         limits,
         messages: receiver,
-        signs: signs.clone(),
+        shared: shared.clone(),
         failed: Cell::default(),
     };
     let thread = os::spawn("queue", move || writer.run())?;
     // Start above all sequence numbers of earlier runs, unless the clock went backwards.
     let first = u64::try_from(os::wall_clock().as_nanos()).unwrap_or(0) + 1;
     let sequence = AtomicU64::new(first);
-    let queue = Queue { messages: sender.clone(), settings, sequence, signs: signs.clone() };
-    Ok((queue, QueueThread { messages: sender, signs, thread }))
+    let queue = WriteQueue { messages: sender.clone(), settings, sequence, shared: shared.clone() };
+    Ok((queue, QueueThread { messages: sender, shared, thread }))
 }
 
 impl QueueThread {
     /// Queues the batches that [`Self::end`] has returned. No client may be served before.
-    pub(crate) fn inherit(&self, batches: Vec<Waiting>) {
-        self.messages.send(Message::Inherited(batches)).ok();
+    pub(crate) fn inherit(&self, batches: Vec<UnwrittenBatch>) {
+        self.messages.send(QueueMessage::Inherited(batches)).ok();
     }
 
     /// Like [`Self::stop`]. Before a restart, returns the batches that cannot be written now.
-    pub(crate) fn end(self, restarts: bool) -> Vec<Waiting> {
-        let signs = Arc::clone(&self.signs);
-        let batches = restarts.then(|| signs.handed_on.get_or_init(Mutex::default));
+    pub(crate) fn end(self, restarts: bool) -> Vec<UnwrittenBatch> {
+        let shared = Arc::clone(&self.shared);
+        let batches = restarts.then(|| shared.handed_on.get_or_init(Mutex::default));
         self.stop();
         batches.map(|batches| std::mem::take(&mut *os::lock(batches))).unwrap_or_default()
     }
 
     /// Flushes the queue and stops the thread. Later requests are rejected.
     pub fn stop(self) {
-        self.signs.is_stopping.store(true, Ordering::Relaxed);
-        let is_running = self.messages.send(Message::Stop).is_ok();
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
+        let is_running = self.messages.send(QueueMessage::Stop).is_ok();
         let has_panicked = self.thread.join().is_err();
         if has_panicked || !is_running {
             log::error!("the queue ended before it was stopped: queued writes may be lost");
@@ -161,87 +161,87 @@ impl QueueThread {
     }
 }
 
-impl Queue {
+impl WriteQueue {
     /// Returns the settings and the last sequence number, for `/status`.
     pub(super) fn state(&self) -> (QueueSettings, u64) {
         (self.settings, self.sequence.load(Ordering::Relaxed) - 1)
     }
 
     pub(super) fn unwritten(&self) -> u64 {
-        self.signs.unwritten.load(Ordering::Relaxed)
+        self.shared.unwritten.load(Ordering::Relaxed)
     }
 
     /// Whether a batch was written recently, which implies that there is a leader.
     fn has_written_lately(&self) -> bool {
-        let last = self.signs.last_written.load(Ordering::Relaxed);
-        let age = self.signs.started.elapsed().saturating_sub(Duration::from_millis(last));
+        let last = self.shared.last_written.load(Ordering::Relaxed);
+        let age = self.shared.started.elapsed().saturating_sub(Duration::from_millis(last));
         last != 0 && age < LEADER_MEMORY
     }
 }
 
 /// State of the queue thread.
-struct Writer {
-    delivery: Delivery,
+struct QueueWriter {
+    delivery: BatchSender,
     settings: QueueSettings,
     limits: Limits,
-    messages: Receiver<Message>,
-    signs: Arc<Signs>,
+    messages: Receiver<QueueMessage>,
+    shared: Arc<QueueState>,
     /// How many statements have failed, and when the log last said so.
     failed: Cell<(usize, Option<Instant>)>,
 }
 
-impl Writer {
+impl QueueWriter {
     fn run(self) {
         let mut next = self.receive();
         while let Some(first) = next {
             let mut pending =
-                Pending { credentials: first.credentials.clone(), ..Pending::default() };
+                QueuedBatch { credentials: first.credentials.clone(), ..QueuedBatch::default() };
             pending.add(first);
             let (other, is_last) = self.collect(&mut pending);
             let number = pending.statements.len() as u64;
             self.flush(pending);
-            self.signs.unwritten.fetch_sub(number, Ordering::Relaxed);
+            self.shared.unwritten.fetch_sub(number, Ordering::Relaxed);
             next = if is_last { None } else { other.or_else(|| self.receive()) };
         }
     }
 
-    fn receive(&self) -> Option<Item> {
+    fn receive(&self) -> Option<WriteQueueItem> {
         match self.messages.recv() {
-            Ok(Message::Inherited(batches)) => {
+            Ok(QueueMessage::Inherited(batches)) => {
                 self.write_inherited(batches);
                 self.receive()
             }
-            Ok(Message::Write(item)) => Some(item),
-            Ok(Message::Stop) | Err(_) => None,
+            Ok(QueueMessage::Write(item)) => Some(item),
+            Ok(QueueMessage::Stop) | Err(_) => None,
         }
     }
 
-    fn write_inherited(&self, batches: Vec<Waiting>) {
-        let read = |batch: &Waiting| parse_statements(batch.payload.as_bytes()).map(|(all, _)| all);
+    fn write_inherited(&self, batches: Vec<UnwrittenBatch>) {
+        let read = |batch: &UnwrittenBatch| parse_statements(batch.payload.as_bytes()).map(|(all, _)| all);
         let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| all.len() as u64);
-        self.signs.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
+        self.shared.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
         for batch in batches {
             let Ok(statements) = read(&batch) else { continue };
             let (number, credentials) = (statements.len() as u64, batch.credentials.as_deref());
             if let Err(unwritten) = self.write(statements, batch.payload.as_bytes(), credentials) {
                 log::error!("{number} queued statements: {}", unwritten.why());
             }
-            self.signs.unwritten.fetch_sub(number, Ordering::Relaxed);
+            self.shared.unwritten.fetch_sub(number, Ordering::Relaxed);
         }
     }
 
     /// Adds requests until the batch is full, times out, or cannot take the next one. Returns that
     /// one, and whether the queue is stopping.
-    fn collect(&self, pending: &mut Pending) -> (Option<Item>, bool) {
+    fn collect(&self, pending: &mut QueuedBatch) -> (Option<WriteQueueItem>, bool) {
         let deadline = Instant::now() + self.settings.timeout;
         while !pending.is_alone && pending.statements.len() < self.settings.batch_size {
             match self.messages.recv_deadline(deadline) {
-                Ok(Message::Write(item)) if !pending.takes(&item, &self.limits) => {
+                Ok(QueueMessage::Write(item)) if !pending.takes(&item, &self.limits) => {
                     return (Some(item), false);
                 }
-                Ok(Message::Write(item)) => pending.add(item),
-                Ok(Message::Inherited(batches)) => self.write_inherited(batches),
-                Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return (None, true),
+                Ok(QueueMessage::Write(item)) => pending.add(item),
+                Ok(QueueMessage::Inherited(batches)) => self.write_inherited(batches),
+                Ok(QueueMessage::Stop) | Err(RecvTimeoutError::Disconnected) => return (None, true),
                 Err(RecvTimeoutError::Timeout) => {
                     stats::add(Stat::QueueTimeouts, 1);
                     break;
@@ -251,11 +251,11 @@ impl Writer {
         (None, false)
     }
 
-    fn flush(&self, mut pending: Pending) {
+    fn flush(&self, mut pending: QueuedBatch) {
         stats::add(Stat::QueueFlushes, 1);
         stats::add(Stat::QueueObjectsOut, pending.requests.len() as u64);
         if pending.statements.is_empty() {
-            pending.tell(&Ok(Vec::new()), self.settings.transaction);
+            pending.notify_waiters(&Ok(Vec::new()), self.settings.transaction);
             return;
         }
         pending.payload.push(b']');
@@ -264,7 +264,7 @@ impl Writer {
         let result = self.write(statements, &pending.payload, pending.credentials.as_deref());
         match &result {
             // Nothing was written, and one request must not cost the others their writes.
-            Err(Unwritten::Lost(413, _)) if pending.requests.len() > 1 => {
+            Err(QueuedWriteError::Lost(413, _)) if pending.requests.len() > 1 => {
                 return pending.one_by_one(|alone| self.flush(alone));
             }
             Ok(_) => {
@@ -274,12 +274,12 @@ impl Writer {
             }
             Err(unwritten) => log::error!("{number} queued statements: {}", unwritten.why()),
         }
-        pending.tell(&result, self.settings.transaction);
+        pending.notify_waiters(&result, self.settings.transaction);
     }
 
     /// A client that does not wait has only the log to learn of a failure.
-    fn warn_of(&self, failures: &[Failure]) {
-        let Some(Failure { why, .. }) = failures.first() else { return };
+    fn warn_of(&self, failures: &[FailedStatement]) {
+        let Some(FailedStatement { why, .. }) = failures.first() else { return };
         let (before, mut warned) = self.failed.get();
         let count = before + failures.len();
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
@@ -298,40 +298,40 @@ impl Writer {
         mut statements: Vec<Statement>,
         payload: &[u8],
         credentials: Option<&str>,
-    ) -> Result<Vec<Failure>, Unwritten> {
+    ) -> Result<Vec<FailedStatement>, QueuedWriteError> {
         let mut attempts_left = ATTEMPTS_WHEN_STOPPING;
         loop {
             // No batch may overtake one that is handed on.
-            if let Some(mut batches) = self.signs.handed_on.get().map(os::lock)
+            if let Some(mut batches) = self.shared.handed_on.get().map(os::lock)
                 && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
             {
                 let payload = String::from_utf8_lossy(payload).into_owned();
-                batches.push(Waiting { credentials: credentials.map(str::to_owned), payload });
-                return Err(Unwritten::Unknown("they wait until the node has restarted".into()));
+                batches.push(UnwrittenBatch { credentials: credentials.map(str::to_owned), payload });
+                return Err(QueuedWriteError::Unknown("they wait until the node has restarted".into()));
             }
             let why = match self.delivery.write(statements, payload, credentials) {
                 Ok(failures) => {
-                    let age = u64::try_from(self.signs.started.elapsed().as_millis());
+                    let age = u64::try_from(self.shared.started.elapsed().as_millis());
                     let age = age.unwrap_or(u64::MAX).max(1);
-                    self.signs.last_written.store(age, Ordering::Relaxed);
+                    self.shared.last_written.store(age, Ordering::Relaxed);
                     self.warn_of(&failures);
                     return Ok(failures);
                 }
-                Err(Undelivered::Unknown(why)) => {
+                Err(BatchWriteError::Unknown(why)) => {
                     stats::add(Stat::QueuedUnknown, 1);
                     let why = format!("outcome unknown, not repeated: {why}");
-                    return Err(Unwritten::Unknown(why));
+                    return Err(QueuedWriteError::Unknown(why));
                 }
-                Err(Undelivered::Lost(status, why)) => {
-                    return Err(Unwritten::Lost(status, format!("lost: {why}")));
+                Err(BatchWriteError::Lost(status, why)) => {
+                    return Err(QueuedWriteError::Lost(status, format!("lost: {why}")));
                 }
-                Err(Undelivered::Refused(why)) => why,
+                Err(BatchWriteError::Refused(why)) => why,
             };
             stats::add(Stat::QueuedFailed, 1);
-            if self.signs.is_stopping.load(Ordering::Relaxed) {
+            if self.shared.is_stopping.load(Ordering::Relaxed) {
                 attempts_left -= 1;
                 if attempts_left == 0 {
-                    return Err(Unwritten::Lost(503, format!("lost during shutdown: {why}")));
+                    return Err(QueuedWriteError::Lost(503, format!("lost during shutdown: {why}")));
                 }
             }
             sleep(RETRY_INTERVAL);

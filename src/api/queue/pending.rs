@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crossbeam_channel::Sender;
 
-use super::deliver::Failure;
+use super::deliver::FailedStatement;
 use crate::api::Limits;
 use crate::api::body::Submission;
 use crate::command::history::JOINT;
@@ -15,14 +15,14 @@ use crate::http::Reply;
 use crate::memory::Held;
 
 /// A request in the queue.
-pub(super) struct Item {
+pub(super) struct WriteQueueItem {
     pub(super) submission: Submission,
     /// The request's `Authorization`.
     pub(super) credentials: Option<String>,
     /// Whether the request needs its own batch.
     pub(super) is_alone: bool,
     /// Receives the outcome, if the client is waiting.
-    pub(super) waiter: Option<Sender<Result<(), Unwritten>>>,
+    pub(super) waiter: Option<Sender<Result<(), QueuedWriteError>>>,
 }
 
 /// Whether the statements need their own batch. An open transaction, a pragma or a temporary table
@@ -49,7 +49,7 @@ fn is_temporary(sql: &str) -> bool {
 
 /// Why a queued request was not confirmed as fully written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Unwritten {
+pub(super) enum QueuedWriteError {
     /// It may have been written.
     Unknown(String),
     /// It will never be written. Holds the HTTP status and the reason.
@@ -58,7 +58,7 @@ pub(super) enum Unwritten {
     Failed(String),
 }
 
-impl Unwritten {
+impl QueuedWriteError {
     pub(super) fn why(&self) -> &str {
         match self {
             Self::Unknown(why) | Self::Lost(_, why) | Self::Failed(why) => why,
@@ -77,25 +77,25 @@ impl Unwritten {
 }
 
 /// A request whose client waits for the outcome.
-pub(super) struct Waiter {
-    sender: Sender<Result<(), Unwritten>>,
+pub(super) struct QueueWaiter {
+    sender: Sender<Result<(), QueuedWriteError>>,
     /// The request's statements, as indexes into the batch.
     statements: Range<usize>,
 }
 
-impl Waiter {
+impl QueueWaiter {
     /// Returns this request's outcome. `failures` must be in statement order.
-    fn outcome(&self, failures: &[Failure], is_transaction: bool) -> Result<(), Unwritten> {
+    fn outcome(&self, failures: &[FailedStatement], is_transaction: bool) -> Result<(), QueuedWriteError> {
         let own = failures.partition_point(|failure| failure.statement < self.statements.start);
         let own = failures.get(own).filter(|failure| failure.statement < self.statements.end);
         if let Some(failure) = own {
-            return Err(Unwritten::Failed(failure.why.clone()));
+            return Err(QueuedWriteError::Failed(failure.why.clone()));
         }
         match failures.first() {
-            Some(Failure { why, .. }) if is_transaction && !self.statements.is_empty() => {
+            Some(FailedStatement { why, .. }) if is_transaction && !self.statements.is_empty() => {
                 let why =
                     format!("the transaction shared with other queued writes was undone: {why}");
-                Err(Unwritten::Failed(why))
+                Err(QueuedWriteError::Failed(why))
             }
             Some(_) | None => Ok(()),
         }
@@ -104,7 +104,7 @@ impl Waiter {
 
 /// A batch being collected. It becomes one log entry.
 #[derive(Default)]
-pub(super) struct Pending {
+pub(super) struct QueuedBatch {
     /// The `Authorization` header shared by all its requests.
     pub(super) credentials: Option<String>,
     pub(super) statements: Vec<Statement>,
@@ -112,16 +112,16 @@ pub(super) struct Pending {
     pub(super) payload: Vec<u8>,
     /// The requests' memory reservations, which now cover `payload`.
     pub(super) held: Vec<Held>,
-    pub(super) waiters: Vec<Waiter>,
+    pub(super) waiters: Vec<QueueWaiter>,
     /// For each request: its range in `payload`, and whether its client waits.
     pub(super) requests: Vec<(Range<usize>, bool)>,
     /// Whether the batch holds a request that must run alone.
     pub(super) is_alone: bool,
 }
 
-impl Pending {
+impl QueuedBatch {
     /// Whether the batch would still be a valid single request after adding `item`.
-    pub(super) fn takes(&self, item: &Item, limits: &Limits) -> bool {
+    pub(super) fn takes(&self, item: &WriteQueueItem, limits: &Limits) -> bool {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
         // `JOINT` replaces the item's first bracket.
@@ -133,18 +133,18 @@ impl Pending {
             && bytes <= limits.body_bytes_max.min(limits.held_bytes_max)
     }
 
-    pub(super) fn add(&mut self, mut item: Item) {
+    pub(super) fn add(&mut self, mut item: WriteQueueItem) {
         self.is_alone |= item.is_alone;
         let (start, is_awaited) = (self.statements.len(), item.waiter.is_some());
         let statements = start..start + item.submission.statements.len();
-        self.waiters.extend(item.waiter.take().map(|sender| Waiter { sender, statements }));
+        self.waiters.extend(item.waiter.take().map(|sender| QueueWaiter { sender, statements }));
         if item.submission.statements.is_empty() {
             return self.requests.push((0..0, is_awaited));
         }
         self.statements.append(&mut item.submission.statements);
         self.payload.extend_from_slice(if self.payload.is_empty() { b"[" } else { JOINT });
         let start = self.payload.len();
-        self.payload.extend_from_slice(inside(&item.submission.payload));
+        self.payload.extend_from_slice(array_contents(&item.submission.payload));
         self.requests.push((start..self.payload.len(), is_awaited));
         self.held.push(item.submission.held);
     }
@@ -160,7 +160,7 @@ impl Pending {
             let statements = if is_empty { Vec::new() } else { read() };
             payload.pop();
             let waiter = if is_awaited { waiters.next() } else { None };
-            let waiter = waiter.map(|waiter| Waiter { statements: 0..statements.len(), ..waiter });
+            let waiter = waiter.map(|waiter| QueueWaiter { statements: 0..statements.len(), ..waiter });
             flush(Self {
                 credentials: self.credentials.clone(),
                 statements,
@@ -172,7 +172,7 @@ impl Pending {
     }
 
     /// Sends each waiting client the outcome of its own statements.
-    pub(super) fn tell(self, result: &Result<Vec<Failure>, Unwritten>, is_transaction: bool) {
+    pub(super) fn notify_waiters(self, result: &Result<Vec<FailedStatement>, QueuedWriteError>, is_transaction: bool) {
         for waiter in self.waiters {
             let outcome = match result {
                 Ok(failures) => waiter.outcome(failures, is_transaction),
@@ -185,7 +185,7 @@ impl Pending {
 }
 
 /// Returns a JSON array without its brackets.
-pub(crate) fn inside(array: &[u8]) -> &[u8] {
+pub(crate) fn array_contents(array: &[u8]) -> &[u8] {
     let start = array.iter().position(|byte| *byte == b'[').map_or(0, |place| place + 1);
     &array[start..array.len().saturating_sub(1).max(start)]
 }
@@ -196,18 +196,18 @@ mod tests {
     use crate::api::body::parse_json;
     use crate::api::encode::reply;
 
-    fn item(body: &str) -> Item {
+    fn item(body: &str) -> WriteQueueItem {
         let submission = parse_json(body.as_bytes().into(), &Limits::default()).ok();
         let submission = submission.unwrap();
         let is_alone = must_be_alone(&submission.statements);
-        Item { submission, credentials: None, is_alone, waiter: None }
+        WriteQueueItem { submission, credentials: None, is_alone, waiter: None }
     }
 
     #[test]
     fn a_batch_is_no_larger_than_a_request_may_be() {
         let takes = |body_bytes_max, statements_max| {
             let limits = Limits { body_bytes_max, statements_max, ..Limits::default() };
-            let mut pending = Pending::default();
+            let mut pending = QueuedBatch::default();
             assert!(pending.takes(&item("[\"a\"]"), &limits), "what was let in alone stays so");
             pending.add(item("[\"a\"]"));
             pending.takes(&item("[\"b\",\"c\"]"), &limits)
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn what_others_would_notice_shares_its_batch_with_nobody() {
         let takes = |first: &str, second: &str| {
-            let mut pending = Pending::default();
+            let mut pending = QueuedBatch::default();
             pending.add(item(first));
             pending.takes(&item(second), &Limits::default())
         };
@@ -244,26 +244,26 @@ mod tests {
     #[test]
     fn what_is_not_known_to_be_written_shows_outside_of_the_body() {
         let why = String::new;
-        let lost = Unwritten::Lost(503, why()).mark(reply::empty(200));
+        let lost = QueuedWriteError::Lost(503, why()).mark(reply::empty(200));
         assert_eq!((lost.status, lost.is_of_unknown_outcome()), (503, false));
-        let unknown = Unwritten::Unknown(why()).mark(reply::empty(200));
+        let unknown = QueuedWriteError::Unknown(why()).mark(reply::empty(200));
         assert_eq!((unknown.status, unknown.is_of_unknown_outcome()), (200, true));
-        let failed = Unwritten::Failed(why()).mark(reply::empty(200));
+        let failed = QueuedWriteError::Failed(why()).mark(reply::empty(200));
         assert_eq!((failed.status, failed.is_of_unknown_outcome()), (200, false));
     }
 
     #[test]
     fn who_waits_learns_the_first_error_of_its_own_statements() {
         let told = |is_transaction, failures: &[usize]| {
-            let mut pending = Pending::default();
+            let mut pending = QueuedBatch::default();
             let bodies = ["[\"a\", \"b\"]", "[\"\"]", "[\"c\", \"d\", \"e\"]"];
             let receivers = bodies.map(|body| {
                 let (sender, receiver) = crossbeam_channel::bounded(1);
-                pending.add(Item { waiter: Some(sender), ..item(body) });
+                pending.add(WriteQueueItem { waiter: Some(sender), ..item(body) });
                 receiver
             });
-            let failure = |&statement: &usize| Failure { statement, why: statement.to_string() };
-            pending.tell(&Ok(failures.iter().map(failure).collect()), is_transaction);
+            let failure = |&statement: &usize| FailedStatement { statement, why: statement.to_string() };
+            pending.notify_waiters(&Ok(failures.iter().map(failure).collect()), is_transaction);
             receivers.map(|receiver| match receiver.try_recv().unwrap() {
                 Ok(()) => String::new(),
                 Err(unwritten) => unwritten.why().to_owned(),
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_the_requests_arrays_joined() {
-        let mut pending = Pending::default();
+        let mut pending = QueuedBatch::default();
         for body in [" [\"a\"] tail", "[\"\"]", "[[\"b\", [1]], \"c\" ]"] {
             pending.add(item(body));
         }
@@ -291,9 +291,9 @@ mod tests {
     #[test]
     fn a_request_that_only_waits_survives_the_split_of_its_batch() {
         let write = parse_json(b"[\"a\"]"[..].into(), &Limits::default()).ok().unwrap();
-        let (mut pending, mut counts) = (Pending::default(), Vec::new());
+        let (mut pending, mut counts) = (QueuedBatch::default(), Vec::new());
         for submission in [write, Submission::without_body(Vec::new(), crate::memory::work())] {
-            pending.add(Item { submission, credentials: None, is_alone: false, waiter: None });
+            pending.add(WriteQueueItem { submission, credentials: None, is_alone: false, waiter: None });
         }
         pending.one_by_one(|alone| counts.push(alone.statements.len()));
         assert_eq!(counts, [1, 0]);

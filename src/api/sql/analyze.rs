@@ -9,11 +9,11 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Instant;
 
 use crate::api::body::{self, Submission};
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::json::{indent, push_array, push_double, push_string};
 use crate::api::encode::reply;
 use crate::api::guards::memory::{READ_BYTES, refusal};
-use crate::api::params::{Flag, Params};
+use crate::api::params::{QueryFlag, Params};
 use crate::command::Statement;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::http::Method;
@@ -28,14 +28,14 @@ const JULIAN_DAY_1970: f64 = 2_440_587.5;
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
 /// Returns the rewritten form of each statement, or its syntax error.
-pub(in crate::api) fn sql(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn sql(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     let Submission { statements, held: _held, .. } = if call.request.method == Method::Get {
         call.params.sql.as_ref().ok_or_else(|| reply::text(400, "query not specified"))?;
         call.sql_in_query()
     } else {
         let body = call.body()?;
-        call.parse(body, body::Form::Json)?
+        call.parse(body, body::BodyFormat::Json)?
     };
     let mut job = call.job(READ_BYTES)?;
     let errors: Result<Vec<_>, ReadError> = job.run(|| {
@@ -48,12 +48,12 @@ pub(in crate::api) fn sql(call: &mut Call<'_, '_>) -> Routed {
     push_array(&mut out, statements.iter().zip(&errors?), |out, (statement, error)| {
         push_analysis(out, statement, error.as_deref(), call.params);
     });
-    if call.has(Flag::Timings) {
+    if call.has(QueryFlag::Timings) {
         out.extend(b",\"time\":");
         push_double(&mut out, started.elapsed().as_secs_f64());
     }
     out.push(b'}');
-    Ok(reply::bytes(if call.has(Flag::Pretty) { indent(&out) } else { out }))
+    Ok(reply::bytes(if call.has(QueryFlag::Pretty) { indent(&out) } else { out }))
 }
 
 fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, params: &Params) {
@@ -64,8 +64,8 @@ fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, 
         push_string(out, error);
     } else {
         let mut rewriter = Rewriter {
-            replaces_random: !params.has(Flag::KeepRandom),
-            replaces_time: !params.has(Flag::KeepTime),
+            replaces_random: !params.has(QueryFlag::KeepRandom),
+            replaces_time: !params.has(QueryFlag::KeepTime),
             julian_day: os::wall_clock().as_secs_f64() / SECONDS_PER_DAY + JULIAN_DAY_1970,
             random: &mut || RandomState::new().build_hasher().finish(),
         };
@@ -98,8 +98,8 @@ impl Rewriter<'_> {
     fn rewrite(&mut self, sql: &str) -> String {
         let all: Vec<Token<'_>> = Tokens::of(sql).collect();
         let solid: Vec<usize> =
-            (0..all.len()).filter(|place| all[*place].kind != Kind::Blank).collect();
-        let at = |n: usize| solid.get(n).map(|place| all[*place]);
+            (0..all.len()).filter(|position| all[*position].kind != Kind::Blank).collect();
+        let at = |n: usize| solid.get(n).map(|position| all[*position]);
         let (mut out, mut copied) = (String::new(), 0);
         let mut brackets = vec![Bracket { name: String::new(), argument: 0, is_ordering: false }];
         let mut defines = false;

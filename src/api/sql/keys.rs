@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::api::call::Call;
+use crate::api::call::RouteCall;
 use crate::api::encode::reply;
-use crate::api::params::Flag;
+use crate::api::params::QueryFlag;
 use crate::command::Batch;
 use crate::db::once::{
     AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, Key, PLACES_MAX, TABLE, Unrun, is_key,
@@ -45,10 +45,10 @@ pub(super) fn is_keyed(request: &Request<'_>) -> bool {
 }
 
 /// Refuses a key that is malformed, or that the route could not honour.
-pub(in crate::api) fn check(call: &Call<'_, '_>, writes: bool) -> Result<(), Reply> {
+pub(in crate::api) fn check(call: &RouteCall<'_, '_>, writes: bool) -> Result<(), Reply> {
     let request = &*call.request;
     if is_keyed(request) {
-        if call.has(Flag::Queue) {
+        if call.has(QueryFlag::Queue) {
             return Err(reply::text(400, ELSEWHERE));
         }
         if name(request).is_none() {
@@ -95,8 +95,8 @@ pub(super) fn of(
 }
 
 /// The response to a request that has neither run nor is a repeat.
-pub(super) fn refused(unrun: &Unrun) -> Reply {
-    let (status, why) = match unrun {
+pub(super) fn refused(skip_reason: &Unrun) -> Reply {
+    let (status, why) = match skip_reason {
         Unrun::Repeat(_) | Unrun::OtherRequest => {
             (422, "this key was used for another request: take a new key for each".to_owned())
         }

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use super::keys;
 use crate::api::body::{self, Submission};
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, Endpoint, Envelope, Form};
-use crate::api::encode::rows::{self, Answering, Counted};
+use crate::api::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use crate::api::encode::rows::{self, QueryResponder, OutcomeCounts};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{READ_BYTES, refusal};
-use crate::api::params::{self, Flag, Origin, Params};
+use crate::api::params::{self, QueryFlag, RequestOrigin, Params};
 use crate::api::queue;
-use crate::api::remote::Task;
+use crate::api::remote::ForwardKind;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::command::{Batch, Statement, with_user};
 use crate::db::once::Unrun;
@@ -37,28 +37,28 @@ const OUTCOME_BYTES: u64 = 16;
 const READ_INDEX_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs statements that write.
-pub(in crate::api) fn execute(call: &mut Call<'_, '_>) -> Routed {
-    if call.has(Flag::Queue) {
+pub(in crate::api) fn execute(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    if call.has(QueryFlag::Queue) {
         return queue::enqueue(call);
     }
     call.params.origin.count(Stat::Executions, 1);
-    let mode = Mode::new(Form::new(Endpoint::Execute, call.params), Level::Strong);
-    let submission = submission(call, body::Form::JsonOrText, mode)?;
+    let mode = RequestMode::new(ResultOptions::new(SqlEndpoint::Execute, call.params), Level::Strong);
+    let submission = submission(call, body::BodyFormat::JsonOrText, mode)?;
     stats::add(Stat::ExecuteStatements, submission.statements.len() as u64);
     write(call, submission, mode)
 }
 
 /// Runs statements that only read, once.
-pub(super) fn read_once(call: &mut Call<'_, '_>, mode: Mode) -> Routed {
-    let submission = submission(call, body::Form::JsonOrText, mode)?;
+pub(super) fn read_once(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> RouteResult {
+    let submission = submission(call, body::BodyFormat::JsonOrText, mode)?;
     stats::add(Stat::QueryStatements, submission.statements.len() as u64);
     read(call, submission, mode)
 }
 
 /// Runs statements of both kinds, through the log if one of them writes.
-pub(in crate::api) fn request(call: &mut Call<'_, '_>) -> Routed {
-    let mode = Mode::new(Form::new(Endpoint::Request, call.params), level(call));
-    let submission = submission(call, body::Form::Json, mode)?;
+pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let mode = RequestMode::new(ResultOptions::new(SqlEndpoint::Request, call.params), level(call));
+    let submission = submission(call, body::BodyFormat::Json, mode)?;
     stats::add(Stat::RequestStatements, submission.statements.len() as u64);
     if mode.level == Level::Strong || keys::is_keyed(call.request) {
         return write(call, submission, mode);
@@ -79,44 +79,44 @@ pub(in crate::api) fn request(call: &mut Call<'_, '_>) -> Routed {
 
 /// The leader drops a forwarded write this much before its `timeout`. The follower waits no longer
 /// than that, and could otherwise not tell its client that nothing was written.
-const WAY_BACK: Duration = Duration::from_millis(500);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
 /// How long a write may wait for its turn. Only a `timeout` that the client gives limits it.
-fn turn_timeout(params: &Params) -> Option<Duration> {
-    let way_back = if params.origin == Origin::Node { WAY_BACK } else { Duration::ZERO };
+fn queue_timeout(params: &Params) -> Option<Duration> {
+    let margin = if params.origin == RequestOrigin::Node { RESPONSE_MARGIN } else { Duration::ZERO };
     let wait = params.given_timeout.filter(|wait| !wait.is_zero());
-    wait.map(|wait| wait.saturating_sub(way_back).max(wait / 2))
+    wait.map(|wait| wait.saturating_sub(margin).max(wait / 2))
 }
 
 /// A request's output options, consistency level and start time.
 #[derive(Clone, Copy)]
-pub(super) struct Mode {
-    pub(super) form: Form,
+pub(super) struct RequestMode {
+    pub(super) form: ResultOptions,
     pub(super) level: Level,
     pub(super) started: Instant,
 }
 
-impl Mode {
-    pub(super) fn new(form: Form, level: Level) -> Self {
+impl RequestMode {
+    pub(super) fn new(form: ResultOptions, level: Level) -> Self {
         Self { form, level, started: Instant::now() }
     }
 }
 
 /// A read that has begun, its job, and the number of unapplied entries.
-type Begun = (Answering, Job, u64);
+type StartedRead = (QueryResponder, Job, u64);
 
 /// Reads and parses a request's statements. A follower forwards the request instead, unless the
 /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
-fn submission(call: &mut Call<'_, '_>, form: body::Form, mode: Mode) -> Result<Submission, Reply> {
+fn submission(call: &mut RouteCall<'_, '_>, form: body::BodyFormat, mode: RequestMode) -> Result<Submission, Reply> {
     let body = if call.request.method == Method::Get { None } else { Some(call.body()?) };
     if mode.level != Level::None && !call.node.is_leader() {
         let sent = body.as_ref().map_or(&[][..], |body| &body.bytes);
-        call.lead_within_budget(sent, Task::Data(mode.form))?;
+        call.forward_within_budget(sent, ForwardKind::Data(mode.form))?;
     }
     body.map_or_else(|| Ok(call.sql_in_query()), |body| call.parse(body, form))
 }
 
-fn write(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed {
+fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, mut payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
     if statements.is_empty() {
@@ -126,9 +126,9 @@ fn write(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed 
     let limits = &call.api.settings.limits;
     let batch = Batch {
         statements,
-        transaction: call.has(Flag::Transaction),
-        returns_rows: mode.form.endpoint == Endpoint::Request,
-        qualify_columns: call.has(Flag::QualifyColumns),
+        transaction: call.has(QueryFlag::Transaction),
+        returns_rows: mode.form.endpoint == SqlEndpoint::Request,
+        qualify_columns: call.has(QueryFlag::QualifyColumns),
         instructions_max: shorter(call.params.db_timeout, limits.write_time_max)
             .map_or(0, instructions),
     };
@@ -137,8 +137,8 @@ fn write(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed 
     let user = writing_user(call);
     let key = keys::of(call.request, user.as_deref(), &batch, &payload);
     payload.extend(user.iter().flat_map(|user| with_user(&[], user.as_bytes())));
-    let allowance = if call.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
-    let begin_by = turn_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
+    let allowance = if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
+    let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
     let terms =
         Terms { begin_by, client: Some((mode.started, call.gone())), key, looks_since: None };
     let write = || call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
@@ -147,11 +147,11 @@ fn write(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed 
         (Ok(answer), Some(Unrun::Repeat(outcomes))) => {
             results(call, Answer { outcomes, ..answer }, held, mode).with(keys::REPLAYED, "true")
         }
-        (Ok(_), Some(unrun))
+        (Ok(_), Some(skip_reason))
         | (
             Err(ProposeError::Refused(_)),
-            Some(unrun @ (Unrun::AnswerTooLarge | Unrun::BadTable(_))),
-        ) => keys::refused(&unrun),
+            Some(skip_reason @ (Unrun::AnswerTooLarge | Unrun::BadTable(_))),
+        ) => keys::refused(&skip_reason),
         (Err(ProposeError::NotLeader), _) => {
             call.retry_elsewhere(&payload[..json_bytes], mode.form)
         }
@@ -160,7 +160,7 @@ fn write(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed 
 }
 
 /// The sender of an admitted write. If everybody may write, nobody has verified the name.
-fn writing_user(call: &Call<'_, '_>) -> Option<String> {
+fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
     let (users, needed) = (call.api.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
     let anybody = users.check(&Credentials::None, call.request.peer.ip(), needed);
     if anybody != Verdict::Refused {
@@ -169,37 +169,37 @@ fn writing_user(call: &Call<'_, '_>) -> Option<String> {
     users.name_of(&Credentials::read(call.request.headers_named("Authorization")))
 }
 
-fn read(call: &mut Call<'_, '_>, submission: Submission, mode: Mode) -> Routed {
+fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
     if statements.is_empty() && mode.form.text.is_none() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
-    let Some((answering, mut job, unapplied)) = begin_read(call, statements, mode)? else {
+    let Some((responder, mut job, unapplied)) = begin_read(call, statements, mode)? else {
         return Ok(call.retry_elsewhere(&payload, mode.form));
     };
-    let (form, transaction) = (mode.form, call.has(Flag::Transaction));
+    let (form, transaction) = (mode.form, call.has(QueryFlag::Transaction));
     let count = move |counted| count_outcomes(&counted, form.endpoint, transaction);
     let reply = reply::pushed(Box::new(move |outlet| {
         // Keep the statements' memory reserved until the last row is sent.
         let _held = held;
-        job.run(|| answering.run(outlet, None, count))
+        job.run(|| responder.run(outlet, None, count))
     }));
-    Ok(call.served(form.labelled(reply::lacking(reply, unapplied))))
+    Ok(call.served(form.labelled(reply::with_unapplied(reply, unapplied))))
 }
 
 /// Waits for the memory and the level of a read. Returns `None` if it needs another node.
 pub(super) fn begin_read(
-    call: &Call<'_, '_>,
+    call: &RouteCall<'_, '_>,
     statements: Vec<Statement>,
-    mode: Mode,
-) -> Result<Option<Begun>, Reply> {
-    let Mode { form, level, started } = mode;
+    mode: RequestMode,
+) -> Result<Option<StartedRead>, Reply> {
+    let RequestMode { form, level, started } = mode;
     let limits = &call.api.settings.limits;
     let query = Query {
         statements: &statements,
-        transaction: call.has(Flag::Transaction),
-        qualify_columns: call.has(Flag::QualifyColumns),
+        transaction: call.has(QueryFlag::Transaction),
+        qualify_columns: call.has(QueryFlag::QualifyColumns),
         level,
         freshness: if level == Level::None { call.params.freshness } else { None },
         wait_max: match level {
@@ -216,29 +216,29 @@ pub(super) fn begin_read(
     let reading = match job.run(|| call.node.begin_query(&query, &gone)) {
         Ok(reading) => reading,
         Err(ReadError::NotLeader) => return Ok(None),
-        Err(error) => return Err(reply::lacking(call.fail_results(error.into(), form), unapplied)),
+        Err(error) => return Err(reply::with_unapplied(call.fail_results(error.into(), form), unapplied)),
     };
-    let shows_index = call.has(Flag::RaftIndex);
-    Ok(Some((Answering { reading, statements, form, started, shows_index }, job, unapplied)))
+    let shows_index = call.has(QueryFlag::RaftIndex);
+    Ok(Some((QueryResponder { reading, statements, form, started, shows_index }, job, unapplied)))
 }
 
 /// Resolves the read level. `auto` means none on a read replica and weak on a voter.
-pub(super) fn level(call: &Call<'_, '_>) -> Level {
-    if let params::Level::Fixed(level) = call.params.level {
+pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
+    if let params::RequestedLevel::Fixed(level) = call.params.level {
         return level;
     }
     let is_voter = call.node.cluster().own().is_none_or(|member| member.is_voter);
     if is_voter { Level::Weak } else { Level::None }
 }
 
-fn results(call: &Call<'_, '_>, answer: Answer, held: Held, mode: Mode) -> Reply {
+fn results(call: &RouteCall<'_, '_>, answer: Answer, held: Held, mode: RequestMode) -> Reply {
     let has_failed = |outcome: &&Outcome| matches!(outcome.result, StatementResult::Failed(_));
     let failures = answer.outcomes.iter().filter(has_failed).count() as u64;
-    let counted = Counted { outcomes: answer.outcomes.len() as u64, failures };
-    count_outcomes(&counted, mode.form.endpoint, call.has(Flag::Transaction));
+    let counted = OutcomeCounts { outcomes: answer.outcomes.len() as u64, failures };
+    count_outcomes(&counted, mode.form.endpoint, call.has(QueryFlag::Transaction));
     let seconds = mode.started.elapsed().as_secs_f64();
-    let raft_index = if call.has(Flag::RaftIndex) { answer.index } else { 0 };
-    let envelope = Envelope { seconds, raft_index, ..Envelope::default() };
+    let raft_index = if call.has(QueryFlag::RaftIndex) { answer.index } else { 0 };
+    let envelope = ResponseEnvelope { seconds, raft_index, ..ResponseEnvelope::default() };
     let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
     let reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
         reply::bytes(results::encode(&answer.outcomes, envelope, mode.form))
@@ -260,13 +260,13 @@ pub(in crate::api) fn check_legacy(node: &Handle, all: &[Statement]) -> Result<(
     if is_readable { Ok(()) } else { Err(reply::text(400, sentence)) }
 }
 
-fn count_outcomes(counted: &Counted, endpoint: Endpoint, is_transaction: bool) {
+fn count_outcomes(counted: &OutcomeCounts, endpoint: SqlEndpoint, is_transaction: bool) {
     let (runs, transactions, failures) = match endpoint {
-        Endpoint::Execute => {
+        SqlEndpoint::Execute => {
             (Stat::DbExecutions, Stat::DbExecuteTransactions, Stat::DbExecutionErrors)
         }
-        Endpoint::Query => (Stat::DbQueries, Stat::DbQueryTransactions, Stat::DbQueryErrors),
-        Endpoint::Request => {
+        SqlEndpoint::Query => (Stat::DbQueries, Stat::DbQueryTransactions, Stat::DbQueryErrors),
+        SqlEndpoint::Request => {
             (Stat::DbRequests, Stat::DbRequestTransactions, Stat::DbExecutionErrors)
         }
     };

@@ -7,17 +7,17 @@
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
-use super::statements::{Mode, begin_read, level, read_once};
+use super::statements::{RequestMode, begin_read, level, read_once};
 use crate::api::body::{self, Submission};
-use crate::api::call::{Call, Routed};
-use crate::api::copies::conditions::is_known;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::backups::conditions::is_known;
 use crate::api::encode::reply::{self, SQL_FAILED};
-use crate::api::encode::results::{Endpoint, Form, Sink};
-use crate::api::encode::tag::Tag;
-use crate::api::encode::text::Text;
-use crate::api::guards::limits::Places;
+use crate::api::encode::results::{SqlEndpoint, ResultOptions, ResponseSink};
+use crate::api::encode::tag::ResultEtag;
+use crate::api::encode::text::TextFormat;
+use crate::api::guards::limits::ConcurrencyLimit;
 use crate::api::guards::memory::{FORWARD_BYTES, refusal};
-use crate::api::params::{Flag, Origin};
+use crate::api::params::{QueryFlag, RequestOrigin};
 use crate::auth::{Needed, Permission};
 use crate::http::{Method, Reply};
 use crate::node::{Level, ReadError};
@@ -54,25 +54,25 @@ pub(in crate::api) const WAITERS_DEFAULT: usize = 200;
 
 /// A waiter pauses this many times as long as all would need for a query like its own. So a flood
 /// of writes costs a tenth of one core at most.
-const REST_PER_WORK: u32 = 10;
+const PAUSE_PER_WORK: u32 = 10;
 
 /// The least pause. It covers the work on a request that is not measured.
-const REST_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
-fn watch(call: &mut Call<'_, '_>, mode: Mode, wait: Duration) -> Routed {
+fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> RouteResult {
     let submission = watched(call, mode)?;
-    let is_forwarded = call.params.origin == Origin::Node;
+    let is_forwarded = call.params.origin == RequestOrigin::Node;
     // A follower may have applied a change before its leader has. It asks only once for each.
     if is_forwarded && call.node.wait_applied(call.params.timeout() / 2).is_err() {
         return Ok(reply::busy(BEHIND));
     }
     if call.request.header("If-None-Match").is_none() {
-        return look(call, &submission, mode);
+        return run_once(call, &submission, mode);
     }
-    let Some(_place) = call.api.waiters.enter() else {
+    let Some(_permit) = call.api.waiters.try_acquire() else {
         return if is_forwarded {
-            look(call, &submission, mode)
+            run_once(call, &submission, mode)
         } else {
             Ok(reply::busy(TOO_MANY))
         };
@@ -82,14 +82,14 @@ fn watch(call: &mut Call<'_, '_>, mode: Mode, wait: Duration) -> Routed {
     let (deadline, mut is_first) = (os::now() + wait.min(WAIT_MAX), true);
     loop {
         let (seen, worked) = (call.node.standing(), os::thread_time());
-        let reply = look(call, &submission, mode)?;
+        let reply = run_once(call, &submission, mode)?;
         let is_unchanged = reply.status == UNCHANGED;
         // A client that is outdated on arrival will ask again at once, so it pauses too.
         let is_outdated = reply.status == 200 && is_first && !is_forwarded;
         let is_over = !is_unchanged || is_forwarded || os::now() >= deadline;
         if is_unchanged || is_outdated {
             let work = os::thread_time().saturating_sub(worked);
-            rest(call, deadline.min(os::now() + rest_after(work, &call.api.waiters)));
+            pause(call, deadline.min(os::now() + pause_after(work, &call.api.waiters)));
         }
         if is_over {
             return Ok(reply);
@@ -111,7 +111,7 @@ fn watch(call: &mut Call<'_, '_>, mode: Mode, wait: Duration) -> Routed {
 }
 
 /// Reads and checks the statements.
-fn watched(call: &mut Call<'_, '_>, mode: Mode) -> Result<Submission, Reply> {
+fn watched(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Submission, Reply> {
     let submission = if call.request.method == Method::Get {
         call.sql_in_query()
     } else {
@@ -120,7 +120,7 @@ fn watched(call: &mut Call<'_, '_>, mode: Mode) -> Result<Submission, Reply> {
             let text = format!("watch takes up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
             return Err(reply::text(413, &text));
         }
-        call.parse(body, body::Form::JsonOrText)?
+        call.parse(body, body::BodyFormat::JsonOrText)?
     };
     if submission.statements.is_empty() {
         return Err(reply::text(400, "watch needs a statement, in q or in the body"));
@@ -130,24 +130,24 @@ fn watched(call: &mut Call<'_, '_>, mode: Mode) -> Result<Submission, Reply> {
 }
 
 /// Sleeps through all changes, unless the client leaves or the node stops.
-fn rest(call: &Call<'_, '_>, until: Instant) {
+fn pause(call: &RouteCall<'_, '_>, until: Instant) {
     while os::now() < until && !call.request.client.is_gone() && !call.node.changes().is_ended() {
         std::thread::sleep(until.saturating_duration_since(os::now()).min(CHECK_EVERY));
     }
 }
 
 /// Runs the statements once, here or on the leader.
-fn look(call: &mut Call<'_, '_>, submission: &Submission, mode: Mode) -> Routed {
-    let mode = Mode { started: Instant::now(), ..mode };
+fn run_once(call: &mut RouteCall<'_, '_>, submission: &Submission, mode: RequestMode) -> RouteResult {
+    let mode = RequestMode { started: Instant::now(), ..mode };
     let is_here = mode.level == Level::None || call.node.is_leader();
     let begun = if is_here { begin_read(call, submission.statements.clone(), mode)? } else { None };
-    let Some((answering, mut job, unapplied)) = begun else {
+    let Some((responder, mut job, unapplied)) = begun else {
         let job = call.job(FORWARD_BYTES)?;
         return Ok(reply::holding(call.retry_elsewhere(&submission.payload, mode.form), job));
     };
-    let (mut whole, mut tag) = (Whole::default(), Tag::default());
-    let ran = job.run(|| answering.run(&mut whole, Some(&mut tag), drop));
-    let Whole { mut bytes, status, refused } = whole;
+    let (mut whole, mut tag) = (BufferedResponse::default(), ResultEtag::default());
+    let ran = job.run(|| responder.run(&mut whole, Some(&mut tag), drop));
+    let BufferedResponse { mut bytes, status, refused } = whole;
     refused.map_or(Ok(()), Err)?;
     bytes.extend(ran.map_err(|why| reply::text(status.unwrap_or(SQL_FAILED), &why.to_string()))?);
     let (status, tag) = (status.unwrap_or(200), tag.finish());
@@ -162,19 +162,19 @@ fn look(call: &mut Call<'_, '_>, submission: &Submission, mode: Mode) -> Routed 
         let ago = call.node.replaced_ago().map(|ago| ago.as_millis().to_string());
         reply.headers.extend(ago.map(|ago| (REPLACED, ago.into())));
     }
-    Ok(call.served(reply::lacking(reply, unapplied)))
+    Ok(call.served(reply::with_unapplied(reply, unapplied)))
 }
 
 /// A response in memory, charged to the thread's job.
 #[derive(Default)]
-struct Whole {
+struct BufferedResponse {
     bytes: Vec<u8>,
     status: Option<u16>,
     /// The response instead of one that does not fit.
     refused: Option<Reply>,
 }
 
-impl Sink for Whole {
+impl ResponseSink for BufferedResponse {
     fn send(&mut self, part: &[u8], _: &dyn Fn() -> bool) -> io::Result<()> {
         let refused = if self.bytes.len() + part.len() > RESULT_BYTES_MAX {
             let mib = RESULT_BYTES_MAX >> 20;
@@ -204,18 +204,18 @@ pub(in crate::api) fn waiters_max(connections_max: usize) -> usize {
 }
 
 /// How long to pause after a query that took this much processor time.
-fn rest_after(work: Duration, waiters: &Places) -> Duration {
-    let waiters = u32::try_from(waiters.figures().0).unwrap_or(u32::MAX);
-    work.saturating_mul(waiters.saturating_mul(REST_PER_WORK)).max(REST_MIN)
+fn pause_after(work: Duration, waiters: &ConcurrencyLimit) -> Duration {
+    let waiters = u32::try_from(waiters.usage().0).unwrap_or(u32::MAX);
+    work.saturating_mul(waiters.saturating_mul(PAUSE_PER_WORK)).max(PAUSE_MIN)
 }
 
 /// Runs statements that only read.
-pub(in crate::api) fn query(call: &mut Call<'_, '_>) -> Routed {
-    let text = Text::named(call.params.text.as_deref());
+pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let text = TextFormat::named(call.params.text.as_deref());
     let text = text.map_err(|bad| reply::text(400, &bad.to_string()))?;
-    let fails = call.has(Flag::Fail) || text.is_some() || call.params.watch.is_some();
-    let form = Form { fails, text, ..Form::new(Endpoint::Query, call.params) };
-    let mode = Mode::new(form, level(call));
+    let fails = call.has(QueryFlag::Fail) || text.is_some() || call.params.watch.is_some();
+    let form = ResultOptions { fails, text, ..ResultOptions::new(SqlEndpoint::Query, call.params) };
+    let mode = RequestMode::new(form, level(call));
     // A follower's route ends early with the leader's response, which must be checked too.
     let reply = call.run(|call| match call.params.watch {
         Some(wait) => watch(call, mode, wait),
@@ -238,12 +238,12 @@ mod tests {
 
     #[test]
     fn a_small_box_takes_two_hundred_waiters_and_they_share_a_tenth_of_a_core() {
-        let (waiters, work) = (Places::new(WAITERS_DEFAULT), Duration::from_millis(1));
+        let (waiters, work) = (ConcurrencyLimit::new(WAITERS_DEFAULT), Duration::from_millis(1));
         waiters.set_max(waiters_max(320));
-        let mut all: Vec<_> = std::iter::from_fn(|| waiters.enter()).collect();
-        assert_eq!(waiters.figures(), (213, 213));
-        assert_eq!(rest_after(work, &waiters), 10 * 213 * work);
+        let mut all: Vec<_> = std::iter::from_fn(|| waiters.try_acquire()).collect();
+        assert_eq!(waiters.usage(), (213, 213));
+        assert_eq!(pause_after(work, &waiters), 10 * 213 * work);
         all.truncate(1);
-        assert_eq!(rest_after(work, &waiters), REST_MIN);
+        assert_eq!(pause_after(work, &waiters), PAUSE_MIN);
     }
 }

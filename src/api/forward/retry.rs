@@ -20,21 +20,21 @@ pub enum Fate {
 
 /// The facts known about a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Evidence {
+pub(super) struct AttemptFacts {
     /// The client's body could not be read.
     pub(super) has_client_failed: bool,
     /// The last byte of the request was handed to the kernel.
-    pub(super) has_all_left: bool,
+    pub(super) is_fully_sent: bool,
     /// The receiver rejected the request without executing it.
     pub(super) is_refused: bool,
     /// The body can be sent from its beginning again.
     pub(super) is_body_whole: bool,
 }
 
-impl Evidence {
+impl AttemptFacts {
     pub(super) fn fate(self) -> Fate {
         // A partly sent request is never executed.
-        let is_undone = self.is_refused || !self.has_all_left;
+        let is_undone = self.is_refused || !self.is_fully_sent;
         if self.has_client_failed {
             Fate::CutByClient
         } else if !is_undone {
@@ -49,11 +49,11 @@ impl Evidence {
 
 /// The retry budget of a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct RetryBudget {
     attempts_left: u32,
 }
 
-impl Patience {
+impl RetryBudget {
     pub(super) fn new(retries: u32) -> Self {
         Self { attempts_left: ATTEMPTS.saturating_add(retries) }
     }
@@ -69,9 +69,9 @@ impl Patience {
 mod tests {
     use super::*;
 
-    const LOST: Evidence = Evidence {
+    const LOST: AttemptFacts = AttemptFacts {
         has_client_failed: false,
-        has_all_left: true,
+        is_fully_sent: true,
         is_refused: false,
         is_body_whole: true,
     };
@@ -79,27 +79,27 @@ mod tests {
     #[test]
     fn a_request_that_has_left_whole_is_never_repeated() {
         assert_eq!(LOST.fate(), Fate::Unknown);
-        assert!(!Patience::new(9).allows_another(Fate::Unknown));
+        assert!(!RetryBudget::new(9).allows_another(Fate::Unknown));
     }
 
     #[test]
     fn what_is_certain_not_to_be_done_is_repeated_if_it_can_be() {
-        let refused = Evidence { is_refused: true, ..LOST };
+        let refused = AttemptFacts { is_refused: true, ..LOST };
         assert_eq!(refused.fate(), Fate::Unsent);
-        assert_eq!(Evidence { is_body_whole: false, ..refused }.fate(), Fate::Undone);
-        let unsent = Evidence { has_all_left: false, ..LOST };
+        assert_eq!(AttemptFacts { is_body_whole: false, ..refused }.fate(), Fate::Undone);
+        let unsent = AttemptFacts { is_fully_sent: false, ..LOST };
         assert_eq!(unsent.fate(), Fate::Unsent);
-        assert_eq!(Evidence { has_client_failed: true, ..unsent }.fate(), Fate::CutByClient);
+        assert_eq!(AttemptFacts { has_client_failed: true, ..unsent }.fate(), Fate::CutByClient);
         for fate in [Fate::Undone, Fate::CutByClient] {
-            assert!(!Patience::new(9).allows_another(fate), "{fate:?}");
+            assert!(!RetryBudget::new(9).allows_another(fate), "{fate:?}");
         }
     }
 
     #[test]
     fn retries_add_to_the_one_more_look_that_is_always_had() {
         for (retries, attempts) in [(0, 2), (3, 5)] {
-            let mut patience = Patience::new(retries);
-            let more = (0..9).take_while(|_| patience.allows_another(Fate::Unsent)).count();
+            let mut budget = RetryBudget::new(retries);
+            let more = (0..9).take_while(|_| budget.allows_another(Fate::Unsent)).count();
             assert_eq!(more + 1, attempts);
         }
     }

@@ -1,19 +1,19 @@
 //! `/backups`: lists the scheduled backups at their targets, or takes them at once.
 
-use crate::api::call::{Call, Routed};
-use crate::api::encode::errors::Failure;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
-use crate::api::remote::{Carried, Task};
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::http::Method;
 
-pub(in crate::api) fn backups(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if let Some(board) = &call.api.settings.backups
         && call.request.method == Method::Post
     {
-        let refusal = |why| Failure::Text(409, format!("no backup was taken: {why}"));
+        let refusal = |why| ApiError::Text(409, format!("no backup was taken: {why}"));
         board.prepare_order().map_err(refusal)?;
     }
-    call.lead(Carried::AsSent(&[]), Task::Backup)?;
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let text = "the leader takes no scheduled backups: start it with -auto-backup";
     let board = call.api.settings.backups.as_ref().ok_or_else(|| reply::text(409, text))?;
     let waits = || call.node.is_leader() && !call.request.client.is_gone();

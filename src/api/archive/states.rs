@@ -8,17 +8,17 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::api::call::{Call, Routed};
-use crate::api::copies::{conditions, inspect, load};
-use crate::api::encode::errors::Failure;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::backups::{conditions, inspect, load};
+use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
-use crate::api::encode::results::{Endpoint, Form};
-use crate::api::encode::rows::Answering;
+use crate::api::encode::results::{SqlEndpoint, ResultOptions};
+use crate::api::encode::rows::QueryResponder;
 use crate::api::guards::limits::shorter;
 use crate::api::guards::memory::FILE_BYTES;
-use crate::api::params::Flag;
-use crate::api::remote::{Carried, Task};
-use crate::api::scratch::{self, Rebuilt, Turn};
+use crate::api::params::QueryFlag;
+use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::api::scratch::{self, RebuiltState, ScratchGuard};
 use crate::api::{Api, body};
 use crate::backup::Board;
 use crate::command::history;
@@ -46,9 +46,9 @@ const REPLACED: &str = "the live database is not the one that was shown, because
 const ABANDONED: &str = "the client hung up before the restore began; nothing was done";
 
 /// Describes the state.
-pub(in crate::api) fn state(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(&[]), Task::Backup)?;
-    let (_turn, state) = reach(call)?;
+pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
+    let (_turn, state) = requested_state(call)?;
     let mut described = inspect::describe(&state.file)?;
     described["entry"] = json!(state.point.entry);
     described["unix_ms"] = json!(state.point.time);
@@ -57,77 +57,77 @@ pub(in crate::api) fn state(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Answers as `/db/query` would have.
-pub(in crate::api) fn query(call: &mut Call<'_, '_>) -> Routed {
-    let (limits, form) = (&call.api.settings.limits, Form::new(Endpoint::Query, call.params));
+pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let (limits, form) = (&call.api.settings.limits, ResultOptions::new(SqlEndpoint::Query, call.params));
     let body = call.body()?;
     let body::Submission { statements, payload, held } =
-        call.parse(body, body::Form::JsonOrText)?;
+        call.parse(body, body::BodyFormat::JsonOrText)?;
     call.check_pragmas(&statements, form)?;
-    call.lead(Carried::AsJson(&payload), Task::Backup)?;
-    let begun = Job::begin(FILE_BYTES, call.patience());
-    let mut job = begun.map_err(|short| Failure::Busy(short.to_string()))?;
-    let (turn, state) = job.run(|| reach(call))?;
+    call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Backup)?;
+    let begun = Job::begin(FILE_BYTES, call.memory_timeout());
+    let mut job = begun.map_err(|short| ApiError::Busy(short.to_string()))?;
+    let (guard, state) = job.run(|| requested_state(call))?;
     let options = QueryOptions {
-        transaction: call.has(Flag::Transaction),
-        qualify_columns: call.has(Flag::QualifyColumns),
+        transaction: call.has(QueryFlag::Transaction),
+        qualify_columns: call.has(QueryFlag::QualifyColumns),
         timeout: shorter(call.params.db_timeout, limits.query_time_max),
         result_bytes_max: limits.result_bytes_max,
     };
     let (readers, gone) = (Readers::of_closed(&state.file), call.gone());
     let (reading, started) = (Reading::of_copy(&readers, options, &gone)?, Instant::now());
-    let answering = Answering { reading, statements, form, started, shows_index: false };
+    let responder = QueryResponder { reading, statements, form, started, shows_index: false };
     Ok(call.served(reply::pushed(Box::new(move |outlet| {
-        let _until_the_last_row = (readers, turn, held);
-        job.run(|| answering.run(outlet, None, drop))
+        let _until_the_last_row = (readers, guard, held);
+        job.run(|| responder.run(outlet, None, drop))
     }))))
 }
 
 /// Loads the state like an uploaded file, so `/db/undo` takes it back.
-pub(in crate::api) fn restore(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
-    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
-    let (_turn, state) = reach(call)?;
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
+    let (_turn, state) = requested_state(call)?;
     let mut file = File::open(&state.file).map_err(scratch::failed)?;
     // A second restore would replace the database that undoes the first.
     let current = (tag(&state), live_tag(call.api)?);
-    if !conditions::wants(call.request, |wanted| halves(wanted) == (&current.0, &current.1)) {
-        return Err(Failure::Text(412, REPLACED.to_owned()).into());
+    if !conditions::wants(call.request, |wanted| split_tag(wanted) == (&current.0, &current.1)) {
+        return Err(ApiError::Text(412, REPLACED.to_owned()).into());
     }
     // The turn may have come late. Whoever gave up expects later writes to stay.
     if call.request.client.is_gone() {
-        return Err(Failure::NotDone(ABANDONED.to_owned()).into());
+        return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
     }
     log::info!("loading the archived state after {}", state.point);
     let answer = call.node.load(&mut file, Accept::File, call.api.settings.apply_timeout)?;
     Ok(load::loaded(call, &answer, started))
 }
 
-pub(in crate::api) fn board(api: &Api) -> Result<&Board, Failure> {
+pub(in crate::api) fn board(api: &Api) -> Result<&Board, ApiError> {
     let board = api.settings.backups.as_ref().filter(|board| board.has_archive());
-    board.ok_or_else(|| Failure::Text(409, NO_ARCHIVE.to_owned()))
+    board.ok_or_else(|| ApiError::Text(409, NO_ARCHIVE.to_owned()))
 }
 
 /// Returns the requested state. Its file stays while the turn lasts.
-fn reach(call: &Call<'_, '_>) -> Result<(Turn, Rebuilt), Failure> {
+fn requested_state(call: &RouteCall<'_, '_>) -> Result<(ScratchGuard, RebuiltState), ApiError> {
     let moment = match (call.params.before, &call.params.at) {
         (Some(entry), None) => Moment::Before(entry),
-        (None, Some(time)) => Moment::parse(time).map_err(|why| Failure::Text(400, why))?,
-        _ => return Err(Failure::Text(400, NO_MOMENT.to_owned())),
+        (None, Some(time)) => Moment::parse(time).map_err(|why| ApiError::Text(400, why))?,
+        _ => return Err(ApiError::Text(400, NO_MOMENT.to_owned())),
     };
-    let mut turn = call.api.scratch.turn(call.params.timeout())?;
-    let state = find_or_build(call, moment, &mut turn)?;
-    if !conditions::wants(call.request, |wanted| halves(wanted).0 == tag(&state)) {
-        return Err(Failure::Text(412, OUTDATED.to_owned()));
+    let mut guard = call.api.scratch.lock(call.params.timeout())?;
+    let state = find_or_build(call, moment, &mut guard)?;
+    if !conditions::wants(call.request, |wanted| split_tag(wanted).0 == tag(&state)) {
+        return Err(ApiError::Text(412, OUTDATED.to_owned()));
     }
-    Ok((turn, state))
+    Ok((guard, state))
 }
 
-fn find_or_build(call: &Call<'_, '_>, moment: Moment, turn: &mut Turn) -> Result<Rebuilt, Failure> {
+fn find_or_build(call: &RouteCall<'_, '_>, moment: Moment, guard: &mut ScratchGuard) -> Result<RebuiltState, ApiError> {
     let board = board(call.api)?;
     let timeline = board.own_timeline()?;
     // An entry names its state without a request to the target.
     if let Moment::Before(next @ 1..) = moment
-        && let Some(state) = turn.find(&timeline, next - 1)
+        && let Some(state) = guard.find(&timeline, next - 1)
     {
         return Ok(state);
     }
@@ -135,7 +135,7 @@ fn find_or_build(call: &Call<'_, '_>, moment: Moment, turn: &mut Turn) -> Result
     let archive = board.archive_of(&timeline, &stop)?;
     let (point, _) =
         archive.locate_asking(moment, |entry, time| was_idle(call.api, entry, time))?;
-    if let Some(state) = turn.find(&timeline, point.entry) {
+    if let Some(state) = guard.find(&timeline, point.entry) {
         return Ok(state);
     }
     let build = |room: &Room| {
@@ -146,9 +146,9 @@ fn find_or_build(call: &Call<'_, '_>, moment: Moment, turn: &mut Turn) -> Result
         });
         Ok(built?)
     };
-    let file = turn.fill(call.gone(), move || stop.set(), build)?;
-    let state = Rebuilt { timeline, point, file };
-    turn.keep(state.clone())?;
+    let file = guard.fill(call.gone(), move || stop.set(), build)?;
+    let state = RebuiltState { timeline, point, file };
+    guard.keep(state.clone())?;
     Ok(state)
 }
 
@@ -165,12 +165,12 @@ fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
     last <= entry
 }
 
-fn tag(state: &Rebuilt) -> String {
+fn tag(state: &RebuiltState) -> String {
     format!("{}-{}", state.timeline, state.point.entry)
 }
 
 /// Changes whenever a file replaces the live database.
-fn live_tag(api: &Api) -> Result<String, Failure> {
+fn live_tag(api: &Api) -> Result<String, ApiError> {
     let file = api.node.loaded_file(api.settings.apply_timeout)?;
     // Each node numbers its own files.
     let name = format!("{} {}", api.node.cluster().id, file.display());
@@ -178,12 +178,12 @@ fn live_tag(api: &Api) -> Result<String, Failure> {
 }
 
 /// Splits a tag of `If-Match` into those of the past state and of the live database.
-fn halves(wanted: &str) -> (&str, &str) {
+fn split_tag(wanted: &str) -> (&str, &str) {
     let wanted = wanted.trim_matches('"');
     wanted.rsplit_once('/').unwrap_or((wanted, ""))
 }
 
-impl From<ArchiveError> for Failure {
+impl From<ArchiveError> for ApiError {
     fn from(error: ArchiveError) -> Self {
         // The sentences name the options of the client. A node reads only its own timeline.
         let text = error.to_string();
@@ -195,7 +195,7 @@ impl From<ArchiveError> for Failure {
             ArchiveError::Usage(_) => Self::Text(400, text),
             ArchiveError::Target(_) => Self::NotDone(text),
             ArchiveError::Damaged(_) => Self::Text(500, text),
-            ArchiveError::Local(_) => Self::NoRoom(format!("cannot rebuild that state: {text}")),
+            ArchiveError::Local(_) => Self::NoSpace(format!("cannot rebuild that state: {text}")),
         }
     }
 }

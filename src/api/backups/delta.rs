@@ -9,10 +9,10 @@ use std::io::{Cursor, Read as _};
 use std::time::{Duration, Instant};
 
 use super::{backup, conditions, load};
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::params::{Flag, Params};
-use crate::api::remote::{Carried, Task};
+use crate::api::params::{QueryFlag, Params};
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::lineage::{Lineage, Stretch};
 use crate::db::mirror::Position;
@@ -32,9 +32,9 @@ const TOO_MANY: &str =
     "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
 
 /// Answers the checksums of an old backup with the delta to the current database.
-pub(in crate::api) fn delta(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
-    backup::serve(call, Carried::Unread, &|call| {
+    backup::serve(call, ForwardBody::Unread, &|call| {
         backup::check_needed(call, &format)?;
         // The backup starts first, so the limit on backups also bounds the checksums in memory.
         let new = call.node.backup(&format, false)?;
@@ -50,8 +50,8 @@ pub(in crate::api) fn delta(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Returns the checksums of the current database.
-pub(in crate::api) fn checksums(call: &mut Call<'_, '_>) -> Routed {
-    backup::serve(call, Carried::AsSent(&[]), &|call| {
+pub(in crate::api) fn checksums(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
         let old = call.node.backup(&Format::Binary, false)?;
         let length = backup::length_of(&old);
         let source = Box::new(delta::checksums(old.source, length));
@@ -71,9 +71,9 @@ fn weakened(mut reply: Reply) -> Reply {
 }
 
 /// Builds a file from the current database and a delta, and loads it like any upload.
-pub(in crate::api) fn patch(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
-    call.lead(Carried::Unread, Task::Transfer)?;
+    call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
     let old = call.node.backup(&Format::Binary, false)?.source;
     let origin = load::origin(call);
     let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
@@ -98,15 +98,15 @@ pub(in crate::api) fn patch(call: &mut Call<'_, '_>) -> Routed {
 
 /// Returns the requested format if it consists of the database's own pages.
 fn format(params: &Params) -> Option<Format> {
-    if params.has(Flag::Compress) {
+    if params.has(QueryFlag::Compress) {
         return None;
     }
     backup::format(params).filter(|format| backup::journal(format).is_some())
 }
 
 /// Answers the checksums of a file with a position, and the delta that leads to it.
-pub(in crate::api) fn compare(call: &mut Call<'_, '_>) -> Routed {
-    backup::serve(call, Carried::Unread, &|call| {
+pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    backup::serve(call, ForwardBody::Unread, &|call| {
         // A new leader that has not applied all entries yet would seem to have lost them.
         call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
         let (new, position) = Steps::first_backup(call.node)?;
@@ -115,17 +115,17 @@ pub(in crate::api) fn compare(call: &mut Call<'_, '_>) -> Routed {
         let length = backup::length_of(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        let stretches = call.node.lineage().1.stretches;
-        Ok(with_stretches(reply::stream(None, Box::new(source)), stretches))
+        let term_ranges = call.node.lineage().1.stretches;
+        Ok(with_term_ranges(reply::stream(None, Box::new(source)), term_ranges))
     })
 }
 
 /// Answers the position in `If-Match` with the steps after it, and waits for one up to `watch`.
-pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
     let from = tag.and_then(Position::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
-    backup::serve(call, Carried::AsSent(&[]), &|call| {
-        let _waiter = call.api.waiters.enter().ok_or_else(|| reply::busy(TOO_MANY))?;
+    backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
+        let _waiter = call.api.waiters.try_acquire().ok_or_else(|| reply::busy(TOO_MANY))?;
         let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not have applied yet what the mirror has from the last one.
         call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
@@ -139,7 +139,7 @@ pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
                 let held = memory::work().record(steps.memory_bytes);
                 let reply = reply::holding(reply::stream(Some(steps.length), steps.source), held);
                 let newest = call.node.lineage().1.stretches.pop();
-                return Ok(with_stretches(reply, Vec::from_iter(newest)));
+                return Ok(with_term_ranges(reply, Vec::from_iter(newest)));
             }
             drop(steps);
             call.node.await_change(seen, left)?;
@@ -151,7 +151,7 @@ pub(in crate::api) fn follow(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// The term ranges must be read after the content, so that they cover all of it.
-fn with_stretches(reply: Reply, stretches: Vec<Stretch>) -> Reply {
-    let lineage = Lineage { stretches, ..Lineage::default() };
+fn with_term_ranges(reply: Reply, term_ranges: Vec<Stretch>) -> Reply {
+    let lineage = Lineage { stretches: term_ranges, ..Lineage::default() };
     reply.with("ETag", format!("{}\"{lineage}\"", conditions::WEAK))
 }

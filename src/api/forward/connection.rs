@@ -34,7 +34,7 @@ use crate::tls::{self, Caller, Session};
 use crate::{os, outbound};
 
 /// Interval between cancellation checks while waiting.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Timeout for a body transfer without progress. Even a slow backup sends some bytes, so a leader
 /// that is silent this long has stopped or is unreachable.
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ pub type Watch = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 /// State shared between a connection and its user.
 #[derive(Default)]
-pub(super) struct Signals {
+pub(super) struct SendSignals {
     /// A byte was handed to the kernel.
     pub(super) has_sent: AtomicBool,
     /// A write failed: the leader cannot have the whole request.
@@ -62,7 +62,7 @@ pub(super) struct Signals {
     watch: Mutex<Option<(Watch, String)>>,
 }
 
-impl Signals {
+impl SendSignals {
     /// Resets the state for a new request.
     pub(super) fn begin(&self, is_upload: bool, watch: Option<(Watch, String)>) {
         self.has_sent.store(false, Ordering::Relaxed);
@@ -73,7 +73,7 @@ impl Signals {
     }
 
     /// Drops the cancellation check when the connection becomes idle.
-    pub(super) fn rest(&self) {
+    pub(super) fn set_idle(&self) {
         *os::lock(&self.watch) = None;
     }
 
@@ -89,7 +89,7 @@ impl Signals {
         self.has_stopped_sending.load(Ordering::Relaxed)
     }
 
-    fn look(&self) -> Result<(), Error> {
+    fn check_cancelled(&self) -> Result<(), Error> {
         let watch = os::lock(&self.watch).clone();
         let looked = watch.map_or(Ok(()), |(watch, address)| watch(&address));
         looked.map_err(|why| Error::Io(io::Error::other(why)))
@@ -97,26 +97,26 @@ impl Signals {
 }
 
 /// Opens connections whose state is in `signals`.
-pub(super) struct Dial {
-    pub(super) signals: Arc<Signals>,
+pub(super) struct LeaderConnector {
+    pub(super) signals: Arc<SendSignals>,
     /// TLS configuration; `None` for plain TCP.
     pub(super) caller: Option<Arc<Caller>>,
 }
 
-impl fmt::Debug for Dial {
+impl fmt::Debug for LeaderConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Dial")
     }
 }
 
-impl Connector for Dial {
-    type Out = Line;
+impl Connector for LeaderConnector {
+    type Out = LeaderConnection;
 
     fn connect(
         &self,
         details: &ConnectionDetails<'_>,
         _: Option<()>,
-    ) -> Result<Option<Line>, Error> {
+    ) -> Result<Option<LeaderConnection>, Error> {
         let authority = details.uri.authority().ok_or(Error::HostNotFound)?;
         let time = details.timeout.not_zero().map_or(STALL_MAX, |time| *time);
         let deadline = Instant::now() + time;
@@ -125,9 +125,9 @@ impl Connector for Dial {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         let session = self.caller.as_ref().map(|caller| caller.session(authority.host()));
         let session = session.transpose()?.map(Box::new);
-        let mut line = Line { stream, session, buffers, signals: Arc::clone(&self.signals) };
-        line.shake_hands(deadline).map_err(|error| tls::not_begun(&error))?;
-        Ok(Some(line))
+        let mut connection = LeaderConnection { stream, session, buffers, signals: Arc::clone(&self.signals) };
+        connection.handshake(deadline).map_err(|error| tls::not_begun(&error))?;
+        Ok(Some(connection))
     }
 }
 
@@ -152,7 +152,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
     reached
 }
 
-/// Leaves name resolution to [`Dial`], so that reused connections skip it.
+/// Leaves name resolution to [`LeaderConnector`], so that reused connections skip it.
 #[derive(Debug)]
 pub(super) struct NoResolver;
 
@@ -163,33 +163,33 @@ impl Resolver for NoResolver {
 }
 
 /// One connection.
-pub(super) struct Line {
+pub(super) struct LeaderConnection {
     pub(super) stream: TcpStream,
     pub(super) session: Option<Box<Session>>,
     pub(super) buffers: LazyBuffers,
-    pub(super) signals: Arc<Signals>,
+    pub(super) signals: Arc<SendSignals>,
 }
 
-impl fmt::Debug for Line {
+impl fmt::Debug for LeaderConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Line").field("stream", &self.stream).finish_non_exhaustive()
     }
 }
 
-impl Line {
+impl LeaderConnection {
     /// Waits until the socket is ready. Fails on timeout or cancellation.
     pub(super) fn wait(&self, flags: PollFlags, timeout: NextTimeout) -> Result<(), Error> {
         let time_max = timeout.not_zero().map_or(STALL_MAX, |time| *time);
         let began = Instant::now();
         loop {
             let left = time_max.saturating_sub(began.elapsed());
-            if self.is_ready(flags, left.min(LOOK_EVERY))? {
+            if self.is_ready(flags, left.min(POLL_EVERY))? {
                 return Ok(());
             }
             if began.elapsed() >= time_max {
                 return Err(Error::Timeout(timeout.reason));
             }
-            self.signals.look()?;
+            self.signals.check_cancelled()?;
         }
     }
 
@@ -226,9 +226,9 @@ impl Line {
     }
 
     /// Completes the TLS handshake, if TLS is on, before `deadline`. Sends no request data.
-    fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
+    fn handshake(&mut self, deadline: Instant) -> io::Result<()> {
         let Some(mut session) = self.session.take() else { return Ok(()) };
-        let socket = &mut Socket { stream: &self.stream, has_sent: None };
+        let socket = &mut NonBlockingSocket { stream: &self.stream, has_sent: None };
         loop {
             let flags = match send(&mut session, socket).and_then(|_| session.receive(socket)) {
                 _ if !session.is_shaking_hands() && !session.wants_to_send() => break,
@@ -253,7 +253,7 @@ impl Line {
         loop {
             let Some(session) = &mut self.session else { return Ok(()) };
             let has_sent = Some(&self.signals.has_sent);
-            match send(session, &mut Socket { stream: &self.stream, has_sent }) {
+            match send(session, &mut NonBlockingSocket { stream: &self.stream, has_sent }) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.wait(PollFlags::OUT, timeout)?;
@@ -268,7 +268,7 @@ impl Line {
         let Some(session) = &mut self.session else {
             return self.is_ready(PollFlags::IN, Duration::ZERO);
         };
-        let socket = &mut Socket { stream: &self.stream, has_sent: None };
+        let socket = &mut NonBlockingSocket { stream: &self.stream, has_sent: None };
         while !session.has_input() {
             match session.receive(socket) {
                 Ok(_) => {}
@@ -290,7 +290,7 @@ impl Line {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 done => return done.map_err(Error::Io),
             }
-            match session.receive(&mut Socket { stream: &self.stream, has_sent: None }) {
+            match session.receive(&mut NonBlockingSocket { stream: &self.stream, has_sent: None }) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.wait(PollFlags::IN, timeout)?;
@@ -301,7 +301,7 @@ impl Line {
     }
 }
 
-impl Transport for Line {
+impl Transport for LeaderConnection {
     fn buffers(&mut self) -> &mut dyn Buffers {
         &mut self.buffers
     }
@@ -345,7 +345,7 @@ impl Transport for Line {
 }
 
 /// Sends pending TLS records until the socket would block.
-fn send(session: &mut Session, socket: &mut Socket<'_>) -> io::Result<()> {
+fn send(session: &mut Session, socket: &mut NonBlockingSocket<'_>) -> io::Result<()> {
     while session.wants_to_send() {
         match session.send(socket) {
             Ok(_) => {}
@@ -357,19 +357,19 @@ fn send(session: &mut Session, socket: &mut Socket<'_>) -> io::Result<()> {
 }
 
 /// The non-blocking socket under TLS.
-struct Socket<'s> {
+struct NonBlockingSocket<'s> {
     stream: &'s TcpStream,
     /// Set when the kernel accepts the first byte.
     has_sent: Option<&'s AtomicBool>,
 }
 
-impl Read for Socket<'_> {
+impl Read for NonBlockingSocket<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         Ok(rustix::net::recv(self.stream, buffer, RecvFlags::DONTWAIT)?.0)
     }
 }
 
-impl Write for Socket<'_> {
+impl Write for NonBlockingSocket<'_> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(buffer)])
     }

@@ -12,7 +12,7 @@
 //! The response has no `Accept-Ranges`. That header makes download tools ask for parts without
 //! `If-Range`, which this route refuses.
 //!
-//! `Range` on `/db/backup`: the rest of a download, from the same state or not at all.
+//! `ByteRange` on `/db/backup`: the rest of a download, from the same state or not at all.
 //!
 //! A request must name the `ETag` of the bytes that the client has. RFC 9110 answers another tag
 //! with the whole file and status 200. This file refuses instead, because `wget -c` would append
@@ -23,10 +23,10 @@ use std::sync::atomic::Ordering;
 
 use super::conditions;
 use crate::api::Api;
-use crate::api::call::{Call, Early, Routed};
+use crate::api::call::{RouteCall, EarlyReturn, RouteResult};
 use crate::api::encode::reply;
-use crate::api::params::{self, Flag, Params};
-use crate::api::remote::{Carried, Task};
+use crate::api::params::{self, QueryFlag, Params};
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::pages::Journal;
 use crate::http::{Method, Reply};
 use crate::node::{self, Backup, BackupHead, Format};
@@ -56,35 +56,35 @@ const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resu
                         partial file and start again";
 
 /// Returns a backup for GET, and only its headers for HEAD.
-pub(in crate::api) fn backup(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn backup(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let format = format(call.params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
-    serve(call, Carried::AsSent(&[]), &|call| copy(call, &format))
+    serve(call, ForwardBody::AsSent(&[]), &|call| serve_locally(call, &format))
 }
 
 /// Runs `here` if this node may make the backup. Otherwise forwards or refuses the request.
 pub(in crate::api) fn serve(
-    call: &mut Call<'_, '_>,
-    body: Carried<'_>,
-    here: &dyn Fn(&mut Call<'_, '_>) -> Routed,
-) -> Routed {
-    if call.has(Flag::NoLeader) {
+    call: &mut RouteCall<'_, '_>,
+    body: ForwardBody<'_>,
+    here: &dyn Fn(&mut RouteCall<'_, '_>) -> RouteResult,
+) -> RouteResult {
+    if call.has(QueryFlag::NoLeader) {
         if call.params.freshness.is_some_and(|freshness| call.node.is_fresh(freshness).is_err()) {
             return Ok(reply::text(503, STALE));
         }
     } else {
-        call.lead(body, Task::Backup)?;
+        call.forward_unless_leader(body, ForwardKind::Backup)?;
     }
     let behind = call.node.unapplied_since_start();
-    if behind > 0 && !call.has(Flag::Incomplete) {
+    if behind > 0 && !call.has(QueryFlag::Incomplete) {
         return Ok(reply::text(503, &refusal(behind, call.node.has_leader())));
     }
     let unapplied = call.node.unapplied();
-    Ok(reply::lacking(call.run(here), unapplied))
+    Ok(reply::with_unapplied(call.run(here), unapplied))
 }
 
 /// Serves the backup from this node's database.
-fn copy(call: &Call<'_, '_>, format: &Format) -> Routed {
-    let compress = call.has(Flag::Compress);
+fn serve_locally(call: &RouteCall<'_, '_>, format: &Format) -> RouteResult {
+    let compress = call.has(QueryFlag::Compress);
     check_needed(call, format)?;
     let backup = if call.request.method == Method::Head {
         let BackupHead { id, tag, length } = call.node.backup_head(format, compress)?;
@@ -100,16 +100,16 @@ fn copy(call: &Call<'_, '_>, format: &Format) -> Routed {
 }
 
 /// Answers a request whose conditions rule a backup out, without the cost of making one.
-pub(super) fn check_needed(call: &Call<'_, '_>, format: &Format) -> Result<(), Early> {
+pub(super) fn check_needed(call: &RouteCall<'_, '_>, format: &Format) -> Result<(), EarlyReturn> {
     if call.request.header("If-Match").or(call.request.header("If-None-Match")).is_none() {
         return Ok(());
     }
-    let head = call.node.backup_head(format, call.has(Flag::Compress))?;
-    Ok(unmet(call, &head).map_or(Ok(()), Err)?)
+    let head = call.node.backup_head(format, call.has(QueryFlag::Compress))?;
+    Ok(failed_precondition(call, &head).map_or(Ok(()), Err)?)
 }
 
 /// Answers a false condition, in the order of RFC 9110, section 13.2.2.
-fn unmet(call: &Call<'_, '_>, head: &BackupHead) -> Option<Reply> {
+fn failed_precondition(call: &RouteCall<'_, '_>, head: &BackupHead) -> Option<Reply> {
     let tag = etag(&head.tag);
     if !conditions::is_wanted(call.request, &tag) {
         return Some(reply::text(412, UNWANTED));
@@ -126,10 +126,10 @@ pub(in crate::api) fn count(api: &Api) {
 }
 
 /// Builds the response that streams a backup, if the conditions hold for this very state.
-pub(super) fn sent(call: &Call<'_, '_>, backup: Backup, format: &Format) -> Reply {
+pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) -> Reply {
     let Backup { id, tag, length, source } = backup;
     let head = BackupHead { id, tag, length };
-    if let Some(answer) = unmet(call, &head) {
+    if let Some(answer) = failed_precondition(call, &head) {
         return answer;
     }
     let is_sql = matches!(format, Format::Sql { .. });
@@ -170,11 +170,11 @@ fn refusal(count: u64, has_leader: bool) -> String {
 /// Returns the requested format, or `None` if `vacuum` is combined with a non-binary one.
 pub(in crate::api) fn format(params: &Params) -> Option<Format> {
     match params.format {
-        params::Format::Binary if params.has(Flag::Vacuum) => Some(Format::Vacuum),
-        _ if params.has(Flag::Vacuum) => None,
-        params::Format::Binary => Some(Format::Binary),
-        params::Format::Delete => Some(Format::Delete),
-        params::Format::Sql => Some(Format::Sql { tables: params.tables.clone() }),
+        params::RequestedFormat::Binary if params.has(QueryFlag::Vacuum) => Some(Format::Vacuum),
+        _ if params.has(QueryFlag::Vacuum) => None,
+        params::RequestedFormat::Binary => Some(Format::Binary),
+        params::RequestedFormat::Delete => Some(Format::Delete),
+        params::RequestedFormat::Sql => Some(Format::Sql { tables: params.tables.clone() }),
     }
 }
 
@@ -191,18 +191,18 @@ pub(in crate::api) fn etag(tag: &str) -> String {
 
 /// The offsets of the first and the last requested byte; `first <= last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Range {
+struct ByteRange {
     first: u64,
     last: u64,
 }
 
 /// Answers a request for a part of a backup. Returns `None` if the whole backup is the answer.
-fn part_of(call: &Call<'_, '_>, format: &Format) -> Option<Reply> {
+fn part_of(call: &RouteCall<'_, '_>, format: &Format) -> Option<Reply> {
     let range = parse(call.request.header("Range")?)?;
     // A client that asks from the first byte on has nothing to mix.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
     let journal = match journal(format) {
-        Some(journal) if !call.has(Flag::Compress) => journal,
+        Some(journal) if !call.has(QueryFlag::Compress) => journal,
         _ => return refuse(400, NO_PAGES),
     };
     if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
@@ -219,12 +219,12 @@ fn part_of(call: &Call<'_, '_>, format: &Format) -> Option<Reply> {
     if is_other || !conditions::is_wanted(call.request, &current) {
         return refuse(412, CHANGED);
     }
-    Some(cut(call, rest, range, format))
+    Some(send_range(call, rest, range, format))
 }
 
 /// Sends `range` of a backup whose source stands at the first byte of that range.
-fn cut(call: &Call<'_, '_>, rest: Backup, range: Range, format: &Format) -> Reply {
-    let Range { first, last } = range;
+fn send_range(call: &RouteCall<'_, '_>, rest: Backup, range: ByteRange, format: &Format) -> Reply {
+    let ByteRange { first, last } = range;
     let whole = length_of(&rest);
     if first >= whole {
         let refusal = reply::text(416, &format!("the backup has only {whole} bytes"));
@@ -243,12 +243,12 @@ fn cut(call: &Call<'_, '_>, rest: Backup, range: Range, format: &Format) -> Repl
 }
 
 /// Parses `bytes=FIRST-` and `bytes=FIRST-LAST`. A server may ignore others (RFC 9110, 14.2).
-fn parse(header: &str) -> Option<Range> {
+fn parse(header: &str) -> Option<ByteRange> {
     let number = |text: &str| if text.starts_with('+') { None } else { text.parse::<u64>().ok() };
     let (unit, range) = header.split_once('=')?;
     let (first, last) = range.trim().split_once('-')?;
     let (first, last) = (number(first)?, if last.is_empty() { u64::MAX } else { number(last)? });
-    (unit.eq_ignore_ascii_case("bytes") && first <= last).then_some(Range { first, last })
+    (unit.eq_ignore_ascii_case("bytes") && first <= last).then_some(ByteRange { first, last })
 }
 
 #[cfg(test)]
@@ -270,8 +270,8 @@ mod tests {
 
     #[test]
     fn one_range_with_a_start_is_read() {
-        assert_eq!(parse("bytes=5-"), Some(Range { first: 5, last: u64::MAX }));
-        assert_eq!(parse("Bytes=0-0"), Some(Range { first: 0, last: 0 }));
+        assert_eq!(parse("bytes=5-"), Some(ByteRange { first: 5, last: u64::MAX }));
+        assert_eq!(parse("Bytes=0-0"), Some(ByteRange { first: 0, last: 0 }));
         for other in ["", "bytes=-5", "bytes=2-1", "bytes=1-2,4-5", "rows=1-", "bytes=+1-"] {
             assert_eq!(parse(other), None, "{other}");
         }
@@ -287,7 +287,7 @@ mod tests {
                 letters[at] = *random.pick(&['0', '9', '-', '=', ',', ' ', '\u{fffd}']).unwrap();
             }
             let header: String = letters.iter().take(place(random.below(60))).collect();
-            let is_sound = |range: Range| range.first <= range.last && !header.contains(',');
+            let is_sound = |range: ByteRange| range.first <= range.last && !header.contains(',');
             assert!(parse(&header).is_none_or(is_sound), "{header}");
         }
     }

@@ -14,10 +14,10 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::conditions;
-use crate::api::call::{Call, Routed};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, Endpoint, Envelope, Form};
-use crate::api::remote::{Carried, Task};
+use crate::api::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::db::scan::disallowed_pragma;
@@ -46,12 +46,12 @@ const OUTDATED: &str = "the previous database is not the one that was shown, bec
     load or a new leader; nothing was changed, so look at it again";
 
 /// Replaces the database by a file, or runs SQL text.
-pub(in crate::api) fn load(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
-    call.lead(Carried::Unread, Task::Transfer)?;
+    call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
     let start = peek(call.request)?;
     if !may_be_file(&start) && is_refused(&start) {
-        return Ok(call.disallowed(Form::new(Endpoint::Execute, call.params)));
+        return Ok(call.disallowed(ResultOptions::new(SqlEndpoint::Execute, call.params)));
     }
     let answer = if start.is_empty() {
         Answer { index: 0, outcomes: Vec::new() }
@@ -62,10 +62,10 @@ pub(in crate::api) fn load(call: &mut Call<'_, '_>) -> Routed {
 }
 
 /// Counts a finished load and builds its response.
-pub(in crate::api) fn loaded(call: &Call<'_, '_>, answer: &Answer, started: Instant) -> Reply {
+pub(in crate::api) fn loaded(call: &RouteCall<'_, '_>, answer: &Answer, started: Instant) -> Reply {
     stats::add(Stat::NumLoads, 1);
-    let envelope = Envelope { seconds: started.elapsed().as_secs_f64(), ..Envelope::default() };
-    let form = Form::new(Endpoint::Execute, call.params);
+    let envelope = ResponseEnvelope { seconds: started.elapsed().as_secs_f64(), ..ResponseEnvelope::default() };
+    let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
     let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
     let has_failed =
         answer.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_)));
@@ -73,7 +73,7 @@ pub(in crate::api) fn loaded(call: &Call<'_, '_>, answer: &Answer, started: Inst
 }
 
 /// Replaces the database of a single-node cluster.
-pub(in crate::api) fn boot(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !call.node.is_leader() {
         return Ok(reply::text(503, "not leader"));
     }
@@ -100,7 +100,7 @@ pub(in crate::api) fn boot(call: &mut Call<'_, '_>) -> Routed {
 
 /// Passes the upload to the node. A file shorter than its header claims is reported as truncated,
 /// even if the claimed size exceeds the free disk space.
-fn take(call: &mut Call<'_, '_>, start: &[u8], accept: Accept) -> Result<Answer, LoadError> {
+fn take(call: &mut RouteCall<'_, '_>, start: &[u8], accept: Accept) -> Result<Answer, LoadError> {
     let (announced, origin) = (call.request.body.length(), origin(call));
     let mut rest = (&mut call.request.body).take(u64::MAX);
     let mut upload = start.chain(&mut rest);
@@ -120,7 +120,7 @@ fn take(call: &mut Call<'_, '_>, start: &[u8], accept: Accept) -> Result<Answer,
 }
 
 /// What a loaded file descends from. Only scheduled backups need to know.
-pub(super) fn origin<'a>(call: &Call<'a, '_>) -> Option<&'a Lineage> {
+pub(super) fn origin<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Lineage> {
     let ancestors = &call.params.ancestors;
     (call.api.settings.backups.is_some() || !ancestors.is_empty()).then_some(ancestors)
 }
@@ -141,8 +141,8 @@ fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
 }
 
 /// GET describes the previous database. POST also loads it.
-pub(in crate::api) fn undo(call: &mut Call<'_, '_>) -> Routed {
-    call.lead(Carried::AsSent(&[]), Task::Transfer)?;
+pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let wait_max = call.api.settings.apply_timeout;
     let previous = call.node.previous(wait_max)?;
     let mut previous = previous.ok_or_else(|| reply::text(409, NOTHING_KEPT))?;

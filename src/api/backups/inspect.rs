@@ -10,8 +10,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::api::call::{Call, Routed};
-use crate::api::encode::errors::Failure;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
 use crate::api::scratch;
 use crate::db::inventory::{self, Element};
 use crate::db::lexer::{self, Token, Tokens};
@@ -26,15 +26,15 @@ use crate::stop::Stop;
 /// The names that a script drops or rewrites are held in memory. No real schema has as many.
 const NAMES_BYTES_MAX: usize = 256 << 10;
 
-pub(in crate::api) fn inspect(call: &mut Call<'_, '_>) -> Routed {
+pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (gone, stop, interrupter) = (call.gone(), Stop::default(), Interrupter::default());
-    let brakes = (stop.clone(), interrupter.clone());
+    let cancellers = (stop.clone(), interrupter.clone());
     let halt = move || {
-        brakes.0.set();
-        brakes.1.interrupt();
+        cancellers.0.set();
+        cancellers.1.interrupt();
     };
     let work = |room: &Room| check(&mut call.request.body, room, stop, interrupter);
-    let described = call.api.scratch.turn(call.params.timeout())?.fill(gone, halt, work)?;
+    let described = call.api.scratch.lock(call.params.timeout())?.fill(gone, halt, work)?;
     Ok(call.served(call.json(&described)))
 }
 
@@ -43,7 +43,7 @@ fn check(
     room: &Room,
     stop: Stop,
     interrupter: Interrupter,
-) -> Result<Value, Failure> {
+) -> Result<Value, ApiError> {
     let path = room.folder.join("upload");
     let mut upload = Upload::new(body, room.clone())?;
     let mut file = BufWriter::new(File::create(&path).map_err(scratch::failed)?);
@@ -52,7 +52,7 @@ fn check(
     })?;
     file.flush().map_err(scratch::failed)?;
     let (kind, warnings, mut described) = match upload.kind() {
-        Kind::Empty => return Err(Failure::Text(400, "the file is empty".to_owned())),
+        Kind::Empty => return Err(ApiError::Text(400, "the file is empty".to_owned())),
         Kind::Database => {
             ("database", load::check(&path, move || !stop.is_set())?, describe_upload(&path)?)
         }
@@ -65,7 +65,7 @@ fn check(
 }
 
 /// Runs SQL text in an empty database, and describes that.
-fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, Failure> {
+fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, ApiError> {
     let mut script = File::open(script).map_err(scratch::failed)?;
     let free = os::free_bytes(&room.folder).map_err(scratch::failed)?;
     let (path, bytes_max) = (room.folder.join("database"), free.saturating_sub(room.reserve));
@@ -76,32 +76,32 @@ fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, Fa
             described["risks"] = risks(&mut script)?;
             Ok(described)
         }
-        Err(error) if error.is_full() => Err(scratch::no_room(&room.folder, room.reserve)),
+        Err(error) if error.is_full() => Err(scratch::no_space(&room.folder, room.reserve)),
         Err(RehearsalError::Failed(why)) => {
-            Err(Failure::Text(400, format!("the SQL fails in an empty database: {why}")))
+            Err(ApiError::Text(400, format!("the SQL fails in an empty database: {why}")))
         }
         Err(RehearsalError::Fault(fault)) => {
-            Err(Failure::Text(500, format!("cannot try the SQL: {fault}")))
+            Err(ApiError::Text(500, format!("cannot try the SQL: {fault}")))
         }
     }
 }
 
-fn describe_upload(path: &Path) -> Result<Value, Failure> {
+fn describe_upload(path: &Path) -> Result<Value, ApiError> {
     match load::large_schema(path)? {
-        Some(large) => Err(Failure::MemoryLimit(large.to_string())),
+        Some(large) => Err(ApiError::MemoryLimit(large.to_string())),
         None => describe(path),
     }
 }
 
 /// Lists what a script drops or rewrites. An empty database shows no trace of that.
-fn risks(script: &mut dyn Read) -> Result<Value, Failure> {
+fn risks(script: &mut dyn Read) -> Result<Value, ApiError> {
     let (mut statements, mut found, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
     while let Some(sql) = statements.next().map_err(scratch::failed)? {
         let Some(risk) = risk(&sql).filter(|risk| !found.contains(risk)) else { continue };
         bytes += risk.1.len();
         if bytes > NAMES_BYTES_MAX {
             let why = "the SQL drops or changes too many tables to list: check it in parts";
-            return Err(Failure::Text(400, why.to_owned()));
+            return Err(ApiError::Text(400, why.to_owned()));
         }
         found.insert(risk);
     }
@@ -142,7 +142,7 @@ fn risk(sql: &str) -> Option<(&'static str, String)> {
 }
 
 /// Lists the header fields, the schema and the row counts of a database file.
-pub(in crate::api) fn describe(path: &Path) -> Result<Value, Failure> {
+pub(in crate::api) fn describe(path: &Path) -> Result<Value, ApiError> {
     let form = inventory::form(path)?;
     let elements = inventory::elements(path)?.into_iter().map(|element| {
         let Element { kind, name, sql, rows } = element;
@@ -159,9 +159,9 @@ pub(in crate::api) fn describe(path: &Path) -> Result<Value, Failure> {
     }))
 }
 
-impl From<LoadError> for Failure {
+impl From<LoadError> for ApiError {
     fn from(error: LoadError) -> Self {
         let is_full = matches!(error, LoadError::NoSpace { .. });
-        if is_full { Self::NoRoom(error.to_string()) } else { Self::Text(400, error.to_string()) }
+        if is_full { Self::NoSpace(error.to_string()) } else { Self::Text(400, error.to_string()) }
     }
 }
