@@ -41,7 +41,7 @@ pub(crate) enum NotLeading {
 }
 
 /// Whether this node is the one to write to the target now.
-pub(crate) fn is_on_duty(node: &Handle) -> bool {
+pub(crate) fn is_ready_leader(node: &Handle) -> bool {
     // A backup taken before a restore finishes could replace the backup that the restore needs.
     node.is_leader() && node.is_caught_up() && !node.is_restoring()
 }
@@ -56,7 +56,7 @@ pub(crate) fn confirm_lead(node: &Handle) -> Result<u64, NotLeading> {
 
 /// The times that the clock has shown since its last step, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shown {
+pub(super) struct ClockWatch {
     first: i64,
     last: i64,
     /// When it showed `last`, and the last entry by then.
@@ -64,7 +64,7 @@ pub(super) struct Shown {
     entry: u64,
 }
 
-impl Shown {
+impl ClockWatch {
     pub(super) fn now(node: &Handle) -> Self {
         let time = os::unix_milliseconds();
         Self::new(time, os::now(), node.progress().1)
@@ -75,7 +75,7 @@ impl Shown {
     }
 
     /// Records the next reading of the clock. Returns the times that it will show again.
-    pub(super) fn follow(&mut self, now: Self) -> Option<Setback> {
+    pub(super) fn observe(&mut self, now: Self) -> Option<Setback> {
         let passed = os::milliseconds(now.at.saturating_duration_since(self.at));
         let expected = self.last.saturating_add(passed);
         let before = std::mem::replace(self, now);
@@ -90,9 +90,9 @@ impl Shown {
 
 /// The last entry of each archive. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Progress(Arc<Mutex<Vec<u64>>>);
+pub(crate) struct ArchiveProgress(Arc<Mutex<Vec<u64>>>);
 
-impl Progress {
+impl ArchiveProgress {
     pub(crate) fn new(archives: usize) -> Self {
         Self(Arc::new(Mutex::new(vec![0; archives])))
     }
@@ -114,15 +114,15 @@ mod tests {
     #[test]
     fn only_times_that_were_shown_occur_twice() {
         let (begin, hour) = (Instant::now(), 3_600_000);
-        let look = |time, hours| Shown::new(time, begin + Duration::from_hours(hours), 7);
-        let mut shown = look(0, 0);
-        assert_eq!(shown.follow(look(2 * hour, 2)), None);
+        let look = |time, hours| ClockWatch::new(time, begin + Duration::from_hours(hours), 7);
+        let mut clock_watch = look(0, 0);
+        assert_eq!(clock_watch.observe(look(2 * hour, 2)), None);
         assert_eq!(
-            shown.follow(look(hour, 2)),
+            clock_watch.observe(look(hour, 2)),
             Some(Setback { entry: 8, from: 2 * hour, to: hour })
         );
-        assert_eq!(shown.follow(look(9000 * hour, 2)), None, "a step forward");
+        assert_eq!(clock_watch.observe(look(9000 * hour, 2)), None, "a step forward");
         let again = Setback { entry: 8, from: 9001 * hour, to: 9000 * hour };
-        assert_eq!(shown.follow(look(2 * hour, 3)), Some(again));
+        assert_eq!(clock_watch.observe(look(2 * hour, 3)), Some(again));
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::cluster::Peers;
-use super::status::SharedStatus;
+use super::status::SharedArchiveStatus;
 use crate::node::Handle;
 use crate::os::{self, Worker};
 use crate::stop::Stop;
@@ -22,7 +22,7 @@ pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// The longest wait while no log file arrives and no needed backup is running.
-const STILL_MAX: Duration = Duration::from_secs(20);
+const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// A second attempt gets over a replaced index. More would only delay the stop.
 const ATTEMPTS: u32 = 2;
@@ -31,16 +31,16 @@ const ATTEMPTS: u32 = 2;
 const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
 /// The running thread. Dropping this sends the last entries and ends it.
-pub(crate) struct Archiving {
+pub(crate) struct ArchiverHandle {
     pub(super) stop: Stop,
     pub(super) worker: Worker,
     pub(super) node: Handle,
     pub(super) peers: Arc<dyn Peers>,
-    pub(super) status: SharedStatus,
+    pub(super) status: SharedArchiveStatus,
     pub(super) has_given_up: bool,
 }
 
-impl Drop for Archiving {
+impl Drop for ArchiverHandle {
     fn drop(&mut self) {
         self.worker.stop();
         // A target that hangs must not keep the node from stopping. The worker then waits again.
@@ -48,7 +48,7 @@ impl Drop for Archiving {
     }
 }
 
-impl Archiving {
+impl ArchiverHandle {
     /// Sends the newest entries without waiting for the interval.
     pub(crate) fn send_now(&self) {
         self.worker.wake();
@@ -71,10 +71,10 @@ impl Archiving {
             return;
         }
         if !self.node.is_leader() {
-            return self.stand_by(is_hurried);
+            return self.drain_as_follower(is_hurried);
         }
         self.status.with(|status| status.is_draining = true);
-        if let Err(why) = self.lead(is_hurried) {
+        if let Err(why) = self.drain_as_leader(is_hurried) {
             self.has_given_up = true;
             if self.node.is_empty() != Ok(true) {
                 log::error!(
@@ -86,17 +86,17 @@ impl Archiving {
         self.status.with(|status| status.is_draining = false);
     }
 
-    fn lead(&self, is_hurried: &mut dyn FnMut() -> bool) -> Result<(), Undrained> {
+    fn drain_as_leader(&self, is_hurried: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
         let (goal, began) = (self.node.progress().1, os::now());
-        let (mut moved, mut reached, mut attempts, mut has_told) = (began, 0, 0, false);
+        let (mut moved, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
         while !self.status.with(|status| status.can_restore(goal)) {
-            let (archived, needs_copy, error) = self.status.with(|status| {
-                let needs_copy = status.needs_copy();
-                let no_copy = (needs_copy && status.has_backup_failed).then(|| NO_COPY.to_owned());
-                (status.archived, needs_copy, status.error.clone().or(no_copy))
+            let (archived, needs_backup, error) = self.status.with(|status| {
+                let needs_backup = status.needs_backup();
+                let no_backup = (needs_backup && status.has_backup_failed).then(|| NO_BACKUP.to_owned());
+                (status.archived, needs_backup, status.error.clone().or(no_backup))
             });
             match error {
-                Some(why) if attempts == ATTEMPTS => return Err(Undrained::Failed(why)),
+                Some(why) if attempts == ATTEMPTS => return Err(DrainError::Failed(why)),
                 None if attempts > 0 => {}
                 Some(_) | None => {
                     attempts += 1;
@@ -105,18 +105,18 @@ impl Archiving {
                     self.send_now();
                 }
             }
-            let is_copying = needs_copy && self.status.with(|status| status.is_copying);
-            if is_copying && !std::mem::replace(&mut has_told, true) {
+            let is_backing_up = needs_backup && self.status.with(|status| status.is_backing_up);
+            if is_backing_up && !std::mem::replace(&mut has_logged, true) {
                 log::info!("waiting for a copy that the archive needs; a second signal ends this");
             }
-            if is_copying || archived != reached {
+            if is_backing_up || archived != reached {
                 (moved, reached) = (os::now(), archived);
             }
             if !self.node.is_leader() {
-                return Err(Undrained::Deposed);
+                return Err(DrainError::Deposed);
             }
-            if is_hurried() || os::since(moved) > STILL_MAX || os::since(began) > WAIT_MAX {
-                return Err(Undrained::Late);
+            if is_hurried() || os::since(moved) > STALL_MAX || os::since(began) > WAIT_MAX {
+                return Err(DrainError::Late);
             }
             sleep(POLL_EVERY);
         }
@@ -124,7 +124,7 @@ impl Archiving {
     }
 
     /// Stays while a leader that stops too needs a majority to store its backup.
-    fn stand_by(&self, is_hurried: &mut dyn FnMut() -> bool) {
+    fn drain_as_follower(&self, is_hurried: &mut dyn FnMut() -> bool) {
         let began = os::now();
         while os::since(began) < WAIT_MAX && !is_hurried() {
             let cluster = self.node.cluster();
@@ -148,11 +148,11 @@ impl Archiving {
     }
 }
 
-const NO_COPY: &str = "the copy that it needs has failed";
+const NO_BACKUP: &str = "the copy that it needs has failed";
 
 /// Why the node stops although the archive is behind.
 #[derive(Debug, thiserror::Error)]
-enum Undrained {
+enum DrainError {
     /// The last error of the archive or of the backup.
     #[error("{0}")]
     Failed(String),

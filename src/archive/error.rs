@@ -9,9 +9,9 @@ use crate::places::PlaceError;
 
 /// Why the log is not archived now. The thread tries again after a pause.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WriteError {
+pub(super) enum ArchiveWriteError {
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Backend(#[from] PlaceError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error("the target has {0} bytes free, less than min_free")]
@@ -28,7 +28,7 @@ pub(super) enum WriteError {
     #[error(transparent)]
     WasEncrypted(#[from] WasEncrypted),
     #[error("the archive has changed while it was read")]
-    Unsteady,
+    ChangedDuringRead,
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
     #[error("leadership has changed")]

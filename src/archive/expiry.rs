@@ -77,25 +77,25 @@ fn remove_series(store: &Store, pieces: &Run) -> Result<(), ArchiveError> {
 /// that an archive cannot do without, and adds those of `redundant` to which its log leads.
 pub(crate) fn prune(
     store: &Store,
-    copies: &mut BTreeSet<String>,
+    backups: &mut BTreeSet<String>,
     redundant: &BTreeSet<String>,
 ) -> Result<(), ArchiveError> {
     for timeline in store.timelines()? {
         let mut index = match store.index(&timeline)? {
             Ok(index) => index,
             Err(Flaw::File(_, Defect::Missing)) => continue,
-            Err(flaw) => return Err(flaw.fatal()),
+            Err(damage) => return Err(damage.fatal()),
         };
         for run in &index.runs {
             run.files.clone().try_for_each(|number| remove_pieces(store, run, number))?;
         }
         if let Some(newest) = index.bases.last() {
-            copies.remove(&newest.name);
+            backups.remove(&newest.name);
         }
-        for name in &*copies {
+        for name in &*backups {
             index.forget_base(name, u64::MAX);
         }
-        copies.extend(confirm_redundant(store, &index, redundant)?);
+        backups.extend(confirm_redundant(store, &index, redundant)?);
         let expired = index.expired;
         remove_expired(store, &mut index, expired, usize::MAX)?;
     }

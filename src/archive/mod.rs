@@ -14,14 +14,14 @@ mod cluster;
 mod drain;
 mod error;
 mod expiry;
-mod presence;
+mod timeline_lookup;
 mod status;
 mod thread;
 mod writer;
 
 pub use cluster::Peers;
-pub(crate) use cluster::{NotLeading, Progress, confirm_lead, is_on_duty};
-pub(crate) use drain::Archiving;
+pub(crate) use cluster::{NotLeading, ArchiveProgress, confirm_lead, is_ready_leader};
+pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::prune;
-pub(crate) use status::{Settings, SharedStatus, Status};
+pub(crate) use status::{ArchiveSettings, SharedArchiveStatus, ArchiveStatus};
 pub(crate) use thread::start;

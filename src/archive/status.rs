@@ -12,19 +12,19 @@ use crate::places::Address;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled backup is taken even if they changed nothing.
-const ENTRIES_WITHOUT_COPY_MAX: u64 = 10_000;
+const ENTRIES_WITHOUT_BACKUP_MAX: u64 = 10_000;
 
 const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
 
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent messages between threads")]
-pub(crate) struct Status {
+pub(crate) struct ArchiveStatus {
     /// Where the archive is.
-    pub(super) settings: Option<Settings>,
+    pub(super) settings: Option<ArchiveSettings>,
     /// The index as it is stored. `None` unless this node writes the archive.
     pub(super) index: Option<Index>,
     /// The backups in the catalogue with their timelines. `None` until the catalogue is read.
-    pub(crate) copies: Option<Vec<(String, Base)>>,
+    pub(crate) backups: Option<Vec<(String, Base)>>,
     /// The entry of the newest backup that retention has begun to remove.
     pub(super) retired: u64,
     /// The later backups of the index that retention has begun to remove. Their log stays.
@@ -32,10 +32,10 @@ pub(crate) struct Status {
     /// The size of the database in the newest backup.
     pub(crate) newest_bytes: u64,
     /// A backup is running.
-    pub(crate) is_copying: bool,
+    pub(crate) is_backing_up: bool,
     pub(crate) has_backup_failed: bool,
     /// A backup is gone, and the archive's thread has not looked for its index since.
-    pub(crate) is_doubted: bool,
+    pub(crate) needs_index_check: bool,
     /// Somebody waits for the newest entries to be sent.
     pub(crate) is_awaited: bool,
     /// The node has got the signal to stop.
@@ -58,30 +58,30 @@ pub(crate) struct Status {
 
 /// The status of the archive, if there is one. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct SharedStatus(Option<Arc<Mutex<Status>>>);
+pub(crate) struct SharedArchiveStatus(Option<Arc<Mutex<ArchiveStatus>>>);
 
-impl SharedStatus {
-    pub(crate) fn new(settings: Option<Settings>) -> Self {
+impl SharedArchiveStatus {
+    pub(crate) fn new(settings: Option<ArchiveSettings>) -> Self {
         let has_archive = settings.is_some();
-        Self(has_archive.then(|| Arc::new(Mutex::new(Status { settings, ..Status::default() }))))
+        Self(has_archive.then(|| Arc::new(Mutex::new(ArchiveStatus { settings, ..ArchiveStatus::default() }))))
     }
 
     /// Reads or changes the status. Returns the default if there is no archive.
-    pub(crate) fn with<T: Default>(&self, access: impl FnOnce(&mut Status) -> T) -> T {
+    pub(crate) fn with<T: Default>(&self, access: impl FnOnce(&mut ArchiveStatus) -> T) -> T {
         self.0.as_ref().map(|status| access(&mut os::lock(status))).unwrap_or_default()
     }
 }
 
-impl Status {
+impl ArchiveStatus {
     /// The catalogue's backups of a timeline, if the catalogue is known.
-    pub(super) fn copies_of(&self, timeline: &str) -> Option<Vec<Base>> {
-        let own = self.copies.as_ref()?.iter().filter(|(of, _)| of == timeline);
+    pub(super) fn backups_of(&self, timeline: &str) -> Option<Vec<Base>> {
+        let own = self.backups.as_ref()?.iter().filter(|(of, _)| of == timeline);
         Some(own.map(|(_, base)| base.clone()).collect())
     }
 
     /// Whether the index has this backup, and retention has not begun to remove it.
     pub(super) fn lists(&self, base: &Base) -> bool {
-        let is_it = |copy: &Base| copy.name == base.name && copy.start == base.start;
+        let is_it = |backup: &Base| backup.name == base.name && backup.start == base.start;
         self.index.iter().flat_map(|index| &index.bases).any(is_it)
             && base.entry() > self.retired
             && !self.redundant.contains(&base.name)
@@ -99,14 +99,14 @@ impl Status {
 
     /// Whether the index may be out of reach.
     pub(crate) fn is_closed(&self) -> bool {
-        self.index.is_none() || self.is_doubted
+        self.index.is_none() || self.needs_index_check
     }
 
     /// Whether the stored index and log lead to the state after `entry`, or to a later one.
     pub(crate) fn can_restore(&self, entry: u64) -> bool {
         let Some(index) = &self.index else { return false };
-        let has_copy = index.bases.last().is_some_and(|base| base.entry() >= needed(index));
-        has_copy && self.archived >= entry
+        let has_backup = index.bases.last().is_some_and(|base| base.entry() >= needed(index));
+        has_backup && self.archived >= entry
     }
 
     /// Adds what a follower needs to know to the answer to its question.
@@ -122,11 +122,11 @@ impl Status {
     }
 
     /// Whether no backup lies behind the last break, so that the newest entries cannot be restored.
-    pub(crate) fn needs_copy(&self) -> bool {
+    pub(crate) fn needs_backup(&self) -> bool {
         let Some(index) = &self.index else { return false };
         let needed = needed(index);
-        let mut copies = self.copies.iter().flatten();
-        !copies.any(|(timeline, base)| *timeline == index.timeline && base.entry() >= needed)
+        let mut backups = self.backups.iter().flatten();
+        !backups.any(|(timeline, base)| *timeline == index.timeline && base.entry() >= needed)
     }
 
     /// Asks whether retention may remove a backup. Restores and the next proof need the newest one
@@ -136,7 +136,7 @@ impl Status {
         if index.bases.last().is_some_and(|newest| newest.name == name) {
             return true;
         }
-        let mut own = self.copies.iter().flatten().filter(|(of, _)| *of == index.timeline);
+        let mut own = self.backups.iter().flatten().filter(|(of, _)| *of == index.timeline);
         let entry = own.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
         self.retired = self.retired.max(entry);
         false
@@ -155,11 +155,11 @@ impl Status {
 
     /// Whether a backup must not be skipped although the pages are those of the newest backup. Only
     /// a new backup lets old log expire, and only a new proof ends the alarm of a failed one.
-    pub(crate) fn wants_copy(&self) -> bool {
-        let copied = self.copies.iter().flatten().last().map_or(0, |(_, base)| base.entry());
-        let newest = self.copies.iter().flatten().last().map(|(_, base)| base.name.as_str());
-        self.needs_copy()
-            || self.archived > copied + ENTRIES_WITHOUT_COPY_MAX
+    pub(crate) fn wants_backup(&self) -> bool {
+        let copied = self.backups.iter().flatten().last().map_or(0, |(_, base)| base.entry());
+        let newest = self.backups.iter().flatten().last().map(|(_, base)| base.name.as_str());
+        self.needs_backup()
+            || self.archived > copied + ENTRIES_WITHOUT_BACKUP_MAX
             || matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
     }
 
@@ -171,7 +171,7 @@ impl Status {
     }
 
     /// Whether a proof has failed because this backup is damaged.
-    pub(crate) fn blames(&self, name: &str) -> bool {
+    pub(crate) fn has_failed_proof(&self, name: &str) -> bool {
         self.index.iter().any(|index| Flaw::is_blamed(index, name))
     }
 
@@ -202,7 +202,7 @@ impl Status {
         }
         let has_gap = self.index.as_ref()?.breaks.last().is_some_and(|last| !last.is_load);
         let text = "the newest writes cannot be restored until the next copy is stored";
-        ((has_gap || self.has_backup_failed) && self.needs_copy()).then(|| text.to_owned())
+        ((has_gap || self.has_backup_failed) && self.needs_backup()).then(|| text.to_owned())
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -241,7 +241,7 @@ fn needed(index: &Index) -> u64 {
 }
 
 #[derive(Clone)]
-pub(crate) struct Settings {
+pub(crate) struct ArchiveSettings {
     /// The interval at which entries are sent.
     pub(crate) every: Duration,
     pub(crate) proves: bool,
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_target_that_hangs_or_refuses_the_needed_copy_raises_the_alarm() {
-        let mut status = Status { index: Some(Index::default()), ..Status::default() };
+        let mut status = ArchiveStatus { index: Some(Index::default()), ..ArchiveStatus::default() };
         assert_eq!(status.alarm(), None);
         status.has_backup_failed = true;
         assert!(status.alarm().unwrap().contains("until the next copy"));
@@ -274,7 +274,7 @@ mod tests {
         let mut index = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap();
         let why = Flaw::BadCopy { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
         index.bases[0].proof = Proof::Failed(why.to_string());
-        let status = Status { index: Some(index), ..Status::default() };
-        assert_eq!(["1_db", "2_db", "1_d"].map(|name| status.blames(name)), [true, false, false]);
+        let status = ArchiveStatus { index: Some(index), ..ArchiveStatus::default() };
+        assert_eq!(["1_db", "2_db", "1_d"].map(|name| status.has_failed_proof(name)), [true, false, false]);
     }
 }

@@ -10,12 +10,12 @@ use std::{fs, io};
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
-use super::cluster::{Peers, Progress, Shown, is_on_duty};
-use super::drain::{self, Archiving};
-use super::error::WriteError;
-use super::presence::Presence;
-use super::status::{Settings, SharedStatus};
-use super::writer::{Writer, is_garbled};
+use super::cluster::{Peers, ArchiveProgress, ClockWatch, is_ready_leader};
+use super::drain::{self, ArchiverHandle};
+use super::error::ArchiveWriteError;
+use super::timeline_lookup::TimelineLookup;
+use super::status::{ArchiveSettings, SharedArchiveStatus};
+use super::writer::{ArchiveWriter, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 use crate::past::Archive;
@@ -46,71 +46,71 @@ const PROOF_FOLDER: &str = "proof";
 const PROOF_BYTES: u64 = 256 << 20;
 
 /// A running proof and its two backups.
-type Proving = (JoinHandle<Result<(), ArchiveError>>, [Base; 2]);
+type RunningProof = (JoinHandle<Result<(), ArchiveError>>, [Base; 2]);
 
 struct Archiver {
-    settings: Settings,
+    settings: ArchiveSettings,
     store: Store,
     /// The backend of the backups. Only it notices a disk that is full or not mounted.
     target: Box<dyn Place>,
-    presence: Presence,
+    lookup: TimelineLookup,
     node: Handle,
     peers: Arc<dyn Peers>,
-    status: SharedStatus,
+    status: SharedArchiveStatus,
     folder: PathBuf,
     stop: Stop,
-    writer: Option<Writer>,
+    writer: Option<ArchiveWriter>,
     /// When a leader next sends entries, or a follower next asks the leader for its progress.
     due: Instant,
     /// The end of the pause after an error.
     retry_at: Instant,
-    proof: Option<Proving>,
+    proof: Option<RunningProof>,
     prove_at: Instant,
     /// A backup whose proof needs a key that this node lacks.
     locked: Option<String>,
     /// The timeline whose index came back garbled. Nothing is sent while it does.
     garbled: Option<String>,
-    progress: Progress,
-    shown: Shown,
+    progress: ArchiveProgress,
+    clock_watch: ClockWatch,
     /// The steps back of the clock that the index lacks.
     setbacks: Vec<Setback>,
 }
 
 /// Starts the thread, if there is an archive. `folder` is the data directory.
 pub(crate) fn start(
-    status: &SharedStatus,
+    status: &SharedArchiveStatus,
     folder: &Path,
     node: &Handle,
     peers: Arc<dyn Peers>,
-    progress: &Progress,
-) -> io::Result<Option<Archiving>> {
+    progress: &ArchiveProgress,
+) -> io::Result<Option<ArchiverHandle>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
     let mut archiver = Archiver::new(settings, status, folder, node, peers, progress.clone())?;
     let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
     let (node, status) = (node.clone(), status.clone());
     let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| archiver.run(sleeper))?;
-    Ok(Some(Archiving { stop, worker, node, peers, status, has_given_up: false }))
+    Ok(Some(ArchiverHandle { stop, worker, node, peers, status, has_given_up: false }))
 }
 
 impl Archiver {
     fn new(
-        settings: Settings,
-        status: &SharedStatus,
+        settings: ArchiveSettings,
+        status: &SharedArchiveStatus,
         folder: &Path,
         node: &Handle,
         peers: Arc<dyn Peers>,
-        progress: Progress,
+        progress: ArchiveProgress,
     ) -> io::Result<Self> {
         let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
         let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
         let store = Store::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
-        let presence = Presence::new(&settings, &target.describe(), folder);
-        status.with(|status| presence.key.clone_into(&mut status.key));
+        let lookup = TimelineLookup::new(&settings, &target.describe(), folder);
+        status.with(|status| lookup.key.clone_into(&mut status.key));
         Ok(Self {
             store,
             target,
-            presence,
+            lookup,
             settings,
             node: node.clone(),
             peers,
@@ -125,7 +125,7 @@ impl Archiver {
             locked: None,
             garbled: None,
             progress,
-            shown: Shown::now(node),
+            clock_watch: ClockWatch::now(node),
             setbacks: Vec::new(),
         })
     }
@@ -153,7 +153,7 @@ impl Archiver {
         }
         // Retention may have removed a backup since the last tick. The expired log is left to the
         // next leader, because removing it can take long.
-        if is_on_duty(&self.node)
+        if is_ready_leader(&self.node)
             && let Err(why) = self.follow_catalogue()
         {
             log::info!("the last change of the copies is left to the next leader's archive: {why}");
@@ -167,16 +167,16 @@ impl Archiver {
         }
     }
 
-    fn follow_catalogue(&mut self) -> Result<(), WriteError> {
+    fn follow_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        let copies = self.status.with(|status| status.copies_of(&writer.index.timeline));
-        let Some(copies) = copies else { return Ok(()) };
-        writer.follow_catalogue(&copies, self.status.with(|status| status.retired))
+        let backups = self.status.with(|status| status.backups_of(&writer.index.timeline));
+        let Some(backups) = backups else { return Ok(()) };
+        writer.follow_catalogue(&backups, self.status.with(|status| status.retired))
     }
 
     fn tick(&mut self) {
-        let (is_leading, term) = (is_on_duty(&self.node), self.node.term());
-        let step_back = self.shown.follow(Shown::now(&self.node));
+        let (is_leading, term) = (is_ready_leader(&self.node), self.node.term());
+        let step_back = self.clock_watch.observe(ClockWatch::now(&self.node));
         if is_leading {
             self.setbacks.extend(step_back);
         }
@@ -238,12 +238,12 @@ impl Archiver {
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
         let cluster = self.node.cluster();
-        let question = json!({ "target": self.presence.key });
+        let question = json!({ "target": self.lookup.key });
         let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
         let Some(Ok(answer)) = answer else { return };
-        let is_same_target = answer["target"] == self.presence.key;
+        let is_same_target = answer["target"] == self.lookup.key;
         if is_same_target && let Some(timeline) = answer["timeline"].as_str() {
-            self.presence.remember(timeline);
+            self.lookup.remember(timeline);
         }
         if let Some(archived) = answer["archived"].as_u64() {
             self.status.with(|status| {
@@ -254,7 +254,7 @@ impl Archiver {
         }
     }
 
-    fn lead(&mut self) -> Result<(), WriteError> {
+    fn lead(&mut self) -> Result<(), ArchiveWriteError> {
         if self.writer.is_none() {
             self.target.check()?;
             (self.writer, self.due) = (Some(self.open()?), os::now());
@@ -263,9 +263,9 @@ impl Archiver {
             writer.note_setback(*setback)?;
             self.setbacks.pop();
         }
-        if self.status.with(|status| status.is_doubted) {
-            self.writer.as_mut().map_or(Ok(()), Writer::check_index)?;
-            self.status.with(|status| status.is_doubted = false);
+        if self.status.with(|status| status.needs_index_check) {
+            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index)?;
+            self.status.with(|status| status.needs_index_check = false);
         }
         // This comes first, because it can free disk space at a full target.
         let updated = self.update_index();
@@ -275,18 +275,18 @@ impl Archiver {
             self.send()?;
         }
         updated?;
-        self.start_proof().map_err(WriteError::NoThread)
+        self.start_proof().map_err(ArchiveWriteError::NoThread)
     }
 
-    fn open(&mut self) -> Result<Writer, WriteError> {
+    fn open(&mut self) -> Result<ArchiveWriter, ArchiveWriteError> {
         if let Some(timeline) = &self.garbled
             && is_garbled(&self.store, timeline)?
         {
-            return Err(WriteError::Garbled(timeline.clone()));
+            return Err(ArchiveWriteError::Garbled(timeline.clone()));
         }
-        let opened = Writer::open(&self.store, &self.node, &mut self.presence, &self.stop);
+        let opened = ArchiveWriter::open(&self.store, &self.node, &mut self.lookup, &self.stop);
         self.garbled = match &opened {
-            Err(WriteError::Garbled(timeline)) => Some(timeline.clone()),
+            Err(ArchiveWriteError::Garbled(timeline)) => Some(timeline.clone()),
             _ => None,
         };
         let mut writer = opened?;
@@ -296,13 +296,13 @@ impl Archiver {
     }
 
     /// Sends all entries that are applied now.
-    fn send(&mut self) -> Result<(), WriteError> {
+    fn send(&mut self) -> Result<(), ArchiveWriteError> {
         let (began, (applied, lineage)) = (os::now(), self.node.lineage());
         while let Some(writer) = self.writer.as_mut().filter(|it| it.archived < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
             if let Some(free) = free.filter(|free| *free < self.settings.min_free) {
-                return Err(WriteError::Full(free));
+                return Err(ArchiveWriteError::Full(free));
             }
             // A disk may have been unmounted, also behind a command. A bucket cannot be, and there
             // the check would cost a request.
@@ -318,11 +318,11 @@ impl Archiver {
     }
 
     /// Brings the index up to date with the backups and the proof, and removes the expired log.
-    fn update_index(&mut self) -> Result<(), WriteError> {
-        if self.status.with(|status| status.copies.is_none()) {
+    fn update_index(&mut self) -> Result<(), ArchiveWriteError> {
+        if self.status.with(|status| status.backups.is_none()) {
             return Ok(());
         }
-        self.writer.as_mut().map_or(Ok(()), Writer::check_index_if_due)?;
+        self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index_if_due)?;
         self.follow_catalogue()?;
         let Some(writer) = &mut self.writer else { return Ok(()) };
         if let Some((thread, pair)) = self.proof.take_if(|proof| proof.0.is_finished()) {
@@ -363,12 +363,12 @@ impl Archiver {
         if is_locked || !self.status.with(|status| status.lists(&pair[0])) {
             return Ok(());
         }
-        let (folder, copies) = (self.proof_folder(), pair.clone());
+        let (folder, backups) = (self.proof_folder(), pair.clone());
         let (bytes, left) =
             (self.status.with(|status| status.newest_bytes), self.settings.min_free);
         let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
         let archive = Archive::new(&self.store, writer.index.clone(), &self.stop).leaving(left);
-        let work = move || prove(&archive, &copies, &folder, needed);
+        let work = move || prove(&archive, &backups, &folder, needed);
         self.proof = Some((os::spawn("proof", work)?, pair.clone()));
         Ok(())
     }
@@ -402,9 +402,9 @@ mod tests {
     use crate::node::{Node, test_settings};
     use crate::past::index::Index;
 
-    struct Alone;
+    struct NoPeers;
 
-    impl Peers for Alone {
+    impl Peers for NoPeers {
         fn others(&self) -> Vec<String> {
             Vec::new()
         }
@@ -419,7 +419,7 @@ mod tests {
         let (data, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let node = Node::start(&test_settings(data.path())).unwrap();
         let sub = Fields::new("in sub", json!({ "dir": place.path(), "name": "b" })).unwrap();
-        let settings = Settings {
+        let settings = ArchiveSettings {
             every: Duration::ZERO,
             proves: false,
             expires: true,
@@ -428,37 +428,37 @@ mod tests {
             keys: crate::encrypt::Keys::default(),
             number: 0,
         };
-        let status = SharedStatus::new(Some(settings.clone()));
+        let status = SharedArchiveStatus::new(Some(settings.clone()));
         let mut archiver = Archiver::new(
             settings,
             &status,
             data.path(),
             &node.handle(),
-            Arc::new(Alone),
-            Progress::new(1),
+            Arc::new(NoPeers),
+            ArchiveProgress::new(1),
         )
         .unwrap();
-        while !is_on_duty(&node.handle()) {
+        while !is_ready_leader(&node.handle()) {
             std::thread::sleep(Duration::from_millis(5));
         }
         archiver.lead().unwrap();
         let timeline = archiver.writer.as_ref().unwrap().index.timeline.clone();
-        let catalogue = |copies: &[Base]| {
-            let copies = copies.iter().map(|copy| (timeline.clone(), copy.clone()));
-            status.with(|status| status.copies = Some(copies.collect()));
+        let catalogue = |backups: &[Base]| {
+            let backups = backups.iter().map(|backup| (timeline.clone(), backup.clone()));
+            status.with(|status| status.backups = Some(backups.collect()));
         };
         let store = archiver.store.clone();
         let stored = || store.index(&timeline).unwrap().unwrap().bases;
-        let copies = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap().bases;
-        catalogue(&copies);
+        let backups = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap().bases;
+        catalogue(&backups);
         archiver.lead().unwrap();
-        assert_eq!(stored(), copies);
+        assert_eq!(stored(), backups);
 
-        catalogue(&copies[1..]);
+        catalogue(&backups[1..]);
         // No tick may see the change before the stop does.
         archiver.retry_at = os::now() + Duration::from_hours(24);
         drop(Worker::spawn("archive", Duration::MAX, move |it| archiver.run(it)).unwrap());
-        assert_eq!(stored(), copies[1..]);
+        assert_eq!(stored(), backups[1..]);
         node.stop();
     }
 }

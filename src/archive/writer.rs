@@ -12,9 +12,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::cluster::{SETBACK_MIN_MS, confirm_lead};
-use super::error::WriteError;
+use super::error::ArchiveWriteError;
 use super::expiry;
-use super::presence::Presence;
+use super::timeline_lookup::TimelineLookup;
 use crate::db::lineage::Lineage;
 use crate::node::{Fork, Handle, body_of};
 use crate::past::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback, Takeover};
@@ -50,19 +50,19 @@ const FILES_SEARCHED_MAX: usize = 16;
 
 /// Consecutive entries, unpacked.
 #[derive(Clone, Default)]
-struct Content {
+struct EntryBuffer {
     bytes: Vec<u8>,
     summary: Summary,
 }
 
-impl Content {
+impl EntryBuffer {
     fn push(&mut self, entry: &Entry) {
         log_file::push(&mut self.bytes, entry);
         self.summary.push(entry);
     }
 }
 
-pub(super) struct Writer {
+pub(super) struct ArchiveWriter {
     store: Store,
     node: Handle,
     stop: Stop,
@@ -80,7 +80,7 @@ pub(super) struct Writer {
     /// The last entry whose time was looked at, and that time.
     timed: (u64, i64),
     /// The entries of the last run's pieces.
-    open: Content,
+    open: EntryBuffer,
     /// Whether pieces of the last merged file may still exist.
     has_merged_pieces: bool,
     /// The value of `index.expired` for which all files are removed.
@@ -89,19 +89,19 @@ pub(super) struct Writer {
     uncatalogued: BTreeSet<String>,
 }
 
-impl Writer {
+impl ArchiveWriter {
     /// Begins a run behind the last entry of this cluster's timeline, or begins a timeline.
     pub(super) fn open(
         store: &Store,
         node: &Handle,
-        presence: &mut Presence,
+        lookup: &mut TimelineLookup,
         stop: &Stop,
-    ) -> Result<Self, WriteError> {
+    ) -> Result<Self, ArchiveWriteError> {
         let term = confirm_lead(node)?;
         // The archive may have entries that a new leader has not applied yet.
-        node.wait_applied(APPLY_WAIT_MAX).map_err(WriteError::Node)?;
+        node.wait_applied(APPLY_WAIT_MAX).map_err(ArchiveWriteError::Node)?;
         let prefix = format!("{}-", node.cluster_name());
-        let own = presence.find(store, &prefix)?;
+        let own = lookup.find(store, &prefix)?;
         let newest = || store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok();
         store.keys.may_follow(own.clone().or_else(newest).is_some_and(|it| it.is_encrypted))?;
         let resumed = own.map(|index| resume(store, node, index)).transpose()?.flatten();
@@ -129,36 +129,36 @@ impl Writer {
             saved: Index::default(),
             archived,
             timed: (archived, time),
-            open: Content::default(),
+            open: EntryBuffer::default(),
             has_merged_pieces: true,
             cleared: 0,
             uncatalogued: BTreeSet::new(),
         };
         writer.save()?;
         if is_garbled(store, &writer.index.timeline)? {
-            return Err(WriteError::Garbled(writer.index.timeline));
+            return Err(ArchiveWriteError::Garbled(writer.index.timeline));
         }
-        presence.remember(&writer.index.timeline);
+        lookup.remember(&writer.index.timeline);
         Ok(writer)
     }
 
     /// Fails if the target has another index, with which readers may not find this run. A former
     /// leader's upload can arrive late, and a disk can be exchanged.
-    pub(super) fn check_index(&mut self) -> Result<(), WriteError> {
+    pub(super) fn check_index(&mut self) -> Result<(), ArchiveWriteError> {
         self.is_orphaned = !self.store.has_index(&self.saved)?;
         self.checked = (os::since(self.opened_at), self.archived);
-        if self.is_orphaned { Err(WriteError::Orphaned) } else { Ok(()) }
+        if self.is_orphaned { Err(ArchiveWriteError::Orphaned) } else { Ok(()) }
     }
 
     /// Checks the index at pauses that double, because late uploads follow a change of leader.
-    pub(super) fn check_index_if_due(&mut self) -> Result<(), WriteError> {
+    pub(super) fn check_index_if_due(&mut self) -> Result<(), ArchiveWriteError> {
         let (age, archived) = self.checked;
         let is_idle = archived == self.archived && age > CHECK_PAUSE_MAX;
         let is_due = os::since(self.opened_at) >= age + age.clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
         if is_due && !is_idle { self.check_index() } else { Ok(()) }
     }
 
-    fn save(&mut self) -> Result<(), WriteError> {
+    fn save(&mut self) -> Result<(), ArchiveWriteError> {
         if self.index == self.saved {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Writer {
             self.check_index()?;
         }
         if confirm_lead(&self.node)? != self.term {
-            return Err(WriteError::NewTerm);
+            return Err(ArchiveWriteError::NewTerm);
         }
         let newest = |index: &Index| index.bases.last().map(|base| base.name.clone());
         self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
@@ -175,12 +175,12 @@ impl Writer {
     }
 
     /// Stores one file with the next entries up to `last`, or records that they are gone.
-    pub(super) fn send(&mut self, last: u64) -> Result<(), WriteError> {
+    pub(super) fn send(&mut self, last: u64) -> Result<(), ArchiveWriteError> {
         let (mut all, mut piece) = (self.open.clone(), Summary::default());
         let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
         let mut reached = self.archived;
         while reached < last && all.bytes.len() < bytes_max.max(FULL_BYTES) {
-            let entries = self.node.applied_entries(reached + 1, step).map_err(WriteError::Node)?;
+            let entries = self.node.applied_entries(reached + 1, step).map_err(ArchiveWriteError::Node)?;
             let first = entries.first().map_or(last + 1, |entry| entry.id.index);
             if first > reached + 1 {
                 if reached > self.archived {
@@ -190,7 +190,7 @@ impl Writer {
                 if !all.bytes.is_empty() {
                     self.merge(&all)?;
                 }
-                self.note(Break { first: reached + 1, last: first - 1, is_load: false })?;
+                self.note_break(Break { first: reached + 1, last: first - 1, is_load: false })?;
                 self.archived = first - 1;
                 return Ok(());
             }
@@ -198,7 +198,7 @@ impl Writer {
                 reached = entry.id.index;
                 let is_load = is_load(entry);
                 if is_load || !self.send_body(entry)? {
-                    self.note(Break { first: reached, last: reached, is_load })?;
+                    self.note_break(Break { first: reached, last: reached, is_load })?;
                 }
                 self.follow_time(entry)?;
                 all.push(entry);
@@ -222,7 +222,7 @@ impl Writer {
         self.index.runs.last_mut().expect("a writer has a run")
     }
 
-    fn put(&mut self, name: &str, bytes: &[u8], summary: &Summary) -> Result<(), WriteError> {
+    fn put(&mut self, name: &str, bytes: &[u8], summary: &Summary) -> Result<(), ArchiveWriteError> {
         let stored =
             self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
         // The file may have arrived after all. Then its name cannot be used again.
@@ -231,7 +231,7 @@ impl Writer {
     }
 
     /// Stores `all` as the file that replaces the pieces. It counts once the index names it.
-    fn merge(&mut self, all: &Content) -> Result<(), WriteError> {
+    fn merge(&mut self, all: &EntryBuffer) -> Result<(), ArchiveWriteError> {
         self.remove_pieces();
         let run = self.run().clone();
         self.put(&run.merged_file(run.files.start), &all.bytes, &all.summary)?;
@@ -242,7 +242,7 @@ impl Writer {
             self.is_orphaned |= self.store.is_append_only;
             return Err(why);
         }
-        (self.archived, self.open) = (all.summary.last, Content::default());
+        (self.archived, self.open) = (all.summary.last, EntryBuffer::default());
         self.has_merged_pieces = !run.files.is_empty();
         self.remove_pieces();
         Ok(())
@@ -264,7 +264,7 @@ impl Writer {
     }
 
     /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
-    fn send_body(&self, entry: &Entry) -> Result<bool, WriteError> {
+    fn send_body(&self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
         let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
         let mut body = Metered::new(file, None, self.stop.clone());
@@ -277,7 +277,7 @@ impl Writer {
         Ok(body.finish()?.1 == sha256)
     }
 
-    fn note(&mut self, found: Break) -> Result<(), WriteError> {
+    fn note_break(&mut self, found: Break) -> Result<(), ArchiveWriteError> {
         if !found.is_load && !self.index.breaks.contains(&found) {
             let Break { first, last, .. } = found;
             log::warn!("entries {first} to {last} are gone and were not archived: a copy is due");
@@ -289,7 +289,7 @@ impl Writer {
     }
 
     /// Records a step back of the clock, so that readers know of it without reading all the log.
-    fn follow_time(&mut self, entry: &Entry) -> Result<(), WriteError> {
+    fn follow_time(&mut self, entry: &Entry) -> Result<(), ArchiveWriteError> {
         let ((last, from), index) = (self.timed, entry.id.index);
         if index <= last {
             return Ok(());
@@ -302,7 +302,7 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn note_setback(&mut self, setback: Setback) -> Result<(), WriteError> {
+    pub(super) fn note_setback(&mut self, setback: Setback) -> Result<(), ArchiveWriteError> {
         if let Err(place) = self.index.setbacks.binary_search(&setback) {
             self.index.setbacks.insert(place, setback);
         }
@@ -310,7 +310,7 @@ impl Writer {
     }
 
     /// Records the lineage of an archived state, if it has a new term range or new ancestors.
-    pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), WriteError> {
+    pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), ArchiveWriteError> {
         let id = |it: &Lineage| it.stretches.last().map(|last| (last.term, last.id));
         if id(&lineage) != id(&self.index.lineage)
             || lineage.forebears != self.index.lineage.forebears
@@ -324,21 +324,21 @@ impl Writer {
     /// the entry of the newest backup that retention has removed.
     pub(super) fn follow_catalogue(
         &mut self,
-        copies: &[Base],
+        backups: &[Base],
         retired: u64,
-    ) -> Result<(), WriteError> {
+    ) -> Result<(), ArchiveWriteError> {
         let names =
             |all: &[Base]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
-        for copy in copies {
+        for backup in backups {
             // The name of a removed backup may be used again.
-            let is_it = |base: &Base| base.name == copy.name && base.start == copy.start;
+            let is_it = |base: &Base| base.name == backup.name && base.start == backup.start;
             if !self.index.bases.iter().any(is_it) {
-                self.index.forget_base(&copy.name, retired);
-                self.index.bases.push(copy.clone());
+                self.index.forget_base(&backup.name, retired);
+                self.index.bases.push(backup.clone());
                 crate::sorting::by_key(&mut self.index.bases, Base::entry);
             }
         }
-        for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {
+        for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {
             if self.store.has(&name)? {
                 self.uncatalogued.insert(name);
             } else {
@@ -359,7 +359,7 @@ impl Writer {
     }
 
     /// Removes some files that hold only expired entries.
-    pub(super) fn remove_expired(&mut self) -> Result<(), WriteError> {
+    pub(super) fn remove_expired(&mut self) -> Result<(), ArchiveWriteError> {
         let expired = self.saved.expired;
         if self.cleared == expired {
             return Ok(());
@@ -398,7 +398,7 @@ fn last_time(store: &Store, index: &Index, archived: u64) -> Result<i64, Archive
 }
 
 /// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
-fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u64)>, WriteError> {
+fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u64)>, ArchiveWriteError> {
     let mut last = None;
     for position in (0..index.file_count()).rev() {
         match store.summary(&index, position)? {
@@ -411,11 +411,11 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
     }
     // A target that was away meanwhile has shown files as missing that it has.
     if store.index(&index.timeline)?.as_ref() != Ok(&index) {
-        return Err(WriteError::Unsteady);
+        return Err(ArchiveWriteError::ChangedDuringRead);
     }
     let archived = last.as_ref().map_or(index.expired, |file| file.last);
     let newest = index.bases.last().map_or(0, Base::entry).max(archived);
-    let own = node.applied_entries(archived, 0).map_err(WriteError::Node)?;
+    let own = node.applied_entries(archived, 0).map_err(ArchiveWriteError::Node)?;
     let own = own.into_iter().find(|own| own.id.index == archived);
     let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::config::Plan;
 use super::watch::{Doubt, Lookup, Watch};
-use crate::archive::{SharedStatus, Status};
+use crate::archive::{SharedArchiveStatus, ArchiveStatus};
 use crate::db::lineage::Lineage;
 use crate::past::Location;
 use crate::past::catalogue::{Catalogue, Entry, moment};
@@ -42,7 +42,7 @@ const LISTED_MAX: usize = 200;
 pub(super) struct TargetBoard {
     pub(super) plan: Arc<Plan>,
     pub(super) destination: Arc<str>,
-    pub(super) archive: SharedStatus,
+    pub(super) archive: SharedArchiveStatus,
     pub(super) watch: Arc<Watch>,
     state: Arc<Mutex<Facts>>,
 }
@@ -166,7 +166,7 @@ pub struct Gauges {
 
 impl TargetBoard {
     pub(super) fn new(destination: String, plan: &Plan) -> Self {
-        let (archive, plan) = (SharedStatus::new(plan.log.clone()), Arc::new(plan.clone()));
+        let (archive, plan) = (SharedArchiveStatus::new(plan.log.clone()), Arc::new(plan.clone()));
         let destination = destination.into();
         Self { plan, destination, archive, watch: Arc::default(), state: Arc::default() }
     }
@@ -180,7 +180,7 @@ impl TargetBoard {
     }
 
     /// Reads or changes the archive's status. Returns the default if there is no archive.
-    pub(super) fn archive<T: Default>(&self, access: impl FnOnce(&mut Status) -> T) -> T {
+    pub(super) fn archive<T: Default>(&self, access: impl FnOnce(&mut ArchiveStatus) -> T) -> T {
         self.archive.with(access)
     }
 
@@ -243,7 +243,7 @@ impl TargetBoard {
     pub(super) fn kept(&self, catalogue: &Catalogue) {
         let copies = catalogue.taken().filter_map(Entry::base);
         self.archive(|log| {
-            log.copies = Some(copies.collect());
+            log.backups = Some(copies.collect());
             log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
         });
         self.with(|state| {
@@ -312,7 +312,7 @@ impl TargetBoard {
     /// Sets the start time of the running backup, if any.
     pub(super) fn running(&self, since: Option<i64>) {
         self.with(|state| state.running_since = since);
-        self.archive(|log| log.is_copying = since.is_some());
+        self.archive(|log| log.is_backing_up = since.is_some());
     }
 
     /// Time since the database last matched the newest verified backup.
@@ -336,7 +336,7 @@ impl TargetBoard {
         let mut all = self.status();
         let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
         let describe = |copy: &Entry| {
-            let is_blamed = self.archive(|log| log.blames(&copy.name));
+            let is_blamed = self.archive(|log| log.has_failed_proof(&copy.name));
             let is_broken = copy.is_broken || self.has_missed(copy) || is_blamed;
             json!({
                 "name": copy.name,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::board::{Gauges, TargetBoard};
-use crate::archive::Status;
+use crate::archive::ArchiveStatus;
 use crate::os;
 use crate::past::{Archive, ArchiveError, inventory};
 use crate::stop::Stop;
@@ -69,7 +69,7 @@ enum Readability {
 }
 
 impl Readability {
-    fn of(archive: &Status) -> Self {
+    fn of(archive: &ArchiveStatus) -> Self {
         match archive.alarm() {
             None if archive.lacks_identity() => Self::NoKey,
             None => Self::Healthy,

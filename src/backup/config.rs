@@ -64,7 +64,7 @@ pub(super) struct Plan {
     pub(super) min_free: u64,
     /// Upload limit in bytes per second.
     pub(super) max_rate: Option<u64>,
-    pub(super) log: Option<archive::Settings>,
+    pub(super) log: Option<archive::ArchiveSettings>,
     pub(super) keys: Keys,
     /// Whether nothing at the target is replaced or removed by this node.
     pub(super) is_append_only: bool,
@@ -261,7 +261,7 @@ fn log(
     plan: &Plan,
     address: Address,
     context: &Context,
-) -> Result<Option<archive::Settings>, ConfigError> {
+) -> Result<Option<archive::ArchiveSettings>, ConfigError> {
     let (every, proves) = (fields.duration("log")?, fields.flag("prove")?);
     let Some(every) = every else {
         forbid(proves.is_some(), "prove needs a log to prove: add \"log\": \"10s\"")?;
@@ -277,7 +277,7 @@ fn log(
     forbid(!plan.timestamp, "log needs \"timestamp\": true, or each copy would erase the past")?;
     forbid(plan.vacuum, "log cannot be applied to vacuumed copies: leave out vacuum")?;
     address.open(Purpose::Archive, &context.stop)?;
-    Ok(Some(archive::Settings {
+    Ok(Some(archive::ArchiveSettings {
         every,
         proves: proves.unwrap_or(true),
         expires: plan.keep.is_some() || plan.is_append_only,

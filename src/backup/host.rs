@@ -54,7 +54,7 @@ pub(super) trait Origin: Send {
 
 impl Origin for Handle {
     fn is_due(&self) -> bool {
-        archive::is_on_duty(self)
+        archive::is_ready_leader(self)
     }
 
     fn confirm_lead(&self) -> Result<u64, NotLeading> {

@@ -83,7 +83,7 @@ pub use crate::released::archive::ArchiveError;
 pub use crate::released::targets::{Source, Target, open_source, open_target};
 pub use crate::stop::Stop;
 
-use crate::archive::{self, Progress};
+use crate::archive::{self, ArchiveProgress};
 use crate::node::Handle;
 use crate::places::{PART_BYTES, PlaceKind};
 use board::TargetBoard;
@@ -133,7 +133,7 @@ impl Configured {
     /// Probes the targets and starts their threads. Fails only if a thread cannot be spawned.
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
-        let (progress, mut threads) = (Progress::new(self.archives()), Thread(Vec::new()));
+        let (progress, mut threads) = (ArchiveProgress::new(self.archives()), Thread(Vec::new()));
         for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
         {
             target.attach(Arc::clone(&peers));

@@ -121,7 +121,7 @@ impl Runner {
         }
         stats::add(Stat::ProviderChecks, 1);
         let now = self.origin.content_tag();
-        let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_copy());
+        let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_backup());
         let current = catalogue.newest().filter(|newest| !is_needed && newest.tag == now);
         if let Some(newest) = current.cloned()
             && self.is_good(&newest)?

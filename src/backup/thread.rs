@@ -12,7 +12,7 @@ use super::config::Due;
 use super::order::{Report, Unfulfilled};
 use super::run::{Outcome, Runner};
 use super::timetable::{Now, Timetable};
-use crate::archive::Archiving;
+use crate::archive::ArchiverHandle;
 use crate::os::{self, Sleeper, Worker};
 use crate::past::catalogue::Catalogue;
 use crate::places::memory::{Fact, Memory};
@@ -43,7 +43,7 @@ pub(super) struct Running {
     stop: Stop,
     worker: Worker,
     /// It stops after the backups, so that it sees what they did last.
-    archiving: Option<Archiving>,
+    archiving: Option<ArchiverHandle>,
 }
 
 impl Thread {
@@ -54,7 +54,7 @@ impl Thread {
 
     /// Ends the threads without sending the last entries.
     pub(super) fn cancel(self) {
-        self.0.iter().filter_map(|it| it.archiving.as_ref()).for_each(Archiving::cancel);
+        self.0.iter().filter_map(|it| it.archiving.as_ref()).for_each(ArchiverHandle::cancel);
     }
 
     /// Prepares the stop. It waits until each archive can restore all writes so far, or
@@ -83,7 +83,7 @@ impl Drop for Thread {
 }
 
 impl Running {
-    pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Self> {
+    pub(super) fn start(runner: Runner, archiving: Option<ArchiverHandle>) -> io::Result<Self> {
         let stop = runner.stop.clone();
         let board = runner.board.clone();
         let report = move |failure| board.with(|it| it.heartbeat_error = failure);
@@ -181,7 +181,7 @@ impl Timed {
             return OPENING_POLL_EVERY;
         }
         // After a failure, the timetable decides when to try again.
-        let is_needed = self.board.archive(|log| !log.has_backup_failed && log.needs_copy());
+        let is_needed = self.board.archive(|log| !log.has_backup_failed && log.needs_backup());
         let is_lost = (self.board.lost().is_some() || self.runner.has_new_keys())
             && self.board.gauges().failures == 0
             && !self.board.archive(|log| log.is_closed());

@@ -88,7 +88,7 @@ impl Runner {
                 log::warn!("{doubt}");
             }
             // All files may be gone, or the target may only look empty.
-            self.board.archive(|log| log.is_doubted = true);
+            self.board.archive(|log| log.needs_index_check = true);
         }
         self.board.with(|it| it.doubt = doubt);
     }

@@ -97,7 +97,7 @@ impl Position {
     }
 
     /// Whether `old` is an earlier state of the same timeline, or has the same data. Without ids,
-    /// the entry numbers decide. `is_doubted` says that other evidence speaks against them.
+    /// the entry numbers decide. `needs_index_check` says that other evidence speaks against them.
     pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
         self.cluster == old.cluster && self.includes(old.stretch(), is_doubted)
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::archive::{self, Archiving, Peers, Progress};
+use crate::archive::{self, ArchiverHandle, Peers, ArchiveProgress};
 use crate::backup::board::TargetBoard;
 use crate::backup::config;
 use crate::backup::run::Runner;
@@ -57,7 +57,7 @@ impl Peers for Alone {
 pub(super) struct Cluster {
     node: Option<Node>,
     handle: Handle,
-    archiving: Option<Archiving>,
+    archiving: Option<ArchiverHandle>,
     timed: Timed,
     board: TargetBoard,
     _folder: TempDir,
@@ -74,7 +74,7 @@ impl Cluster {
         let handle = node.handle();
         handle.recover_unarchived(usize::from(plan["log"].is_string()));
         handle.keep_log_after(0);
-        wait("the node leads", || archive::is_on_duty(&handle));
+        wait("the node leads", || archive::is_ready_leader(&handle));
         match from {
             Some((file, origin)) => load(&handle, file, origin),
             None => execute(&handle, "CREATE TABLE t(version)"),
@@ -83,7 +83,7 @@ impl Cluster {
             config::parse(&plan.to_string(), &|_| None, folder.path()).unwrap().remove(0);
         target.place.probe().unwrap();
         let board = TargetBoard::new(target.describe(), &plan);
-        let progress = Progress::new(1);
+        let progress = ArchiveProgress::new(1);
         let archiving =
             archive::start(&board.archive, folder.path(), &handle, Arc::new(Alone), &progress)
                 .unwrap();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::status::{Settings, SharedStatus};
+use super::status::{ArchiveSettings, SharedArchiveStatus};
 use crate::past::Archive;
 use crate::past::index::Index;
 use crate::past::log_file::Defect;
@@ -24,7 +24,7 @@ const AWAY_MAX: Duration = Duration::from_hours(1);
 
 const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet. Try again soon";
 
-pub(super) struct Presence {
+pub(super) struct TimelineLookup {
     /// Identifies the target without showing its settings.
     pub(super) key: String,
     memory: Memory,
@@ -33,9 +33,9 @@ pub(super) struct Presence {
     missed_since: Option<Instant>,
 }
 
-impl Presence {
+impl TimelineLookup {
     /// `target` is the target's description, and `folder` the data directory.
-    pub(super) fn new(settings: &Settings, target: &str, folder: &Path) -> Self {
+    pub(super) fn new(settings: &ArchiveSettings, target: &str, folder: &Path) -> Self {
         let mut sub = settings.address.sub.clone();
         let address = json!([target, sub.take("command"), sub.take("endpoint")]);
         let key = hex::encode(&Sha256::digest(address.to_string()));
@@ -90,7 +90,7 @@ impl Presence {
     }
 }
 
-impl SharedStatus {
+impl SharedArchiveStatus {
     /// The name of the timeline that this node writes, once it has a backup.
     pub(crate) fn timeline(&self) -> Result<String, ArchiveError> {
         let (timeline, error) = self.with(|status| {
