@@ -1,19 +1,19 @@
 //! Fuzz targets for users files and credentials.
 
 use super::credentials::Credentials;
-use super::password::{Key, Scheme, Stored};
-use super::roster::Roster;
+use super::password::{DigestKey, Scheme, StoredPassword};
+use super::users_file::UsersFile;
 
 pub(crate) fn users(data: &[u8]) {
-    if let Ok(roster) = Roster::read(data) {
-        assert!(roster.find(b"*").is_none(), "everybody is nobody in particular");
-        assert_eq!(roster.len() == 0, roster.decoy.is_none(), "whom a stranger is taken for");
+    if let Ok(users_file) = UsersFile::read(data) {
+        assert!(users_file.find(b"*").is_none(), "everybody is nobody in particular");
+        assert_eq!(users_file.len() == 0, users_file.decoy.is_none(), "whom a stranger is taken for");
     }
     let Ok(text) = std::str::from_utf8(data) else { return };
-    if let Ok(stored) = Stored::read(text)
+    if let Ok(stored) = StoredPassword::read(text)
         && is_cheap(text)
     {
-        let is_right = stored.is(data, &Key::new()).expect("there is memory for a small hash");
+        let is_right = stored.verify(data, &DigestKey::new()).expect("there is memory for a small hash");
         assert_eq!(is_right, stored.scheme().is_none(), "a password is itself, and no hash");
     }
     let Credentials::Basic { name, password } = Credentials::read(std::iter::once(text)) else {
@@ -28,7 +28,7 @@ pub(crate) fn users(data: &[u8]) {
 
 /// Whether verifying this password is fast enough for fuzzing.
 fn is_cheap(stored: &str) -> bool {
-    let is_bcrypt = Stored::read(stored).is_ok_and(|it| it.scheme() == Some(Scheme::Bcrypt));
+    let is_bcrypt = StoredPassword::read(stored).is_ok_and(|it| it.scheme() == Some(Scheme::Bcrypt));
     let is_hashed = stored.starts_with('$');
     !is_hashed || is_bcrypt && stored[4..].starts_with("04") || stored.contains("$m=8,t=1,p=1$")
 }

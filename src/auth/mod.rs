@@ -32,9 +32,9 @@ mod credentials;
 pub(crate) mod fuzz;
 mod password;
 mod permission;
-mod roster;
+mod users_file;
 mod throttle;
-mod turns;
+mod limiter;
 mod users;
 
 pub use credentials::Credentials;

@@ -78,7 +78,7 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
 
 /// A password as stored in the users file.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Stored {
+pub(super) enum StoredPassword {
     Plain(Box<str>),
     Argon2id(Box<PasswordHash>),
     Bcrypt { cost: u32, salt: [u8; SALT_BYTES], hash: Box<[u8]> },
@@ -109,7 +109,7 @@ pub(super) enum BadPassword {
     BcryptCost,
 }
 
-impl Stored {
+impl StoredPassword {
     pub(super) fn read(text: &str) -> Result<Self, BadPassword> {
         let is_bcrypt = ["$2a$", "$2b$", "$2y$"].iter().any(|start| text.starts_with(start));
         if is_bcrypt {
@@ -156,9 +156,9 @@ impl Stored {
 
     /// Verifies `password` with a constant-time comparison. Hashing is slow and can run out of
     /// memory.
-    pub(super) fn is(&self, password: &[u8], key: &Key) -> Result<bool, HashError> {
+    pub(super) fn verify(&self, password: &[u8], key: &DigestKey) -> Result<bool, HashError> {
         match self {
-            Self::Plain(text) => Ok(key.digest(text.as_bytes()).is(&key.digest(password))),
+            Self::Plain(text) => Ok(key.digest(text.as_bytes()).matches(&key.digest(password))),
             Self::Argon2id(whole) => {
                 let (Ok(params), Some(salt), Some(hash)) =
                     (Params::try_from(&**whole), &whole.salt, &whole.hash)
@@ -184,7 +184,7 @@ fn argon2id(params: Params, password: &[u8], salt: &[u8], out: &mut [u8]) -> Res
     argon2.hash_password_into(password, salt, out).map_err(|_| NO_MEMORY)
 }
 
-fn argon2id_hash(text: &str) -> Result<Stored, BadPassword> {
+fn argon2id_hash(text: &str) -> Result<StoredPassword, BadPassword> {
     let damaged = BadPassword::Damaged("argon2id");
     let whole = PasswordHash::new(text).map_err(|_| damaged)?;
     let params = Params::try_from(&whole).map_err(|_| damaged)?;
@@ -197,10 +197,10 @@ fn argon2id_hash(text: &str) -> Result<Stored, BadPassword> {
     if params.m_cost() > ARGON2_KIB_MAX || params.t_cost() > ARGON2_PASSES_MAX {
         return Err(BadPassword::Argon2Cost);
     }
-    Ok(Stored::Argon2id(Box::new(whole)))
+    Ok(StoredPassword::Argon2id(Box::new(whole)))
 }
 
-fn bcrypt_hash(text: &str) -> Result<Stored, BadPassword> {
+fn bcrypt_hash(text: &str) -> Result<StoredPassword, BadPassword> {
     let damaged = BadPassword::Damaged("bcrypt");
     let parts: HashParts = text.parse().map_err(|_| damaged)?;
     let cost = parts.get_cost();
@@ -211,37 +211,37 @@ fn bcrypt_hash(text: &str) -> Result<Stored, BadPassword> {
     if cost > BCRYPT_COST_MAX {
         return Err(BadPassword::BcryptCost);
     }
-    Ok(Stored::Bcrypt { cost, salt: parts.get_salt_raw(), hash: hash.into() })
+    Ok(StoredPassword::Bcrypt { cost, salt: parts.get_salt_raw(), hash: hash.into() })
 }
 
-impl fmt::Debug for Stored {
+impl fmt::Debug for StoredPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Stored(..)")
     }
 }
 
 /// A random key that makes password digests useless outside this process.
-pub(super) struct Key([u8; 32]);
+pub(super) struct DigestKey([u8; 32]);
 
-impl Key {
+impl DigestKey {
     pub(super) fn new() -> Self {
         let mut bytes = [0; 32];
         os::fill_random(&mut bytes);
         Self(bytes)
     }
 
-    pub(super) fn digest(&self, password: &[u8]) -> Keyed {
-        Keyed(Sha256::new_with_prefix(self.0).chain_update(password).finalize().into())
+    pub(super) fn digest(&self, password: &[u8]) -> KeyedDigest {
+        KeyedDigest(Sha256::new_with_prefix(self.0).chain_update(password).finalize().into())
     }
 }
 
-/// A password's digest under a [`Key`].
+/// A password's digest under a [`DigestKey`].
 #[derive(Clone, Copy)]
-pub(super) struct Keyed([u8; 32]);
+pub(super) struct KeyedDigest([u8; 32]);
 
-impl Keyed {
+impl KeyedDigest {
     /// Compares in constant time.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(super) fn matches(&self, other: &Self) -> bool {
         self.0.ct_eq(&other.0).into()
     }
 }
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     fn is(stored: &str, password: &[u8]) -> bool {
-        Stored::read(stored).unwrap().is(password, &Key::new()).unwrap()
+        StoredPassword::read(stored).unwrap().verify(password, &DigestKey::new()).unwrap()
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
         for scheme in [Scheme::Argon2id, Scheme::Bcrypt] {
             let text = hash("correct horse", scheme).unwrap();
             assert_ne!(text, hash("correct horse", scheme).unwrap(), "salted");
-            assert_eq!(Stored::read(&text).unwrap().scheme(), Some(scheme));
+            assert_eq!(StoredPassword::read(&text).unwrap().scheme(), Some(scheme));
             assert!(is(&text, b"correct horse") && !is(&text, b"correct horsf"));
         }
         assert!(hash(&"x".repeat(72), Scheme::Bcrypt).is_err());
@@ -297,11 +297,11 @@ mod tests {
             &bcrypt.replace("$05$", "$03$"),
             &bcrypt.replace("$2b$", "$2x$"),
         ] {
-            let refused = Stored::read(wrong).unwrap_err().to_string();
+            let refused = StoredPassword::read(wrong).unwrap_err().to_string();
             assert!(wrong.is_empty() || !refused.contains(wrong), "{refused}");
         }
         for plain in ["$", "$2", "$5$rounds", "2b$05$", " $2b$"] {
-            assert_eq!(Stored::read(plain).unwrap().scheme(), None, "{plain}");
+            assert_eq!(StoredPassword::read(plain).unwrap().scheme(), None, "{plain}");
         }
     }
 }

@@ -10,84 +10,84 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 /// Number of failures without a delay.
-const FREE: f64 = 5.0;
+const FREE_FAILURES: f64 = 5.0;
 /// The first delay.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 /// The longest delay. Each delay occupies a thread and one of the limited connections.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 /// Backlog of delays above which an address is blocked, about ten responses. Blocking also rejects
 /// correct passwords that are not cached.
-const LINE_MAX: Duration = Duration::from_secs(10);
+const BACKLOG_MAX: Duration = Duration::from_secs(10);
 /// Time for the penalty to drop by one.
-const FORGOTTEN_IN: Duration = Duration::from_secs(5);
+const DECAY_INTERVAL: Duration = Duration::from_secs(5);
 /// Cap on the penalty, so that it decays within a few minutes.
-const HEAT_MAX: f64 = 30.0;
+const PENALTY_MAX: f64 = 30.0;
 /// Limit on tracked addresses. The one with the lowest penalty is evicted first.
 const ADDRESSES_MAX: usize = 4096;
 
 /// Recent failures by address.
 #[derive(Debug, Default)]
-pub(super) struct Throttle {
-    heats: BTreeMap<IpAddr, Heat>,
+pub(super) struct LoginThrottle {
+    penalties: BTreeMap<IpAddr, Penalty>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Heat {
+struct Penalty {
     value: f64,
     at: Instant,
     /// When the last delayed response is due.
     answered_at: Instant,
 }
 
-impl Heat {
+impl Penalty {
     fn now(self, now: Instant) -> f64 {
-        let cooled = now.saturating_duration_since(self.at).as_secs_f64();
-        (self.value - cooled / FORGOTTEN_IN.as_secs_f64()).max(0.0)
+        let elapsed = now.saturating_duration_since(self.at).as_secs_f64();
+        (self.value - elapsed / DECAY_INTERVAL.as_secs_f64()).max(0.0)
     }
 }
 
-impl Throttle {
+impl LoginThrottle {
     /// Returns how much longer `address` is blocked, if it is.
-    pub(super) fn closed_for(&self, address: IpAddr, now: Instant) -> Option<Duration> {
-        let heat = self.heats.get(&network(address))?;
-        let line = heat.answered_at.saturating_duration_since(now);
-        line.checked_sub(LINE_MAX).filter(|rest| !rest.is_zero())
+    pub(super) fn blocked_for(&self, address: IpAddr, now: Instant) -> Option<Duration> {
+        let penalty = self.penalties.get(&network(address))?;
+        let backlog = penalty.answered_at.saturating_duration_since(now);
+        backlog.checked_sub(BACKLOG_MAX).filter(|rest| !rest.is_zero())
     }
 
     /// Records a failure and returns how long to delay its response.
     pub(super) fn fail(&mut self, address: IpAddr, now: Instant) -> Duration {
         let network = network(address);
-        let known = self.heats.get(&network).copied();
+        let known = self.penalties.get(&network).copied();
         if known.is_none() {
-            self.make_room(now);
+            self.evict(now);
         }
-        let before = known.map_or(0.0, |heat| heat.now(now));
-        let value = (before + 1.0).min(HEAT_MAX);
-        let line_ends = known.map_or(now, |heat| heat.answered_at.max(now));
-        let answered_at = line_ends + delay(value);
-        self.heats.insert(network, Heat { value, at: now, answered_at });
+        let before = known.map_or(0.0, |penalty| penalty.now(now));
+        let value = (before + 1.0).min(PENALTY_MAX);
+        let backlog_ends = known.map_or(now, |penalty| penalty.answered_at.max(now));
+        let answered_at = backlog_ends + delay(value);
+        self.penalties.insert(network, Penalty { value, at: now, answered_at });
         answered_at.saturating_duration_since(now)
     }
 
-    fn make_room(&mut self, now: Instant) {
-        if self.heats.len() < ADDRESSES_MAX {
+    fn evict(&mut self, now: Instant) {
+        if self.penalties.len() < ADDRESSES_MAX {
             return;
         }
-        self.heats.retain(|_, heat| heat.now(now) > 0.0);
-        if self.heats.len() >= ADDRESSES_MAX {
-            let heats = self.heats.iter().map(|(address, heat)| (*address, heat.now(now)));
-            let coolest = heats.min_by(|(_, one), (_, other)| one.total_cmp(other));
-            coolest.and_then(|(address, _)| self.heats.remove(&address));
+        self.penalties.retain(|_, penalty| penalty.now(now) > 0.0);
+        if self.penalties.len() >= ADDRESSES_MAX {
+            let penalties = self.penalties.iter().map(|(address, penalty)| (*address, penalty.now(now)));
+            let lowest = penalties.min_by(|(_, one), (_, other)| one.total_cmp(other));
+            lowest.and_then(|(address, _)| self.penalties.remove(&address));
         }
     }
 }
 
 /// The delay for one failure at this penalty, excluding the backlog.
-fn delay(heat: f64) -> Duration {
-    if heat <= FREE {
+fn delay(penalty: f64) -> Duration {
+    if penalty <= FREE_FAILURES {
         return Duration::ZERO;
     }
-    DELAY_MIN.mul_f64((heat - FREE - 1.0).max(0.0).exp2().min(1000.0)).min(DELAY_MAX)
+    DELAY_MIN.mul_f64((penalty - FREE_FAILURES - 1.0).max(0.0).exp2().min(1000.0)).min(DELAY_MAX)
 }
 
 /// Returns the throttling key: an IPv4 address or an IPv6 /64.
@@ -108,40 +108,40 @@ mod tests {
 
     #[test]
     fn guesses_wait_longer_and_longer_and_are_forgotten() {
-        let (mut throttle, mut now) = (Throttle::default(), Instant::now());
+        let (mut throttle, mut now) = (LoginThrottle::default(), Instant::now());
         let one = address("10.0.0.1");
         let mut waits = Vec::new();
         for _ in 0..12 {
             let wait = throttle.fail(one, now);
             waits.push(wait.as_millis());
             // Ignore the slight decay during the wait.
-            throttle.heats.values_mut().for_each(|heat| heat.at += wait);
+            throttle.penalties.values_mut().for_each(|penalty| penalty.at += wait);
             now += wait;
-            assert_eq!(throttle.closed_for(one, now), None);
+            assert_eq!(throttle.blocked_for(one, now), None);
         }
         assert_eq!(waits, [0, 0, 0, 0, 0, 100, 200, 400, 800, 1600, 2000, 2000]);
         assert_eq!(throttle.fail(address("10.0.0.2"), now), Duration::ZERO, "another one");
-        let later = now + FORGOTTEN_IN * 31;
+        let later = now + DECAY_INTERVAL * 31;
         assert_eq!(throttle.fail(one, later), Duration::ZERO);
     }
 
     #[test]
     fn guesses_at_once_wait_behind_each_other_until_no_more_are_looked_at() {
-        let (mut throttle, now) = (Throttle::default(), Instant::now());
+        let (mut throttle, now) = (LoginThrottle::default(), Instant::now());
         let one = address("10.0.0.1");
         let mut waits = Vec::new();
-        while throttle.closed_for(one, now).is_none() {
+        while throttle.blocked_for(one, now).is_none() {
             waits.push(throttle.fail(one, now).as_millis());
         }
         assert_eq!(waits[5..], [100, 300, 700, 1500, 3100, 5100, 7100, 9100, 11_100]);
-        assert_eq!(throttle.closed_for(one, now), Some(Duration::from_millis(1100)));
-        assert_eq!(throttle.closed_for(address("10.0.0.2"), now), None, "another one");
-        assert_eq!(throttle.closed_for(one, now + Duration::from_millis(1100)), None);
+        assert_eq!(throttle.blocked_for(one, now), Some(Duration::from_millis(1100)));
+        assert_eq!(throttle.blocked_for(address("10.0.0.2"), now), None, "another one");
+        assert_eq!(throttle.blocked_for(one, now + Duration::from_millis(1100)), None);
         // In the long run one every two seconds, however many are sent.
         let (mut looked_at, mut now) = (0, now);
         for _ in 0..600 {
             now += Duration::from_millis(100);
-            while throttle.closed_for(one, now).is_none() {
+            while throttle.blocked_for(one, now).is_none() {
                 throttle.fail(one, now);
                 looked_at += 1;
             }
@@ -158,15 +158,15 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_and_keeps_the_worst() {
-        let (mut throttle, now) = (Throttle::default(), Instant::now());
+        let (mut throttle, now) = (LoginThrottle::default(), Instant::now());
         for _ in 0..9 {
             throttle.fail(address("10.9.9.9"), now);
         }
-        let line = Duration::from_millis(1500);
+        let backlog = Duration::from_millis(1500);
         for number in 0..6000_u32 {
             throttle.fail(IpAddr::from(number.to_be_bytes()), now);
         }
-        assert_eq!(throttle.heats.len(), ADDRESSES_MAX);
-        assert_eq!(throttle.fail(address("10.9.9.9"), now) - line, Duration::from_millis(1600));
+        assert_eq!(throttle.penalties.len(), ADDRESSES_MAX);
+        assert_eq!(throttle.fail(address("10.9.9.9"), now) - backlog, Duration::from_millis(1600));
     }
 }

@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq as _;
 
 use super::credentials::Credentials;
-use super::password::{Key, Keyed, Stored};
+use super::password::{DigestKey, KeyedDigest, StoredPassword};
 use super::permission::Needed;
-use super::roster::{Roster, User, read_file};
-use super::throttle::Throttle;
-use super::turns::{Turn, Turns};
+use super::users_file::{UsersFile, User, read_file};
+use super::throttle::LoginThrottle;
+use super::limiter::{AddressGuard, LoginLimiter};
 use crate::memory::{self, Short};
 use crate::os;
 
@@ -36,7 +36,7 @@ const READABLE_BY_OTHERS: u32 = 0o044;
 
 /// How long a verified password stays cached after its last use. Eight days lets a weekly job in
 /// even while its address is throttled.
-const REMEMBERED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
+const CACHED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
 /// The result of an authorization check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,77 +68,77 @@ pub struct State {
 /// The users of this node.
 pub struct Users {
     path: PathBuf,
-    key: Key,
-    now: Mutex<Arc<Generation>>,
-    seen: Mutex<Seen>,
-    throttle: Mutex<Throttle>,
-    turns: Turns,
+    key: DigestKey,
+    current: Mutex<Arc<LoadedUsers>>,
+    seen: Mutex<UsersFileWatch>,
+    throttle: Mutex<LoginThrottle>,
+    limiter: LoginLimiter,
 }
 
 /// Whether a password is right, or what to tell a client whose password cannot be checked now.
-type Compared = Result<bool, &'static str>;
+type PasswordCheck = Result<bool, &'static str>;
 
 /// State for detecting changes to the file.
-struct Seen {
+struct UsersFileWatch {
     /// The stamp at the last read.
-    read: Stamp,
+    read: UsersFileStamp,
     /// The stamp at the last poll, if it differed from `read`.
-    changed: Option<Stamp>,
+    changed: Option<UsersFileStamp>,
     refused: Option<(Duration, String)>,
     /// False for a pipe, which can be read only once.
     is_regular: bool,
 }
 
 /// Device, inode, size and modification time; `None` if the file is missing.
-type Stamp = Option<(u64, u64, u64, i64, i64)>;
+type UsersFileStamp = Option<(u64, u64, u64, i64, i64)>;
 
 impl Users {
     /// Loads the users file.
     pub fn load(path: &Path) -> Result<Self, String> {
-        let (roster, metadata) = read_file(path).map_err(|why| why.to_string())?;
-        announce(path, &roster, &metadata);
+        let (users_file, metadata) = read_file(path).map_err(|why| why.to_string())?;
+        announce(path, &users_file, &metadata);
         let (seen, is_regular) = (stamp(&metadata), metadata.is_file());
         Ok(Self {
             path: path.to_owned(),
-            key: Key::new(),
-            now: Mutex::new(Arc::new(Generation::new(roster))),
-            seen: Mutex::new(Seen { read: seen, changed: None, refused: None, is_regular }),
+            key: DigestKey::new(),
+            current: Mutex::new(Arc::new(LoadedUsers::new(users_file))),
+            seen: Mutex::new(UsersFileWatch { read: seen, changed: None, refused: None, is_regular }),
             throttle: Mutex::default(),
-            turns: Turns::new(),
+            limiter: LoginLimiter::new(),
         })
     }
 
     /// The most memory that checking one of the passwords takes.
     pub(crate) fn hash_bytes(&self) -> u64 {
-        os::lock(&self.now).roster.hash_bytes()
+        os::lock(&self.current).users_file.hash_bytes()
     }
 
     /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
     pub fn check(&self, caller: &Credentials, address: IpAddr, needed: Needed<'_>) -> Verdict {
-        let generation = Arc::clone(&os::lock(&self.now));
-        if generation.roster.everybody.cover(needed) {
+        let loaded_users = Arc::clone(&os::lock(&self.current));
+        if loaded_users.users_file.everybody.cover(needed) {
             return Verdict::Allowed;
         }
-        self.check_user(&generation, caller, address, needed)
+        self.check_user(&loaded_users, caller, address, needed)
     }
 
     /// Allows any user with the right password, whatever everybody may do. Sleeps like `check`.
     pub fn identify(&self, caller: &Credentials, address: IpAddr) -> Verdict {
-        let generation = Arc::clone(&os::lock(&self.now));
-        self.check_user(&generation, caller, address, Needed::All(&[]))
+        let loaded_users = Arc::clone(&os::lock(&self.current));
+        self.check_user(&loaded_users, caller, address, Needed::All(&[]))
     }
 
     /// The user that the credentials name. This does not verify them.
     pub(crate) fn name_of(&self, caller: &Credentials) -> Option<String> {
-        let roster = &Arc::clone(&os::lock(&self.now)).roster;
+        let users_file = &Arc::clone(&os::lock(&self.current)).users_file;
         let by_name = |caller: &Credentials| match caller {
-            Credentials::Basic { name, .. } => roster.find(name),
+            Credentials::Basic { name, .. } => users_file.find(name),
             Credentials::None | Credentials::Malformed => None,
         };
         let found = if let Some((name, _)) = caller.voucher() {
-            roster.find(name)
+            users_file.find(name)
         } else if let Some(token) = caller.token() {
-            roster.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
+            users_file.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
         } else {
             by_name(caller)
         };
@@ -147,23 +147,23 @@ impl Users {
 
     /// The value of an `Authorization` header with which a node vouches for this user.
     pub(crate) fn voucher(&self, name: &str) -> Option<String> {
-        let proof = os::lock(&self.now).roster.find(name.as_bytes())?.1.password.proof();
+        let proof = os::lock(&self.current).users_file.find(name.as_bytes())?.1.password.proof();
         Some(Credentials::header(name, &proof).replacen("Basic", "Voucher", 1))
     }
 
     fn check_user(
         &self,
-        generation: &Generation,
+        loaded_users: &LoadedUsers,
         caller: &Credentials,
         address: IpAddr,
         needed: Needed<'_>,
     ) -> Verdict {
-        let everybody = generation.roster.everybody;
+        let everybody = loaded_users.users_file.everybody;
         let vouched = |(name, proof): (&[u8], &[u8])| {
-            let found = generation.roster.find(name);
+            let found = loaded_users.users_file.find(name);
             found.filter(|(_, user)| user.password.proof().as_bytes().ct_eq(proof).into())
         };
-        let by_token = caller.token().and_then(|it| generation.roster.owner_of(it));
+        let by_token = caller.token().and_then(|it| loaded_users.users_file.owner_of(it));
         if let Some((_, user)) = by_token.or_else(|| caller.voucher().and_then(vouched)) {
             let is_allowed = user.permissions.and(everybody).cover(needed);
             return if is_allowed { Verdict::Allowed } else { Verdict::Refused };
@@ -174,10 +174,10 @@ impl Users {
             Credentials::Malformed => return self.refuse(address),
             Credentials::Basic { name, password } => (name, password),
         };
-        let user = generation.roster.find(name);
-        let guess = Guess { user, password, digest: self.key.digest(password) };
-        if !generation.remembers(&guess, Instant::now())
-            && let Err(verdict) = self.find_out(generation, &guess, address)
+        let user = loaded_users.users_file.find(name);
+        let attempt = LoginAttempt { user, password, digest: self.key.digest(password) };
+        if !loaded_users.is_cached(&attempt, Instant::now())
+            && let Err(verdict) = self.verify_uncached(loaded_users, &attempt, address)
         {
             return verdict;
         }
@@ -189,50 +189,50 @@ impl Users {
     }
 
     /// Verifies a password that is not cached.
-    fn find_out(
+    fn verify_uncached(
         &self,
-        generation: &Generation,
-        guess: &Guess<'_>,
+        loaded_users: &LoadedUsers,
+        attempt: &LoginAttempt<'_>,
         address: IpAddr,
     ) -> Result<(), Verdict> {
-        let turn = self.turns.take(address).ok_or(Verdict::Busy(BUSY))?;
+        let guard = self.limiter.take(address).ok_or(Verdict::Busy(BUSY))?;
         // Another request may have verified it during the wait.
-        if generation.remembers(guess, Instant::now()) {
+        if loaded_users.is_cached(attempt, Instant::now()) {
             return Ok(());
         }
         // Block before verifying. Quickly rejecting only wrong passwords would defeat the delay.
-        if let Some(rest) = os::lock(&self.throttle).closed_for(address, Instant::now()) {
+        if let Some(rest) = os::lock(&self.throttle).blocked_for(address, Instant::now()) {
             return Err(Verdict::Closed(rest));
         }
-        if self.is_right(generation, guess, &turn).map_err(Verdict::Busy)? {
-            generation.remember(guess);
+        if self.is_right(loaded_users, attempt, &guard).map_err(Verdict::Busy)? {
+            loaded_users.cache(attempt);
             return Ok(());
         }
         let delay = os::lock(&self.throttle).fail(address, Instant::now());
-        drop(turn);
+        drop(guard);
         sleep(delay);
         Err(Verdict::Refused)
     }
 
     /// Verifies a password. An unknown user takes as long as a wrong password.
-    fn is_right(&self, generation: &Generation, guess: &Guess<'_>, turn: &Turn<'_>) -> Compared {
-        let Some(decoy) = &generation.roster.decoy else { return Ok(false) };
-        let stored = guess.user.map_or(decoy, |(_, user)| &user.password);
-        let is_same = self.compare(stored, guess.password, turn)?;
-        if is_same && guess.user.is_some() {
+    fn is_right(&self, loaded_users: &LoadedUsers, attempt: &LoginAttempt<'_>, guard: &AddressGuard<'_>) -> PasswordCheck {
+        let Some(decoy) = &loaded_users.users_file.decoy else { return Ok(false) };
+        let stored = attempt.user.map_or(decoy, |(_, user)| &user.password);
+        let is_same = self.compare(stored, attempt.password, guard)?;
+        if is_same && attempt.user.is_some() {
             return Ok(true);
         }
         if stored.scheme().is_none() {
             // Take as long as a hashed password would, if the file has any.
-            self.compare(decoy, guess.password, turn)?;
+            self.compare(decoy, attempt.password, guard)?;
         }
         Ok(false)
     }
 
-    fn compare(&self, stored: &Stored, password: &[u8], turn: &Turn<'_>) -> Compared {
-        let _permit = if stored.scheme().is_some() { Some(turn.hash().ok_or(BUSY)?) } else { None };
+    fn compare(&self, stored: &StoredPassword, password: &[u8], guard: &AddressGuard<'_>) -> PasswordCheck {
+        let _permit = if stored.scheme().is_some() { Some(guard.hash().ok_or(BUSY)?) } else { None };
         let _memory = memory::reserve(stored.memory_bytes()).map_err(Short::sentence)?;
-        let compared = stored.is(password, &self.key);
+        let compared = stored.verify(password, &self.key);
         compared.map_err(|_| "there is no memory to check a password: try again later")
     }
 
@@ -240,7 +240,7 @@ impl Users {
     /// disconnecting does not end the delay, because that would bypass it.
     fn refuse(&self, address: IpAddr) -> Verdict {
         let (mut throttle, now) = (os::lock(&self.throttle), Instant::now());
-        if let Some(rest) = throttle.closed_for(address, now) {
+        if let Some(rest) = throttle.blocked_for(address, now) {
             return Verdict::Closed(rest);
         }
         let delay = throttle.fail(address, now);
@@ -251,13 +251,13 @@ impl Users {
 
     /// Returns a user's plain-text password. Fails if the user is unknown or has only a hash.
     pub fn plain_password(&self, name: &str) -> Result<String, String> {
-        let generation = Arc::clone(&os::lock(&self.now));
+        let loaded_users = Arc::clone(&os::lock(&self.current));
         let path = self.path.display();
-        match generation.roster.find(name.as_bytes()).map(|(_, user)| &user.password) {
+        match loaded_users.users_file.find(name.as_bytes()).map(|(_, user)| &user.password) {
             None if name == "*" => Err("user * is everybody, and has no password".to_owned()),
             None => Err(format!("{path} has no user {name:?}")),
-            Some(Stored::Plain(text)) => Ok(text.as_ref().to_owned()),
-            Some(Stored::Argon2id(_) | Stored::Bcrypt { .. }) => Err(format!(
+            Some(StoredPassword::Plain(text)) => Ok(text.as_ref().to_owned()),
+            Some(StoredPassword::Argon2id(_) | StoredPassword::Bcrypt { .. }) => Err(format!(
                 "{path} has only a hash of the password of {name:?}: store that user's plain \
                  password in this node's file"
             )),
@@ -288,12 +288,12 @@ impl Users {
         // Record the stamp even if reading fails, so that the error is logged only once.
         seen.read = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
         match read_file(&self.path) {
-            Ok((roster, metadata)) => {
-                announce(&self.path, &roster, &metadata);
+            Ok((users_file, metadata)) => {
+                announce(&self.path, &users_file, &metadata);
                 seen.read = stamp(&metadata);
                 seen.refused = None;
-                let mut now = os::lock(&self.now);
-                *now = Arc::new(now.followed_by(roster));
+                let mut now = os::lock(&self.current);
+                *now = Arc::new(now.followed_by(users_file));
             }
             Err(why) => {
                 log::error!("the new file of users is refused, the previous users remain: {why}");
@@ -304,11 +304,11 @@ impl Users {
 
     /// Returns the state of the users file.
     pub fn state(&self) -> State {
-        let generation = Arc::clone(&os::lock(&self.now));
+        let loaded_users = Arc::clone(&os::lock(&self.current));
         State {
             path: self.path.clone(),
-            users: generation.roster.len(),
-            loaded: generation.loaded,
+            users: loaded_users.users_file.len(),
+            loaded: loaded_users.loaded,
             refused: os::lock(&self.seen).refused.clone(),
         }
     }
@@ -320,21 +320,21 @@ impl std::fmt::Debug for Users {
     }
 }
 
-fn stamp(metadata: &Metadata) -> Stamp {
+fn stamp(metadata: &Metadata) -> UsersFileStamp {
     let (seconds, nanoseconds) = (metadata.mtime(), metadata.mtime_nsec());
     Some((metadata.dev(), metadata.ino(), metadata.size(), seconds, nanoseconds))
 }
 
-fn announce(path: &Path, roster: &Roster, metadata: &Metadata) {
+fn announce(path: &Path, users_file: &UsersFile, metadata: &Metadata) {
     let path = path.display();
-    log::info!("{} users read from {path}", roster.len());
-    for notice in &roster.notices {
+    log::info!("{} users read from {path}", users_file.len());
+    for notice in &users_file.notices {
         log::warn!("{path}: {notice}");
     }
-    if roster.hash_bytes() > memory::shares().block_bytes_max {
+    if users_file.hash_bytes() > memory::shares().block_bytes_max {
         log::warn!("{path} has a new hash that exceeds the memory budget: restart the node");
     }
-    if roster.holds_plain() && metadata.mode() & READABLE_BY_OTHERS != 0 {
+    if users_file.holds_plain() && metadata.mode() & READABLE_BY_OTHERS != 0 {
         log::warn!(
             "{path} holds passwords and can be read by others than its owner: chmod 600 it, or hash \
              them by `quorlite hash-password`"
@@ -343,53 +343,53 @@ fn announce(path: &Path, roster: &Roster, metadata: &Metadata) {
 }
 
 /// A login attempt.
-struct Guess<'g> {
+struct LoginAttempt<'g> {
     /// The user, if there is one of that name.
     user: Option<(&'g str, &'g User)>,
     password: &'g [u8],
-    digest: Keyed,
+    digest: KeyedDigest,
 }
 
 /// One loaded version of the users file.
-struct Generation {
-    roster: Roster,
+struct LoadedUsers {
+    users_file: UsersFile,
     /// Each user's verified password digest and the time of its last use.
-    remembered: Mutex<BTreeMap<String, (Keyed, Instant)>>,
+    cached: Mutex<BTreeMap<String, (KeyedDigest, Instant)>>,
     loaded: Duration,
 }
 
-impl Generation {
-    fn new(roster: Roster) -> Self {
-        Self { roster, remembered: Mutex::default(), loaded: os::wall_clock() }
+impl LoadedUsers {
+    fn new(users_file: UsersFile) -> Self {
+        Self { users_file, cached: Mutex::default(), loaded: os::wall_clock() }
     }
 
     /// Builds the next generation, keeping the cache entries of unchanged passwords.
-    fn followed_by(&self, roster: Roster) -> Self {
-        let mut remembered = os::lock(&self.remembered).clone();
-        remembered.retain(|name, _| {
-            let password = |roster: &Roster| Some(roster.find(name.as_bytes())?.1.password.clone());
-            password(&roster) == password(&self.roster)
+    fn followed_by(&self, users_file: UsersFile) -> Self {
+        let mut cached = os::lock(&self.cached).clone();
+        cached.retain(|name, _| {
+            let password = |users_file: &UsersFile| Some(users_file.find(name.as_bytes())?.1.password.clone());
+            password(&users_file) == password(&self.users_file)
         });
-        Self { remembered: Mutex::new(remembered), ..Self::new(roster) }
+        Self { cached: Mutex::new(cached), ..Self::new(users_file) }
     }
 
     /// Whether the password is in the cache. A hit renews the entry.
-    fn remembers(&self, guess: &Guess<'_>, now: Instant) -> bool {
-        let Some((name, _)) = guess.user else { return false };
-        let mut remembered = os::lock(&self.remembered);
-        let Some((right, used)) = remembered.get_mut(name) else { return false };
+    fn is_cached(&self, attempt: &LoginAttempt<'_>, now: Instant) -> bool {
+        let Some((name, _)) = attempt.user else { return false };
+        let mut cached = os::lock(&self.cached);
+        let Some((right, used)) = cached.get_mut(name) else { return false };
         let age = now.saturating_duration_since(*used);
-        let is_known = age < REMEMBERED_FOR && right.is(&guess.digest);
+        let is_known = age < CACHED_FOR && right.matches(&attempt.digest);
         if is_known {
             *used = now;
         }
         is_known
     }
 
-    fn remember(&self, guess: &Guess<'_>) {
-        if let Some((name, _)) = guess.user {
-            let right = (guess.digest, Instant::now());
-            os::lock(&self.remembered).insert(name.to_owned(), right);
+    fn cache(&self, attempt: &LoginAttempt<'_>) {
+        if let Some((name, _)) = attempt.user {
+            let right = (attempt.digest, Instant::now());
+            os::lock(&self.cached).insert(name.to_owned(), right);
         }
     }
 }
@@ -420,13 +420,13 @@ mod tests {
         let may = |password: &str, needed| {
             users.check(&basic("a", password), HERE, Needed::All(&[needed])) == Verdict::Allowed
         };
-        let remembers = || os::lock(&os::lock(&users.now).remembered).contains_key("a");
-        assert!(!may("two", Permission::Query) && !remembers());
-        assert!(may("one", Permission::Query) && remembers());
+        let is_cached = || os::lock(&os::lock(&users.current).cached).contains_key("a");
+        assert!(!may("two", Permission::Query) && !is_cached());
+        assert!(may("one", Permission::Query) && is_cached());
         assert!(!may("two", Permission::Query) && !may("one", Permission::Execute));
         write("two");
         users.read_again();
-        assert!(!remembers() && !may("one", Permission::Query) && may("two", Permission::Query));
+        assert!(!is_cached() && !may("one", Permission::Query) && may("two", Permission::Query));
         assert!(users.plain_password("a").unwrap_err().contains("only a hash"));
     }
 
@@ -496,12 +496,12 @@ mod tests {
         assert_eq!([ask("job", "right"), ask("b", "one")], [Verdict::Allowed, Verdict::Allowed]);
         write("two");
         users.read_again();
-        let generation = Arc::clone(&os::lock(&users.now));
+        let loaded_users = Arc::clone(&os::lock(&users.current));
         let knows = |name: &str, password: &str, days: u64| {
-            let user = generation.roster.find(name.as_bytes());
+            let user = loaded_users.users_file.find(name.as_bytes());
             let password = password.as_bytes();
-            let guess = Guess { user, password, digest: users.key.digest(password) };
-            generation.remembers(&guess, Instant::now() + Duration::from_secs(days * 24 * 3600))
+            let attempt = LoginAttempt { user, password, digest: users.key.digest(password) };
+            loaded_users.is_cached(&attempt, Instant::now() + Duration::from_secs(days * 24 * 3600))
         };
         assert!(!knows("b", "one", 0) && !knows("job", "wrong", 0));
         assert!(

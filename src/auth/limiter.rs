@@ -20,91 +20,91 @@ const HASHES_MAX: usize = 2;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The per-address locks and the hashing slots.
-pub(super) struct Turns {
+pub(super) struct LoginLimiter {
     /// A reference count and a lock per network. An entry is removed when its count reaches zero.
-    lines: Mutex<BTreeMap<IpAddr, (usize, Arc<Places>)>>,
-    hashes: Places,
+    locks: Mutex<BTreeMap<IpAddr, (usize, Arc<ChannelSemaphore>)>>,
+    hashes: ChannelSemaphore,
 }
 
 /// A semaphore built on a bounded channel. Each holder has one message in it.
-struct Places(Sender<()>, Receiver<()>);
+struct ChannelSemaphore(Sender<()>, Receiver<()>);
 
 /// A semaphore permit, released on drop.
-pub(super) struct Place<'t>(&'t Places);
+pub(super) struct HashPermit<'t>(&'t ChannelSemaphore);
 
 /// An address's lock, released on drop.
-pub(super) struct Turn<'t> {
-    turns: &'t Turns,
+pub(super) struct AddressGuard<'t> {
+    limiter: &'t LoginLimiter,
     network: IpAddr,
-    line: Arc<Places>,
-    has_come: bool,
+    address_lock: Arc<ChannelSemaphore>,
+    is_acquired: bool,
 }
 
-impl Turns {
+impl LoginLimiter {
     pub(super) fn new() -> Self {
-        Self { lines: Mutex::default(), hashes: Places::new(HASHES_MAX) }
+        Self { locks: Mutex::default(), hashes: ChannelSemaphore::new(HASHES_MAX) }
     }
 
     /// Waits until no other check from this address is running. Returns `None` on timeout.
-    pub(super) fn take(&self, address: IpAddr) -> Option<Turn<'_>> {
+    pub(super) fn take(&self, address: IpAddr) -> Option<AddressGuard<'_>> {
         let network = network(address);
-        let line = {
-            let mut lines = os::lock(&self.lines);
-            let (count, line) =
-                lines.entry(network).or_insert_with(|| (0, Arc::new(Places::new(1))));
+        let address_lock = {
+            let mut locks = os::lock(&self.locks);
+            let (count, address_lock) =
+                locks.entry(network).or_insert_with(|| (0, Arc::new(ChannelSemaphore::new(1))));
             *count += 1;
-            Arc::clone(line)
+            Arc::clone(address_lock)
         };
-        let has_come = line.enter(WAIT_MAX);
-        let turn = Turn { turns: self, network, line, has_come };
-        has_come.then_some(turn)
+        let is_acquired = address_lock.acquire(WAIT_MAX);
+        let guard = AddressGuard { limiter: self, network, address_lock, is_acquired };
+        is_acquired.then_some(guard)
     }
 }
 
-impl Turn<'_> {
+impl AddressGuard<'_> {
     /// Acquires a hashing slot. Returns `None` on timeout.
-    pub(super) fn hash(&self) -> Option<Place<'_>> {
-        self.turns.hashes.take(WAIT_MAX)
+    pub(super) fn hash(&self) -> Option<HashPermit<'_>> {
+        self.limiter.hashes.take(WAIT_MAX)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for AddressGuard<'_> {
     fn drop(&mut self) {
-        if self.has_come {
-            self.line.leave();
+        if self.is_acquired {
+            self.address_lock.release();
         }
-        let mut lines = os::lock(&self.turns.lines);
-        if let Some((count, _)) = lines.get_mut(&self.network) {
+        let mut locks = os::lock(&self.limiter.locks);
+        if let Some((count, _)) = locks.get_mut(&self.network) {
             *count -= 1;
             if *count == 0 {
-                lines.remove(&self.network);
+                locks.remove(&self.network);
             }
         }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for HashPermit<'_> {
     fn drop(&mut self) {
-        self.0.leave();
+        self.0.release();
     }
 }
 
-impl Places {
+impl ChannelSemaphore {
     fn new(count: usize) -> Self {
         let (sender, receiver) = bounded(count);
         Self(sender, receiver)
     }
 
-    fn take(&self, wait: Duration) -> Option<Place<'_>> {
+    fn take(&self, wait: Duration) -> Option<HashPermit<'_>> {
         // Dropping a permit frees a slot, so none may be created without one.
-        self.enter(wait).then(|| Place(self))
+        self.acquire(wait).then(|| HashPermit(self))
     }
 
-    fn enter(&self, wait: Duration) -> bool {
+    fn acquire(&self, wait: Duration) -> bool {
         self.0.send_timeout((), wait).is_ok()
     }
 
-    fn leave(&self) {
+    fn release(&self) {
         // Remove the message that `enter` sent.
         self.1.try_recv().ok();
     }
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn many_of_one_address_leave_a_place_to_others() {
-        let turns = Turns::new();
+        let limiter = LoginLimiter::new();
         let (guesser, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let inside = AtomicUsize::new(0);
         let gate = std::sync::RwLock::new(());
@@ -127,30 +127,30 @@ mod tests {
             let _closed = gate.write().unwrap();
             for _ in 0..20 {
                 scope.spawn(|| {
-                    let turn = turns.take(guesser).unwrap();
-                    let _place = turn.hash().unwrap();
+                    let guard = limiter.take(guesser).unwrap();
+                    let _place = guard.hash().unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "one at a time");
                     drop(gate.read());
                     sleep(Duration::from_millis(10));
                     inside.fetch_sub(1, Ordering::SeqCst);
                 });
             }
-            while turns.hashes.0.is_empty() || os::lock(&turns.lines)[&guesser].0 < 2 {
+            while limiter.hashes.0.is_empty() || os::lock(&limiter.locks)[&guesser].0 < 2 {
                 sleep(Duration::from_millis(1));
             }
-            let turn = turns.take(other).unwrap();
-            let _place = turn.hash().unwrap();
-            assert!(os::lock(&turns.lines)[&guesser].0 > 1, "the others still wait");
+            let guard = limiter.take(other).unwrap();
+            let _place = guard.hash().unwrap();
+            assert!(os::lock(&limiter.locks)[&guesser].0 > 1, "the others still wait");
         });
-        assert!(os::lock(&turns.lines).is_empty() && turns.hashes.0.is_empty(), "all have gone");
+        assert!(os::lock(&limiter.locks).is_empty() && limiter.hashes.0.is_empty(), "all have gone");
     }
 
     #[test]
     fn a_timeout_frees_no_slot() {
-        let places = Places::new(1);
-        let held = places.take(Duration::ZERO).unwrap();
-        assert!((0..2).all(|_| places.take(Duration::ZERO).is_none()));
+        let semaphore = ChannelSemaphore::new(1);
+        let held = semaphore.take(Duration::ZERO).unwrap();
+        assert!((0..2).all(|_| semaphore.take(Duration::ZERO).is_none()));
         drop(held);
-        assert!(places.take(Duration::ZERO).is_some());
+        assert!(semaphore.take(Duration::ZERO).is_some());
     }
 }

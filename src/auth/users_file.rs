@@ -15,7 +15,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
-use super::password::{BadPassword, Scheme, Stored};
+use super::password::{BadPassword, Scheme, StoredPassword};
 use super::permission::{Permission, Permissions};
 use crate::text::Utf8;
 
@@ -27,27 +27,27 @@ const EVERYBODY: &str = "*";
 
 #[derive(Clone, Debug)]
 pub(super) struct User {
-    pub(super) password: Stored,
+    pub(super) password: StoredPassword,
     pub(super) permissions: Permissions,
 }
 
 /// All users of a file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Roster {
+pub(super) struct UsersFile {
     users: BTreeMap<String, User>,
     /// The user of each bearer token, by the token's SHA-256.
     tokens: BTreeMap<[u8; 32], String>,
     /// Permissions granted without a password.
     pub(super) everybody: Permissions,
     /// The password checked for unknown users, so that rejecting them takes equally long.
-    pub(super) decoy: Option<Stored>,
+    pub(super) decoy: Option<StoredPassword>,
     /// Warnings about content that is valid but probably unintended.
     pub(super) notices: Vec<String>,
 }
 
 /// Why a users file is refused. It names the entry and never includes a password.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BadRoster {
+pub(super) enum InvalidUsers {
     #[error("it is not UTF-8: save it in that encoding")]
     NotUtf8,
     #[error("it is empty: it must hold a JSON array of users")]
@@ -57,13 +57,13 @@ pub(super) enum BadRoster {
     #[error("it is not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
     #[error("entry {place}: {why}")]
-    Entry { place: usize, why: BadEntry },
+    UserEntry { place: usize, why: InvalidUser },
     #[error("entry {place} (user {name:?}): {why}")]
-    User { place: usize, name: String, why: BadEntry },
+    User { place: usize, name: String, why: InvalidUser },
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BadEntry {
+pub(super) enum InvalidUser {
     #[error("it is no object")]
     NoObject,
     #[error("it is not JSON")]
@@ -96,69 +96,69 @@ pub(super) enum BadEntry {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BadFile {
+pub(super) enum UsersFileError {
     #[error("cannot read {0}: {1}")]
     Read(PathBuf, io::Error),
     #[error("{0} exceeds the limit of {FILE_BYTES_MAX} bytes for a users file")]
     TooLong(PathBuf),
     #[error("{0}: {1}")]
-    Content(PathBuf, BadRoster),
+    Content(PathBuf, InvalidUsers),
 }
 
-pub(super) fn read_file(path: &Path) -> Result<(Roster, Metadata), BadFile> {
-    let failed = |error| BadFile::Read(path.to_owned(), error);
+pub(super) fn read_file(path: &Path) -> Result<(UsersFile, Metadata), UsersFileError> {
+    let failed = |error| UsersFileError::Read(path.to_owned(), error);
     let file = File::open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     let mut bytes = Vec::new();
     Utf8::new(file.take(FILE_BYTES_MAX + 1)).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(BadFile::TooLong(path.to_owned()));
+        return Err(UsersFileError::TooLong(path.to_owned()));
     }
-    let roster = Roster::read(&bytes).map_err(|why| BadFile::Content(path.to_owned(), why))?;
-    Ok((roster, metadata))
+    let users_file = UsersFile::read(&bytes).map_err(|why| UsersFileError::Content(path.to_owned(), why))?;
+    Ok((users_file, metadata))
 }
 
-impl Roster {
+impl UsersFile {
     /// Parses a users file.
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, BadRoster> {
-        let text = str::from_utf8(bytes).map_err(|_| BadRoster::NotUtf8)?;
+    pub(super) fn read(bytes: &[u8]) -> Result<Self, InvalidUsers> {
+        let text = str::from_utf8(bytes).map_err(|_| InvalidUsers::NotUtf8)?;
         match text.trim_ascii_start().chars().next() {
-            None => return Err(BadRoster::Empty),
+            None => return Err(InvalidUsers::Empty),
             Some('[') => {}
-            Some(_) => return Err(BadRoster::NoArray),
+            Some(_) => return Err(InvalidUsers::NoArray),
         }
         let entries: Vec<&RawValue> = serde_json::from_str(text)?;
-        let mut roster = Self::default();
+        let mut users_file = Self::default();
         let mut names = BTreeSet::new();
         for (place, entry) in (1..).zip(entries) {
-            let entry = Entry::read(entry).map_err(|why| BadRoster::Entry { place, why })?;
+            let entry = UserEntry::read(entry).map_err(|why| InvalidUsers::UserEntry { place, why })?;
             let name = entry.name.clone();
-            let called = |why| BadRoster::User { place, name: name.clone(), why };
+            let called = |why| InvalidUsers::User { place, name: name.clone(), why };
             if !names.insert(name.clone()) {
-                return Err(called(BadEntry::SameUser));
+                return Err(called(InvalidUser::SameUser));
             }
-            roster.add(entry).map_err(called)?;
+            users_file.add(entry).map_err(called)?;
         }
-        roster.decoy = roster.commonest();
+        users_file.decoy = users_file.pick_decoy();
         if names.is_empty() {
-            roster.notices.push("it names no user: nobody may do anything".to_owned());
+            users_file.notices.push("it names no user: nobody may do anything".to_owned());
         }
-        Ok(roster)
+        Ok(users_file)
     }
 
-    fn add(&mut self, entry: Entry) -> Result<(), BadEntry> {
-        let Entry { name, password, tokens, permissions } = entry;
+    fn add(&mut self, entry: UserEntry) -> Result<(), InvalidUser> {
+        let UserEntry { name, password, tokens, permissions } = entry;
         for hash in tokens {
             if self.tokens.insert(hash, name.clone()).is_some() || name == EVERYBODY {
-                return Err(BadEntry::SharedToken);
+                return Err(InvalidUser::SharedToken);
             }
         }
         if name == EVERYBODY {
             self.everybody = permissions;
             return Ok(());
         }
-        let text = password.ok_or(BadEntry::Missing("password"))?;
-        let password = Stored::read(&text)?;
+        let text = password.ok_or(InvalidUser::Missing("password"))?;
+        let password = StoredPassword::read(&text)?;
         if name.contains(':') {
             self.notices.push(format!("user {name:?} can never log in: its name contains a colon"));
         }
@@ -174,8 +174,8 @@ impl Roster {
 
     /// Picks the decoy from the most common hash scheme. It is plain text only if nothing is
     /// hashed, because a fast check would reveal that a user does not exist.
-    fn commonest(&self) -> Option<Stored> {
-        let mut counts: BTreeMap<Option<Scheme>, (usize, &Stored)> = BTreeMap::new();
+    fn pick_decoy(&self) -> Option<StoredPassword> {
+        let mut counts: BTreeMap<Option<Scheme>, (usize, &StoredPassword)> = BTreeMap::new();
         for user in self.users.values() {
             counts.entry(user.password.scheme()).or_insert((0, &user.password)).0 += 1;
         }
@@ -212,19 +212,19 @@ impl Roster {
 }
 
 /// One element of the array.
-struct Entry {
+struct UserEntry {
     name: String,
     password: Option<String>,
     tokens: Vec<[u8; 32]>,
     permissions: Permissions,
 }
 
-impl Entry {
-    fn read(raw: &RawValue) -> Result<Self, BadEntry> {
+impl UserEntry {
+    fn read(raw: &RawValue) -> Result<Self, InvalidUser> {
         if !raw.get().starts_with('{') {
-            return Err(BadEntry::NoObject);
+            return Err(InvalidUser::NoObject);
         }
-        let fields = raw.deserialize_map(Fields).map_err(|_| BadEntry::NotJson)?;
+        let fields = raw.deserialize_map(FieldsVisitor).map_err(|_| InvalidUser::NotJson)?;
         let (mut name, mut password, mut permissions, mut tokens) = (None, None, None, None);
         for (field, value) in fields {
             let is_first = match field.to_ascii_lowercase().as_str() {
@@ -232,20 +232,20 @@ impl Entry {
                 "password" => password.replace(text(value, "password")?).is_none(),
                 "perms" => permissions.replace(names(value)?).is_none(),
                 "tokens" => tokens.replace(hashes(value)?).is_none(),
-                _ => return Err(BadEntry::UnknownField(field)),
+                _ => return Err(InvalidUser::UnknownField(field)),
             };
             if !is_first {
-                return Err(BadEntry::SameField(field));
+                return Err(InvalidUser::SameField(field));
             }
         }
-        let name = name.ok_or(BadEntry::Missing("username"))?;
+        let name = name.ok_or(InvalidUser::Missing("username"))?;
         if name.is_empty() {
-            return Err(BadEntry::EmptyName);
+            return Err(InvalidUser::EmptyName);
         }
         let mut allowed = Permissions::default();
         for permission in permissions.unwrap_or_default() {
             let Some(one) = Permission::named(&permission) else {
-                return Err(BadEntry::UnknownPermission { user: name, name: permission });
+                return Err(InvalidUser::UnknownPermission { user: name, name: permission });
             };
             allowed.insert(one);
         }
@@ -253,29 +253,29 @@ impl Entry {
     }
 }
 
-fn text(value: Value, field: &'static str) -> Result<String, BadEntry> {
-    if let Value::String(text) = value { Ok(text) } else { Err(BadEntry::NoText(field)) }
+fn text(value: Value, field: &'static str) -> Result<String, InvalidUser> {
+    if let Value::String(text) = value { Ok(text) } else { Err(InvalidUser::NoText(field)) }
 }
 
-fn names(value: Value) -> Result<Vec<String>, BadEntry> {
+fn names(value: Value) -> Result<Vec<String>, InvalidUser> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Array(values) => values.into_iter().map(|value| text(value, "permission")).collect(),
-        _ => Err(BadEntry::NoPermissions),
+        _ => Err(InvalidUser::NoPermissions),
     }
 }
 
-fn hashes(value: Value) -> Result<Vec<[u8; 32]>, BadEntry> {
+fn hashes(value: Value) -> Result<Vec<[u8; 32]>, InvalidUser> {
     let hashes = names(value).ok().and_then(|texts| {
         texts.iter().map(|text| crate::hex::sha256(&text.to_ascii_lowercase())).collect()
     });
-    hashes.ok_or(BadEntry::NoTokens)
+    hashes.ok_or(InvalidUser::NoTokens)
 }
 
 /// Reads an object's fields in order, including duplicates.
-struct Fields;
+struct FieldsVisitor;
 
-impl<'de> Visitor<'de> for Fields {
+impl<'de> Visitor<'de> for FieldsVisitor {
     type Value = Vec<(String, Value)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -292,14 +292,14 @@ mod tests {
     use super::*;
     use crate::auth::Needed;
 
-    fn allows(roster: &Roster, name: &str, permission: Permission) -> bool {
-        let user = roster.find(name.as_bytes());
+    fn allows(users_file: &UsersFile, name: &str, permission: Permission) -> bool {
+        let user = users_file.find(name.as_bytes());
         user.is_some_and(|(_, user)| user.permissions.cover(Needed::All(&[permission])))
     }
 
     #[test]
     fn a_file_of_rqlites_is_read_and_inherits_nothing() {
-        let roster = Roster::read(
+        let users_file = UsersFile::read(
             br#" [
               {"username": "bob", "password": "s1", "perms": ["all"]},
               {"Username": "mary", "PASSWORD": "s1", "perms": ["query", "query", "backup"]},
@@ -310,17 +310,17 @@ mod tests {
             ] "#,
         )
         .unwrap();
-        assert_eq!((roster.len(), roster.holds_plain()), (5, true));
-        assert!(allows(&roster, "bob", Permission::Load));
-        assert!(allows(&roster, "mary", Permission::Backup));
-        assert!(!allows(&roster, "mary", Permission::Execute));
+        assert_eq!((users_file.len(), users_file.holds_plain()), (5, true));
+        assert!(allows(&users_file, "bob", Permission::Load));
+        assert!(allows(&users_file, "mary", Permission::Backup));
+        assert!(!allows(&users_file, "mary", Permission::Execute));
         for nobody in ["none", "null", "a:b", "*", "", "Bob"] {
-            assert!(!allows(&roster, nobody, Permission::Query), "{nobody}");
+            assert!(!allows(&users_file, nobody, Permission::Query), "{nobody}");
         }
-        assert!(roster.everybody.cover(Needed::All(&[Permission::Status, Permission::Ready])));
-        assert!(!roster.everybody.cover(Needed::All(&[Permission::Query])));
-        assert_eq!(roster.notices.len(), 1, "the colon");
-        assert_eq!(Roster::read(b"[]").unwrap().notices.len(), 1, "nobody");
+        assert!(users_file.everybody.cover(Needed::All(&[Permission::Status, Permission::Ready])));
+        assert!(!users_file.everybody.cover(Needed::All(&[Permission::Query])));
+        assert_eq!(users_file.notices.len(), 1, "the colon");
+        assert_eq!(UsersFile::read(b"[]").unwrap().notices.len(), 1, "nobody");
     }
 
     #[test]
@@ -344,13 +344,13 @@ mod tests {
             ("{", "it is not JSON"),
         ] {
             let said =
-                Roster::read(format!("[{good},{entry}]").as_bytes()).unwrap_err().to_string();
+                UsersFile::read(format!("[{good},{entry}]").as_bytes()).unwrap_err().to_string();
             assert!(said.contains(why) && !said.contains("hunter2"), "{entry}: {said}");
         }
         for text in ["", " \n", "{}", "null", "\"hunter2\"", "[", "[] []", "\u{feff}[]"] {
-            let said = Roster::read(text.as_bytes()).unwrap_err().to_string();
+            let said = UsersFile::read(text.as_bytes()).unwrap_err().to_string();
             assert!(said.starts_with("it ") && !said.contains("hunter2"), "{text}: {said}");
         }
-        assert!(Roster::read(b"[\"\xff\"]").is_err());
+        assert!(UsersFile::read(b"[\"\xff\"]").is_err());
     }
 }
