@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::heartbeat::Heartbeat;
-use super::keep::Keep;
-use super::target::{Context, Target};
-use super::timetable::Schedule;
+use super::heartbeat::MonitorHeartbeat;
+use super::policy::RetentionPolicy;
+use super::target::{Context, BackupTarget};
+use super::timetable::CronSchedule;
 use crate::encrypt::{Identities, Keys, Recipients};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields, forbid};
@@ -36,7 +36,7 @@ const LOG_EVERY_MIN: Duration = Duration::from_millis(10);
 
 /// The compression format of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pack {
+pub(super) enum BackupCompression {
     Gzip,
     Zstd,
     None,
@@ -44,22 +44,22 @@ pub(super) enum Pack {
 
 /// When backups are due.
 #[derive(Clone, Debug)]
-pub(super) enum Due {
+pub(super) enum BackupFrequency {
     Every(Duration),
-    At(Schedule),
+    At(CronSchedule),
 }
 
 /// All backup settings except the target.
 #[derive(Clone)]
-pub(super) struct Plan {
-    pub(super) due: Due,
-    pub(super) pack: Pack,
+pub(super) struct BackupPlan {
+    pub(super) frequency: BackupFrequency,
+    pub(super) compression: BackupCompression,
     /// Whether names of backups get a timestamp prefix.
     pub(super) timestamp: bool,
     pub(super) vacuum: bool,
     pub(super) verify: bool,
     /// The retention policy; `None` keeps everything.
-    pub(super) keep: Option<Keep>,
+    pub(super) keep: Option<RetentionPolicy>,
     /// Bytes of disk space to leave free.
     pub(super) min_free: u64,
     /// Upload limit in bytes per second.
@@ -68,7 +68,7 @@ pub(super) struct Plan {
     pub(super) keys: Keys,
     /// Whether nothing at the target is replaced or removed by this node.
     pub(super) is_append_only: bool,
-    pub(super) heartbeat: Option<Heartbeat>,
+    pub(super) heartbeat: Option<MonitorHeartbeat>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
     pub(super) address: Address,
@@ -76,14 +76,14 @@ pub(super) struct Plan {
 
 /// Why the file of a flag cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FileError {
+pub(crate) enum ConfigFileError {
     #[error("failed to read {flag} file: {}: {error}", path.display())]
     Unreadable { flag: &'static str, path: PathBuf, error: io::Error },
     #[error("failed to parse {flag} file: {error}")]
     Invalid { flag: &'static str, error: ConfigError },
 }
 
-impl Plan {
+impl BackupPlan {
     /// The target as a reader names it.
     pub(super) fn location(&self) -> Location {
         let mut location = Location::new(self.address.clone());
@@ -93,15 +93,15 @@ impl Plan {
     }
 
     /// The interval or schedule, formatted for `/status`.
-    pub(super) fn rhythm(&self) -> String {
-        match &self.due {
-            Due::Every(interval) => duration::print(*interval),
-            Due::At(schedule) => schedule.text.clone(),
+    pub(super) fn describe_frequency(&self) -> String {
+        match &self.frequency {
+            BackupFrequency::Every(interval) => duration::print(*interval),
+            BackupFrequency::At(schedule) => schedule.text.clone(),
         }
     }
 }
 
-impl Pack {
+impl BackupCompression {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Gzip => "gzip",
@@ -116,15 +116,15 @@ pub(super) fn read_file<T>(
     flag: &'static str,
     path: &Path,
     parse: impl FnOnce(&str, Lookup<'_>) -> Result<T, ConfigError>,
-) -> Result<T, FileError> {
-    let unreadable = |error| FileError::Unreadable { flag, path: path.to_owned(), error };
+) -> Result<T, ConfigFileError> {
+    let unreadable = |error| ConfigFileError::Unreadable { flag, path: path.to_owned(), error };
     let text = text::read(path).map_err(unreadable)?;
     parse(&text, &|name| std::env::var(name).ok())
-        .map_err(|error| FileError::Invalid { flag, error })
+        .map_err(|error| ConfigFileError::Invalid { flag, error })
 }
 
 /// Parses the targets of a file of backups or of restores.
-pub(super) fn each<T>(
+pub(super) fn parse_each<T>(
     text: &str,
     lookup: Lookup<'_>,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
@@ -135,7 +135,7 @@ pub(super) fn each<T>(
     })
 }
 
-pub(super) fn read(path: &Path, folder: &Path) -> Result<Vec<(Plan, Target)>, FileError> {
+pub(super) fn read(path: &Path, folder: &Path) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigFileError> {
     read_file("auto-backup", path, |text, lookup| parse(text, lookup, folder))
 }
 
@@ -144,16 +144,16 @@ pub(super) fn parse(
     text: &str,
     lookup: Lookup<'_>,
     folder: &Path,
-) -> Result<Vec<(Plan, Target)>, ConfigError> {
+) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
     let context = || Context { folder: folder.to_owned(), stop: Stop::default() };
-    let mut all = each(text, lookup, |_, fields| parse_one(fields, &context()))?;
-    let (mut labels, mut places, mut archives) = (BTreeSet::new(), BTreeSet::new(), 0);
-    let commands = all.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Command).count();
+    let mut all = parse_each(text, lookup, |_, fields| parse_one(fields, &context()))?;
+    let (mut labels, mut locations, mut archives) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let commands = all.iter().filter(|(_, it)| it.backend.kind() == PlaceKind::Command).count();
     for (number, (plan, target)) in (1..).zip(&mut all) {
         if plan.label.is_empty() {
             plan.label = format!("{number}");
         }
-        if !labels.insert(plan.label.clone()) || !places.insert(target.key.clone()) {
+        if !labels.insert(plan.label.clone()) || !locations.insert(target.key.clone()) {
             return Err(ConfigError::Rule(format!(
                 "target {number} has the label or the location of an earlier one: give it its own"
             )));
@@ -163,21 +163,21 @@ pub(super) fn parse(
             archives += 1;
         }
         if commands > 1 {
-            target.keep_catalogue_apart();
+            target.use_per_command_catalogue();
         }
     }
     Ok(all)
 }
 
-fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), ConfigError> {
+fn parse_one(mut fields: Fields, context: &Context) -> Result<(BackupPlan, BackupTarget), ConfigError> {
     let kind = fields.word("type")?;
     let has_log = fields.peek("log").is_some();
     let sub = fields.peek("sub").unwrap_or_default();
     let disks = [Some(context.folder.as_path()), sub["dir"].as_str().map(Path::new)];
     let min_free = disks.into_iter().flatten().fold(MIN_FREE_DEFAULT, |it, at| os::margin(at, it));
-    let mut plan = Plan {
-        due: due(&mut fields)?,
-        pack: pack(&mut fields)?,
+    let mut plan = BackupPlan {
+        frequency: frequency(&mut fields)?,
+        compression: compression(&mut fields)?,
         timestamp: fields.flag("timestamp")?.unwrap_or(false),
         vacuum: fields.flag("vacuum")?.unwrap_or(false),
         verify: fields.flag("verify")?.unwrap_or(true),
@@ -187,14 +187,14 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
         log: None,
         keys: keys(&mut fields)?,
         is_append_only: fields.flag("append_only")?.unwrap_or(false),
-        heartbeat: fields.text("heartbeat")?.map(|url| Heartbeat::new(&url)).transpose()?,
+        heartbeat: fields.text("heartbeat")?.map(|url| MonitorHeartbeat::new(&url)).transpose()?,
         label: label(&mut fields)?,
         address: Address::new(&kind, fields.object("sub", "in sub")?),
     };
     let rule = "encrypt belongs beside sub, and identity_file into encrypt";
     forbid(plan.address.sub.peek("encrypt").or(fields.take("identity_file")).is_some(), rule)?;
     let address = Address { is_append_only: plan.is_append_only, ..plan.address.clone() };
-    let target = Target::new(&address, context)?;
+    let target = BackupTarget::new(&address, context)?;
     if plan.is_append_only {
         check_append_only(&plan, &address, context)?;
     }
@@ -203,14 +203,14 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
     let rule = "keep needs \"timestamp\": true, or each copy replaces the one before";
     forbid(plan.keep.is_some() && !plan.timestamp, rule)?;
     let rule = "keep needs a way to remove copies: give sub a \"remove\" command";
-    forbid(plan.keep.is_some() && !plan.is_append_only && !target.place.can_remove(), rule)?;
+    forbid(plan.keep.is_some() && !plan.is_append_only && !target.backend.can_remove(), rule)?;
     Ok((plan, target))
 }
 
-pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<Keep>, ConfigError> {
-    let keep = fields.take("keep").map(Keep::parse).transpose()?;
+pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<RetentionPolicy>, ConfigError> {
+    let keep = fields.take("keep").map(RetentionPolicy::parse).transpose()?;
     // With one backup, the moment before a mistake would be gone as soon as the next is taken.
-    Ok(keep.map(|keep| if has_log { Keep { count: keep.count.max(2), ..keep } } else { keep }))
+    Ok(keep.map(|keep| if has_log { RetentionPolicy { count: keep.count.max(2), ..keep } } else { keep }))
 }
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
@@ -245,7 +245,7 @@ fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {
     Ok(Keys { recipients: Some(recipients), identities, is_turned_off: false })
 }
 
-fn check_append_only(plan: &Plan, address: &Address, context: &Context) -> Result<(), ConfigError> {
+fn check_append_only(plan: &BackupPlan, address: &Address, context: &Context) -> Result<(), ConfigError> {
     let rule = "append_only needs \"timestamp\": true, or each copy replaces the one before";
     forbid(!plan.timestamp, rule)?;
     forbid(
@@ -258,7 +258,7 @@ fn check_append_only(plan: &Plan, address: &Address, context: &Context) -> Resul
 
 fn log(
     fields: &mut Fields,
-    plan: &Plan,
+    plan: &BackupPlan,
     address: Address,
     context: &Context,
 ) -> Result<Option<archive::ArchiveSettings>, ConfigError> {
@@ -288,26 +288,26 @@ fn log(
     }))
 }
 
-fn due(fields: &mut Fields) -> Result<Due, ConfigError> {
+fn frequency(fields: &mut Fields) -> Result<BackupFrequency, ConfigError> {
     match (fields.duration("interval")?, fields.text("schedule")?) {
         (Some(_), Some(_)) => Err(ConfigError::rule("interval and schedule exclude each other")),
-        (Some(interval), None) => Ok(Due::Every(interval)),
-        (None, Some(text)) => Schedule::parse(&text).map(Due::At),
+        (Some(interval), None) => Ok(BackupFrequency::Every(interval)),
+        (None, Some(text)) => CronSchedule::parse(&text).map(BackupFrequency::At),
         (None, None) => Err(ConfigError::rule("invalid interval: set either interval or schedule")),
     }
 }
 
-fn pack(fields: &mut Fields) -> Result<Pack, ConfigError> {
+fn compression(fields: &mut Fields) -> Result<BackupCompression, ConfigError> {
     let plain = fields.flag("no_compress")?;
-    let usual = if plain == Some(true) { Pack::None } else { Pack::Gzip };
+    let usual = if plain == Some(true) { BackupCompression::None } else { BackupCompression::Gzip };
     let Some(name) = fields.text("compress")? else { return Ok(usual) };
     let name = name.trim().to_ascii_lowercase();
-    let pack = [Pack::Gzip, Pack::Zstd, Pack::None].into_iter().find(|pack| pack.name() == name);
+    let compression = [BackupCompression::Gzip, BackupCompression::Zstd, BackupCompression::None].into_iter().find(|compression| compression.name() == name);
     let rule = format!("compress must be gzip, zstd or none, not \"{name}\"");
-    let pack = pack.ok_or(ConfigError::Rule(rule))?;
+    let compression = compression.ok_or(ConfigError::Rule(rule))?;
     let rule = "no_compress and compress contradict each other";
-    forbid(plain.is_some_and(|plain| plain != (pack == Pack::None)), rule)?;
-    Ok(pack)
+    forbid(plain.is_some_and(|plain| plain != (compression == BackupCompression::None)), rule)?;
+    Ok(compression)
 }
 
 #[cfg(test)]
@@ -331,7 +331,7 @@ mod tests {
     }
 
     /// Parses a file with these fields plus a valid `type`, `sub` and `interval`.
-    fn with(more: &str) -> Result<(Plan, Target), ConfigError> {
+    fn with(more: &str) -> Result<(BackupPlan, BackupTarget), ConfigError> {
         let sub = r#""type": "file", "sub": {"dir": "/backups", "name": "b"}"#;
         let interval = if more.contains("interval") || more.contains("schedule") {
             ""
@@ -341,7 +341,7 @@ mod tests {
         parse(&format!("{{{interval} {more} {sub}}}"))
     }
 
-    fn parse(text: &str) -> Result<(Plan, Target), ConfigError> {
+    fn parse(text: &str) -> Result<(BackupPlan, BackupTarget), ConfigError> {
         let lookup = |name: &str| (name == "BUCKET").then(|| "a \"b".to_owned());
         Ok(super::parse(text, &lookup, Path::new("/data"))?.remove(0))
     }
@@ -352,12 +352,12 @@ mod tests {
             "timestamp": true, "vacuum": true, "sub": {"dir": "/x/$BUCKET", "name": "$NOT"}}"#;
         let (plan, target) = parse(text).unwrap();
         assert_eq!(target.describe(), "dir:/x/a \"b, file:$NOT");
-        assert_eq!(plan.rhythm(), "5m0s");
-        assert!(plan.pack == Pack::None && plan.timestamp && plan.vacuum && plan.verify);
+        assert_eq!(plan.describe_frequency(), "5m0s");
+        assert!(plan.compression == BackupCompression::None && plan.timestamp && plan.vacuum && plan.verify);
         let (plan, _) = with(r#""interval": 1000000000,"#).unwrap();
-        assert_eq!(plan.rhythm(), "1s");
-        assert_eq!((plan.pack, plan.keep, plan.max_rate), (Pack::Gzip, None, None));
-        assert_eq!(with(r#""NO_COMPRESS": true,"#).unwrap().0.pack, Pack::None);
+        assert_eq!(plan.describe_frequency(), "1s");
+        assert_eq!((plan.compression, plan.keep, plan.max_rate), (BackupCompression::Gzip, None, None));
+        assert_eq!(with(r#""NO_COMPRESS": true,"#).unwrap().0.compression, BackupCompression::None);
     }
 
     #[test]
@@ -365,9 +365,9 @@ mod tests {
         let more = r#""schedule": "0 3 * * *", "compress": "zstd", "verify": false, "timestamp": true,
             "keep": {"count": 3, "weekly": 4}, "min_free": "1G", "max_rate": "2M","#;
         let (plan, _) = with(more).unwrap();
-        assert_eq!((plan.rhythm().as_str(), plan.pack), ("0 3 * * *", Pack::Zstd));
+        assert_eq!((plan.describe_frequency().as_str(), plan.compression), ("0 3 * * *", BackupCompression::Zstd));
         assert_eq!((plan.min_free, plan.max_rate, plan.verify), (1 << 30, Some(2 << 20), false));
-        assert_eq!(plan.keep, Some(Keep { count: 3, weekly: 4, ..Keep::default() }));
+        assert_eq!(plan.keep, Some(RetentionPolicy { count: 3, weekly: 4, ..RetentionPolicy::default() }));
     }
 
     #[test]

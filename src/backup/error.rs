@@ -12,7 +12,7 @@ use crate::places::PlaceError;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupError {
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Backend(#[from] PlaceError),
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
     #[error(transparent)]
@@ -23,14 +23,14 @@ pub(super) enum BackupError {
     #[error(transparent)]
     Local(#[from] io::Error),
     #[error("the copy did not pass its check: {0}")]
-    Unsound(LoadError),
+    Corrupt(LoadError),
     #[error(
         "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are",
         folder.display()
     )]
-    NoRoomHere { folder: PathBuf, needed: u64, free: u64 },
+    NoLocalSpace { folder: PathBuf, needed: u64, free: u64 },
     #[error("no room at the target: {needed} bytes must be free (including min_free), {free} are")]
-    NoRoomAtTarget { needed: u64, free: u64 },
+    NoSpaceAtTarget { needed: u64, free: u64 },
     #[error("the catalogue at {target} was written by a newer version of this program")]
     NewerCatalogue { target: String },
     #[error("the catalogue at {target} is damaged ({why}), and cannot be set aside: {error}")]
@@ -46,7 +46,7 @@ pub(super) enum BackupError {
         "{target} holds a copy that is not known as this cluster's, and it is never replaced: \
          {error}. Move it away, or set \"timestamp\": true"
     )]
-    ForeignCopy { target: String, error: PlaceError },
+    ForeignBackup { target: String, error: PlaceError },
     #[error(
         "another node has taken over and has stored {copy} at {target}, so this node has old data \
          and stores no copy there: run `quorlite rejoin` on this node. If this cluster is to go \

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::config::{self, Due};
+use super::config::{self, BackupFrequency};
 use super::restore::config as restore;
 use crate::past::catalogue::Catalogue;
 use crate::stop::Stop;
@@ -16,12 +16,12 @@ pub(crate) fn configuration(data: &[u8]) {
         return;
     }
     for (plan, target) in config::parse(text, &lookup, Path::new("/data")).unwrap_or_default() {
-        let is_removed = target.place.can_remove() || plan.is_append_only;
+        let is_removed = target.backend.can_remove() || plan.is_append_only;
         assert!(plan.keep.is_none() || plan.timestamp && is_removed, "keep removes");
         assert!(!target.name().contains('/'), "a copy's name is plain: {:?}", target.name());
-        match plan.due {
-            Due::Every(interval) => assert!(!interval.is_zero(), "backups without a pause"),
-            Due::At(schedule) => {
+        match plan.frequency {
+            BackupFrequency::Every(interval) => assert!(!interval.is_zero(), "backups without a pause"),
+            BackupFrequency::At(schedule) => {
                 let next = schedule.next(0).expect("a schedule names a day");
                 assert!(next > 0, "the next time is later");
             }

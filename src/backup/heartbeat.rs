@@ -22,14 +22,14 @@ const ANSWER_BYTES_MAX: u64 = 4096;
 const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(20)];
 
 #[derive(Clone)]
-pub(super) struct Heartbeat {
+pub(super) struct MonitorHeartbeat {
     agent: Agent,
     /// It is a secret, because whoever knows it can silence the monitor.
     url: Uri,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Unheard {
+enum HeartbeatError {
     #[error(transparent)]
     Request(#[from] ureq::Error),
     #[error("it answers with status {0}")]
@@ -38,7 +38,7 @@ enum Unheard {
     Ignored(&'static str),
 }
 
-impl Heartbeat {
+impl MonitorHeartbeat {
     pub(super) fn new(url: &str) -> Result<Self, ConfigError> {
         let url = outbound::web_url(url.trim())
             .ok_or_else(|| ConfigError::rule("heartbeat must be a URL with http:// or https://"))?;
@@ -70,15 +70,15 @@ impl Heartbeat {
         })
     }
 
-    fn call(&self) -> Result<(), Unheard> {
+    fn call(&self) -> Result<(), HeartbeatError> {
         let answer = outbound::log_in(self.agent.get(&self.url), &self.url).call()?;
         if !answer.status().is_success() {
-            return Err(Unheard::Status(answer.status().as_u16()));
+            return Err(HeartbeatError::Status(answer.status().as_u16()));
         }
         let mut start = Vec::new();
         // The status stands if the rest of the answer is lost.
         answer.into_body().into_reader().take(ANSWER_BYTES_MAX).read_to_end(&mut start).ok();
-        refusal(&start).map_or(Ok(()), |why| Err(Unheard::Ignored(why)))
+        refusal(&start).map_or(Ok(()), |why| Err(HeartbeatError::Ignored(why)))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::past::Position;
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The node operations that a backup needs.
-pub(super) trait Origin: Send {
+pub(super) trait BackupHost: Send {
     /// Whether this node is the one to take backups now.
     fn is_due(&self) -> bool;
 
@@ -52,7 +52,7 @@ pub(super) trait Origin: Send {
     fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
 }
 
-impl Origin for Handle {
+impl BackupHost for Handle {
     fn is_due(&self) -> bool {
         archive::is_ready_leader(self)
     }

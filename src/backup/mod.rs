@@ -25,31 +25,31 @@
 //! | `heartbeat` | telling a monitor of each good backup |
 //! | `error` | why a backup fails |
 
-mod board;
-mod boards;
+mod target_status;
+mod status;
 mod config;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod healing;
+mod page_repair;
 mod heartbeat;
 mod host;
-mod keep;
-mod keeper;
-mod listing;
-mod order;
+mod policy;
+mod local_catalogue;
+mod reconcile;
+mod on_demand;
 mod prune;
 mod reload;
 mod restore;
 mod retention;
 mod run;
-mod source;
+mod fingerprint;
 mod stage;
 pub(crate) mod target;
 mod thread;
 mod timetable;
 mod upload;
-mod watch;
+mod requests;
 
 #[cfg(test)]
 #[path = "../../tests/years/mod.rs"]
@@ -61,12 +61,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-pub use board::Gauges;
-pub use boards::Board;
-pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
-pub use keeper::Keeper;
-pub(crate) use prune::{Pruning, prune};
-pub(crate) use reload::Reloading;
+pub use target_status::Gauges;
+pub use status::Board;
+pub(crate) use page_repair::{BackupRepairThread, offer_file, offer_targets, start_page_repair};
+pub use local_catalogue::Keeper;
+pub(crate) use prune::{PruneOptions, prune};
+pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -86,26 +86,26 @@ pub use crate::stop::Stop;
 use crate::archive::{self, ArchiveProgress};
 use crate::node::Handle;
 use crate::places::{PART_BYTES, PlaceKind};
-use board::TargetBoard;
-use config::Plan;
-use run::Runner;
-use thread::Running;
+use target_status::TargetStatus;
+use config::BackupPlan;
+use run::BackupRunner;
+use thread::TargetThreads;
 
 /// Automatic backups that are configured but not started.
 pub struct Configured {
-    targets: Vec<(Plan, target::Target)>,
+    targets: Vec<(BackupPlan, target::BackupTarget)>,
     board: Board,
-    source: source::Source,
+    fingerprint: fingerprint::ConfigFingerprint,
 }
 
 impl Configured {
     /// Reads the configuration. `folder` is the data directory.
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
         // This comes first, so that an edit in between counts as a change.
-        let source = source::Source::read(path, folder);
+        let fingerprint = fingerprint::ConfigFingerprint::read(path, folder);
         let targets = config::read(path, folder).map_err(|error| error.to_string())?;
-        let boards = targets.iter().map(|(plan, target)| TargetBoard::new(target.describe(), plan));
-        Ok(Self { board: Board::new(boards.collect()), targets, source })
+        let boards = targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
+        Ok(Self { board: Board::new(boards.collect()), targets, fingerprint })
     }
 
     /// The status that the backup threads will update.
@@ -119,7 +119,7 @@ impl Configured {
 
     /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        let buckets = self.targets.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Bucket);
+        let buckets = self.targets.iter().filter(|(_, it)| it.backend.kind() == PlaceKind::Bucket);
         buckets.count() as u64 * PART_BYTES
     }
 
@@ -137,14 +137,14 @@ impl Configured {
         for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
         {
             target.attach(Arc::clone(&peers));
-            if let Err(why) = target.place.probe() {
+            if let Err(why) = target.backend.probe() {
                 log::warn!("automatic backups have nowhere to go yet: {why}");
-                board.failed(&why);
+                board.record_failure(&why);
             }
             let (folder, peers) = (&target.context.folder, Arc::clone(&peers));
             let archiving = archive::start(&board.archive, folder, &node, peers, &progress)?;
-            let runner = Runner::new(plan, target, Box::new(node.clone()), board.clone());
-            threads.0.push(Running::start(runner, archiving)?);
+            let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
+            threads.0.push(TargetThreads::start(runner, archiving)?);
         }
         Ok(threads)
     }
@@ -185,7 +185,7 @@ pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
         if question["look"] == true {
             board.check_newest();
         }
-        board.tell_follower(question["target"].as_str(), &mut answer);
+        board.report_to_follower(question["target"].as_str(), &mut answer);
     }
     answer["has_target"] = json!(board.is_some());
     answer["alarm"] = json!(board.as_ref().and_then(Board::alarm));

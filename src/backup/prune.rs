@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config;
-use super::keep::{Keep, Removal};
+use super::policy::{RetentionPolicy, RemovalKind};
 use crate::encrypt::Keys;
 use crate::fields::Fields;
 use crate::past::catalogue::{Catalogue, Entry};
@@ -18,7 +18,7 @@ use crate::{archive, os};
 
 /// How to prune.
 #[derive(Clone, Copy)]
-pub(crate) struct Pruning {
+pub(crate) struct PruneOptions {
     /// Lists count only once the target has had them for this long.
     pub(crate) delay: Option<Duration>,
     pub(crate) is_dry_run: bool,
@@ -26,8 +26,8 @@ pub(crate) struct Pruning {
 
 /// What was removed, or would be.
 #[derive(Default)]
-pub(crate) struct Pruned {
-    pub(crate) copies: BTreeSet<String>,
+pub(crate) struct PruneReport {
+    pub(crate) backups: BTreeSet<String>,
     /// Files of the log, and old versions of the lists.
     pub(crate) other_files: usize,
 }
@@ -37,63 +37,63 @@ pub(crate) struct Pruned {
 pub(crate) fn prune(
     location: &Location,
     mut fields: Fields,
-    how: Pruning,
-) -> Result<Option<Pruned>, ArchiveError> {
+    options: PruneOptions,
+) -> Result<Option<PruneReport>, ArchiveError> {
     if fields.flag("append_only").map_err(unusable)? != Some(true) {
         return Ok(None);
     }
     let has_log = fields.take("log").is_some();
     let keep = config::keep(&mut fields, has_log).map_err(unusable)?;
-    if how.delay.is_some() && location.address.kind == "exec" {
+    if options.delay.is_some() && location.address.kind == "exec" {
         return Err(unusable("commands do not tell the times that --delay needs"));
     }
     let as_of =
-        how.delay.map(|delay| os::unix_milliseconds().saturating_sub(os::milliseconds(delay)));
+        options.delay.map(|delay| os::unix_milliseconds().saturating_sub(os::milliseconds(delay)));
     let (address, stop) = (Address { as_of, ..location.address.clone() }, Stop::default());
-    let place = address.open(Purpose::Archive, &stop).map_err(unusable)?;
-    if !place.can_remove() {
+    let backend = address.open(Purpose::Archive, &stop).map_err(unusable)?;
+    if !backend.can_remove() {
         return Err(unusable("give sub a \"remove\" command"));
     }
-    let outdated = versions::outdated(&*place, as_of)?;
-    let removable = match places::optional(place.read(&format!("{}{CATALOGUE}", place.name())))? {
-        Some(bytes) => removable(&*place, &bytes, keep)?,
-        None if as_of.is_some() && versions::has_versions(&*place) => {
-            return Ok(Some(Pruned::default()));
+    let outdated = versions::outdated(&*backend, as_of)?;
+    let removable = match places::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))? {
+        Some(bytes) => removable(&*backend, &bytes, keep)?,
+        None if as_of.is_some() && versions::has_versions(&*backend) => {
+            return Ok(Some(PruneReport::default()));
         }
-        None => return Err(refused(&*place, "it has no catalogue")),
+        None => return Err(refused(&*backend, "it has no catalogue")),
     };
     let mut store = Store::new(&address, Keys::default(), &stop).map_err(unusable)?;
-    store.removes &= !how.is_dry_run;
-    let Removable { expired, redundant } = removable;
-    let mut copies = expired;
+    store.removes &= !options.is_dry_run;
+    let RemovableBackups { expired, redundant } = removable;
+    let mut backups = expired;
     if has_log {
-        archive::prune(&store, &mut copies, &redundant)?;
+        archive::prune(&store, &mut backups, &redundant)?;
     } else {
-        copies.extend(redundant);
-        archive::prune(&store, &mut copies, &BTreeSet::new())?;
+        backups.extend(redundant);
+        archive::prune(&store, &mut backups, &BTreeSet::new())?;
     }
     outdated.iter().try_for_each(|name| store.remove(name))?;
     let other_files = store.removals();
-    copies.iter().try_for_each(|name| store.remove(name))?;
-    Ok(Some(Pruned { copies, other_files }))
+    backups.iter().try_for_each(|name| store.remove(name))?;
+    Ok(Some(PruneReport { backups, other_files }))
 }
 
-/// The names of backups, by their kind of [`Removal`].
+/// The names of backups, by their kind of [`RemovalKind`].
 #[derive(Default)]
-struct Removable {
+struct RemovableBackups {
     expired: BTreeSet<String>,
     redundant: BTreeSet<String>,
 }
 
 /// Names the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
-    place: &dyn Place,
+    backend: &dyn Place,
     catalogue: &[u8],
-    keep: Option<Keep>,
-) -> Result<Removable, ArchiveError> {
+    keep: Option<RetentionPolicy>,
+) -> Result<RemovableBackups, ArchiveError> {
     let all = Catalogue::parse(catalogue)
-        .map_err(|why| refused(place, &format!("its catalogue is not understood ({why})")))?;
-    let mut names = Removable::default();
+        .map_err(|why| refused(backend, &format!("its catalogue is not understood ({why})")))?;
+    let mut names = RemovableBackups::default();
     let Some(keep) = keep else { return Ok(names) };
     let mut rest = all.clone();
     while let Some(last) = rest.entries.last().map(Entry::position) {
@@ -103,38 +103,38 @@ fn removable(
         }
         rest = Catalogue { entries: own.others.clone(), ..Catalogue::default() };
         let mut present = own.clone();
-        for copy in own.taken() {
-            if is_stored(place, copy)? {
+        for backup in own.taken() {
+            if is_stored(backend, backup)? {
                 continue;
             }
-            if Some(copy) == all.newest() {
-                let why = format!("its newest copy, {}, is missing or changed", copy.name);
-                return Err(refused(place, &why));
+            if Some(backup) == all.newest() {
+                let why = format!("its newest copy, {}, is missing or changed", backup.name);
+                return Err(refused(backend, &why));
             }
-            present.forget(&copy.name);
+            present.forget(&backup.name);
         }
-        for (copy, removal) in keep.removable(&present) {
+        for (backup, removal) in keep.removable(&present) {
             match removal {
-                Removal::Expired => names.expired.insert(copy.name.clone()),
-                Removal::Redundant => names.redundant.insert(copy.name.clone()),
+                RemovalKind::Expired => names.expired.insert(backup.name.clone()),
+                RemovalKind::Redundant => names.redundant.insert(backup.name.clone()),
             };
         }
     }
     Ok(names)
 }
 
-fn is_stored(place: &dyn Place, copy: &Entry) -> Result<bool, PlaceError> {
+fn is_stored(backend: &dyn Place, backup: &Entry) -> Result<bool, PlaceError> {
     // Others may have written the catalogue, so it must not name just any file.
-    if copy.name.contains('/') || !copy.name.ends_with(&format!("_{}", place.name())) {
+    if backup.name.contains('/') || !backup.name.ends_with(&format!("_{}", backend.name())) {
         return Ok(false);
     }
-    let found = places::optional(place.stat(&copy.name))?;
-    Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == copy.stored_bytes)))
+    let found = places::optional(backend.stat(&backup.name))?;
+    Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
 }
 
-fn refused(place: &dyn Place, why: &str) -> ArchiveError {
-    let place = place.describe();
-    ArchiveError::Damaged(format!("nothing is removed at {place}, because {why}. Check the node"))
+fn refused(backend: &dyn Place, why: &str) -> ArchiveError {
+    let backend = backend.describe();
+    ArchiveError::Damaged(format!("nothing is removed at {backend}, because {why}. Check the node"))
 }
 
 fn unusable(why: impl std::fmt::Display) -> ArchiveError {

@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::boards::{Board, Reload, Stale};
-use super::source::Source;
+use super::status::{Board, Reload, ReloadError};
+use super::fingerprint::ConfigFingerprint;
 use super::{Configured, Peers, Thread};
 use crate::memory;
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 
 /// How often the file is read. A change counts at the second read, when its editor has finished.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a stop waits for a read. The file may lie on a share that hangs.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Running backups that follow their file.
-pub(crate) struct Reloading {
+pub(crate) struct ReloadingBackups {
     worker: Worker,
     reloader: Arc<Reloader>,
 }
@@ -33,27 +33,27 @@ struct Reloader {
     peers: Arc<dyn Peers>,
     board: Board,
     /// The files at the start.
-    first: Source,
+    first: ConfigFingerprint,
     /// What the memory budget has set aside at the start.
     budgeted_archives: usize,
     budgeted_part_bytes: u64,
-    state: Mutex<State>,
+    state: Mutex<ReloaderState>,
 }
 
-enum State {
-    Running(Source, Thread),
+enum ReloaderState {
+    Running(ConfigFingerprint, Thread),
     /// The new threads could not start.
     Broken,
     Stopping,
 }
 
-impl Reloading {
+impl ReloadingBackups {
     pub(crate) fn start(
         configured: Configured,
         node: Handle,
         peers: Arc<dyn Peers>,
     ) -> io::Result<Self> {
-        let first = configured.source.clone();
+        let first = configured.fingerprint.clone();
         let reloader = Arc::new(Reloader {
             node: node.clone(),
             peers: Arc::clone(&peers),
@@ -61,7 +61,7 @@ impl Reloading {
             first: first.clone(),
             budgeted_archives: configured.archives(),
             budgeted_part_bytes: configured.part_bytes(),
-            state: Mutex::new(State::Running(first, configured.start(node, peers)?)),
+            state: Mutex::new(ReloaderState::Running(first, configured.start(node, peers)?)),
         });
         let (weak, own): (Weak<Reloader>, _) = (Arc::downgrade(&reloader), Arc::clone(&reloader));
         reloader.board.reload_with(weak);
@@ -76,9 +76,9 @@ impl Reloading {
 
     /// Stops following the file, and returns the threads.
     pub(crate) fn end(self) -> Option<Thread> {
-        match std::mem::replace(&mut *os::lock(&self.reloader.state), State::Stopping) {
-            State::Running(_, threads) => Some(threads),
-            State::Broken | State::Stopping => None,
+        match std::mem::replace(&mut *os::lock(&self.reloader.state), ReloaderState::Stopping) {
+            ReloaderState::Running(_, threads) => Some(threads),
+            ReloaderState::Broken | ReloaderState::Stopping => None,
         }
     }
 }
@@ -87,7 +87,7 @@ impl Reloader {
     fn watch(&self, sleeper: &Sleeper) {
         let mut seen = self.first.clone();
         loop {
-            let is_asked = match sleeper.0.recv_timeout(LOOK_EVERY) {
+            let is_asked = match sleeper.0.recv_timeout(POLL_EVERY) {
                 Ok(()) => true,
                 Err(error) if error.is_timeout() => false,
                 Err(_) => return,
@@ -100,26 +100,26 @@ impl Reloader {
         }
     }
 
-    fn follow(&self, now: &Source) -> Result<(), Stale> {
+    fn follow(&self, now: &ConfigFingerprint) -> Result<(), ReloadError> {
         let mut state = os::lock(&self.state);
         let done = match &*state {
-            State::Running(source, _) if source == now => Ok(()),
-            State::Running(..) | State::Broken => self.replace(&mut state),
-            State::Stopping => return Err(Stale::Stopping),
+            ReloaderState::Running(source, _) if source == now => Ok(()),
+            ReloaderState::Running(..) | ReloaderState::Broken => self.replace(&mut state),
+            ReloaderState::Stopping => return Err(ReloadError::Stopping),
         };
         self.board.note_reload(&done);
         done
     }
 
-    fn replace(&self, state: &mut State) -> Result<(), Stale> {
-        let Source { path, folder, .. } = &self.first;
-        let new = Configured::read(path, folder).map_err(Stale::Invalid)?;
+    fn replace(&self, state: &mut ReloaderState) -> Result<(), ReloadError> {
+        let ConfigFingerprint { path, folder, .. } = &self.first;
+        let new = Configured::read(path, folder).map_err(ReloadError::Invalid)?;
         let needs_more =
             new.archives() > self.budgeted_archives || new.part_bytes() > self.budgeted_part_bytes;
         if needs_more && memory::shares().is_small() {
-            return Err(Stale::NeedsMemory);
+            return Err(ReloadError::NeedsMemory);
         }
-        if let State::Running(_, threads) = std::mem::replace(state, State::Broken)
+        if let ReloaderState::Running(_, threads) = std::mem::replace(state, ReloaderState::Broken)
             && new.board.recipients() != self.board.recipients()
         {
             // The log that waits must not go out in clear, or to a key that was taken away.
@@ -127,20 +127,20 @@ impl Reloader {
         }
         self.node.change_archives(new.archives());
         self.board.replace(&new.board);
-        let source = new.source.clone();
+        let source = new.fingerprint.clone();
         let threads = new.start(self.node.clone(), Arc::clone(&self.peers));
-        *state = State::Running(source, threads.map_err(Stale::NoThread)?);
+        *state = ReloaderState::Running(source, threads.map_err(ReloadError::NoThread)?);
         log::info!("the backups now follow the changed {}", path.display());
         Ok(())
     }
 }
 
 impl Reload for Reloader {
-    fn reload(&self) -> Result<(), Stale> {
+    fn reload(&self) -> Result<(), ReloadError> {
         self.follow(&self.first.now())
     }
 
-    fn compare_with_leader(&self) -> Result<(), Stale> {
+    fn compare_with_leader(&self) -> Result<(), ReloadError> {
         let (cluster, own) = (self.node.cluster(), self.board.recipients());
         let Some(leader) = cluster.leader().filter(|leader| leader.id != cluster.id) else {
             return Ok(());
@@ -150,8 +150,8 @@ impl Reload for Reloader {
         }
         let answer = self.peers.ask(&leader.raft_address, &json!({ "reload": true }));
         // An older release does not name its keys.
-        match answer.map_err(Stale::NoAnswer)?.get("recipients") {
-            Some(its) if *its != json!(own) => Err(Stale::OtherKeys(leader.id.clone())),
+        match answer.map_err(ReloadError::NoAnswer)?.get("recipients") {
+            Some(its) if *its != json!(own) => Err(ReloadError::OtherKeys(leader.id.clone())),
             Some(_) | None => Ok(()),
         }
     }

@@ -8,18 +8,18 @@
 use std::collections::BTreeSet;
 
 use super::error::BackupError;
-use super::keep::{Keep, Removal};
-use super::run::Runner;
+use super::policy::{RetentionPolicy, RemovalKind};
+use super::run::BackupRunner;
 use super::target::Found;
 use crate::past;
 use crate::past::catalogue::{Catalogue, Entry};
 
-impl Runner {
+impl BackupRunner {
     /// Removes expired backups. Failed removals are retried next time.
-    pub(super) fn clear_old(&mut self, catalogue: &mut Catalogue) {
+    pub(super) fn apply_retention(&mut self, catalogue: &mut Catalogue) {
         self.has_failed_removal = false;
         // Only the open archive knows which backups it needs.
-        if self.board.archive(|log| log.is_closed()) {
+        if self.status.archive(|log| log.is_closed()) {
             return;
         }
         let mut removed = Vec::new();
@@ -47,7 +47,7 @@ impl Runner {
     /// Adds the names that the catalogue must forget to `removed`.
     fn remove_old(
         &mut self,
-        keep: Keep,
+        keep: RetentionPolicy,
         catalogue: &Catalogue,
         removed: &mut Vec<String>,
     ) -> Result<(), BackupError> {
@@ -68,19 +68,19 @@ impl Runner {
         let is_complete = missing.is_empty();
         *removed = missing;
         // Nor must backups that were changed.
-        for copy in present.entries.iter_mut().filter(|copy| copy.is_taken) {
-            copy.is_broken = !self.is_stored(copy)?;
+        for backup in present.entries.iter_mut().filter(|backup| backup.is_taken) {
+            backup.is_broken = !self.is_stored(backup)?;
         }
         for (entry, removal) in keep.removable(&present) {
             let name = &entry.name;
             let is_stored = self.is_stored(entry)?;
-            if self.bears_rival(entry, &present) {
+            if self.anchors_diverged_timeline(entry, &present) {
                 continue;
             }
-            let is_needed = self.board.archive(|log| match removal {
-                Removal::Expired => log.refuses_removal(name),
+            let is_needed = self.status.archive(|log| match removal {
+                RemovalKind::Expired => log.refuses_removal(name),
                 // The index still counts on the missing backups.
-                Removal::Redundant => !is_complete || log.refuses_redundant(name),
+                RemovalKind::Redundant => !is_complete || log.refuses_redundant(name),
             });
             if is_needed {
                 continue;
@@ -90,7 +90,7 @@ impl Runner {
                     return Ok(());
                 }
                 log::warn!("an old backup was modified, so it is not removed: {name}");
-            } else if let Err(why) = self.target.place.remove(name) {
+            } else if let Err(why) = self.target.backend.remove(name) {
                 log::warn!("cannot remove an old backup yet: {why}");
                 self.has_failed_removal = true;
                 continue;
@@ -102,14 +102,14 @@ impl Runner {
 
     /// Whether the backup is the last base of a diverged timeline, whose archive may have writes
     /// that this cluster lacks.
-    fn bears_rival(&self, copy: &Entry, catalogue: &Catalogue) -> bool {
-        let timeline = |copy: &Entry| copy.log.as_ref().map(|log| log.timeline.clone());
-        let Some(name) = timeline(copy) else { return false };
-        let own = self.board.archive(|log| log.timeline());
+    fn anchors_diverged_timeline(&self, backup: &Entry, catalogue: &Catalogue) -> bool {
+        let timeline = |backup: &Entry| backup.log.as_ref().map(|log| log.timeline.clone());
+        let Some(name) = timeline(backup) else { return false };
+        let own = self.status.archive(|log| log.timeline());
         let mut all = catalogue.taken().chain(catalogue.taken_by_others());
         own.is_some_and(|own| own != name)
-            && !all.any(|it| it.sequence > copy.sequence && timeline(it).as_ref() == Some(&name))
-            && past::may_outrun(&self.plan.location(), &name, &self.origin.position(), &self.stop)
+            && !all.any(|it| it.sequence > backup.sequence && timeline(it).as_ref() == Some(&name))
+            && past::may_outrun(&self.plan.location(), &name, &self.host.position(), &self.stop)
     }
 
     /// Adds the backups that `prune` or a rule of the target has removed to `removed`.
@@ -120,22 +120,22 @@ impl Runner {
     ) -> Result<(), BackupError> {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
         // One listing serves for all backups. There are many if nobody prunes.
-        let Some(files) = self.target.place.list("")? else { return Ok(()) };
+        let Some(files) = self.target.backend.list("")? else { return Ok(()) };
         let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
         if !stored.contains(&newest.name) {
             return Ok(());
         }
         let expired = self.plan.keep.map(|keep| keep.removable(catalogue)).unwrap_or_default();
         let mut is_oldest = true;
-        for copy in catalogue.taken() {
-            if stored.contains(&copy.name) || self.target.find(&copy.name)? != Found::Absent {
+        for backup in catalogue.taken() {
+            if stored.contains(&backup.name) || self.target.find(&backup.name)? != Found::Absent {
                 is_oldest = false;
                 continue;
             }
             // The log around a backup that was merely lost must stay, to stand in for it.
-            let is_retired = is_oldest || expired.contains(&(copy, Removal::Expired));
-            if !(is_retired && self.board.archive(|log| log.refuses_removal(&copy.name))) {
-                removed.push(copy.name.clone());
+            let is_retired = is_oldest || expired.contains(&(backup, RemovalKind::Expired));
+            if !(is_retired && self.status.archive(|log| log.refuses_removal(&backup.name))) {
+                removed.push(backup.name.clone());
             }
         }
         Ok(())
@@ -160,40 +160,40 @@ impl Runner {
 
     /// Forgets the backups of others whose files are gone. It removes no file.
     pub(super) fn forget_others(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
-        if catalogue.taken_by_others().next().is_none() || !self.is_in_sight(catalogue)? {
+        if catalogue.taken_by_others().next().is_none() || !self.is_target_visible(catalogue)? {
             return Ok(());
         }
         // A listing saves a lookup for each backup, where the target allows one.
-        let files = self.target.place.list("").ok().flatten().unwrap_or_default();
+        let files = self.target.backend.list("").ok().flatten().unwrap_or_default();
         let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
-        let names = catalogue.taken_by_others().map(|copy| copy.name.clone());
+        let names = catalogue.taken_by_others().map(|backup| backup.name.clone());
         let suspects = self.absent(names.filter(|name| !listed.contains(name)))?;
-        if suspects.is_empty() || !self.is_in_sight(catalogue)? {
+        if suspects.is_empty() || !self.is_target_visible(catalogue)? {
             return Ok(());
         }
         let missing = self.absent(suspects)?;
         let (mut gone, present): (Vec<_>, Vec<_>) =
-            catalogue.taken_by_others().cloned().partition(|copy| missing.contains(&copy.name));
+            catalogue.taken_by_others().cloned().partition(|backup| missing.contains(&backup.name));
         // Another cluster that still has a backup may be running, and then keeps its own list.
-        let replaced = self.origin.replaced();
-        gone.retain(|copy| {
-            copy.is_before(&replaced)
-                || present.iter().all(|other| other.cluster() != copy.cluster())
-                || copy.is_left
+        let replaced = self.host.replaced();
+        gone.retain(|backup| {
+            backup.is_before(&replaced)
+                || present.iter().all(|other| other.cluster() != backup.cluster())
+                || backup.is_left
         });
         if gone.is_empty() {
             return Ok(());
         }
-        self.update(catalogue, |now| now.others.retain(|copy| !gone.contains(copy)))
+        self.update(catalogue, |now| now.others.retain(|backup| !gone.contains(backup)))
     }
 
     /// Whether the target shows this cluster's newest backup. If the nodes keep the catalogue, it
     /// must show two, because one may have gone to a bare mount point.
-    fn is_in_sight(&self, catalogue: &Catalogue) -> Result<bool, BackupError> {
+    fn is_target_visible(&self, catalogue: &Catalogue) -> Result<bool, BackupError> {
         let needed = if self.target.is_shared() { 1 } else { 2 };
         let mut shown = 0;
-        for copy in catalogue.taken().rev().take(needed) {
-            shown += usize::from(matches!(self.target.find(&copy.name)?, Found::Bytes(_)));
+        for backup in catalogue.taken().rev().take(needed) {
+            shown += usize::from(matches!(self.target.find(&backup.name)?, Found::Bytes(_)));
         }
         Ok(shown == needed)
     }

@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::board::TargetBoard;
-use super::config::{Pack, Plan};
+use super::target_status::TargetStatus;
+use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
-use super::host::Origin;
-use super::stage::{self, Staged};
-use super::target::{Found, Target};
+use super::host::BackupHost;
+use super::stage::{self, StagedBackup};
+use super::target::{Found, BackupTarget};
 use super::timetable::civil;
 use crate::archive::NotLeading;
 use crate::node::Content;
@@ -29,16 +29,16 @@ use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
 /// Takes backups, and caches the state of the target while this node leads.
-pub(super) struct Runner {
-    pub(super) plan: Plan,
-    pub(super) target: Target,
-    pub(super) origin: Box<dyn Origin>,
+pub(super) struct BackupRunner {
+    pub(super) plan: BackupPlan,
+    pub(super) target: BackupTarget,
+    pub(super) host: Box<dyn BackupHost>,
     pub(super) stop: Stop,
-    pub(super) board: TargetBoard,
+    pub(super) status: TargetStatus,
     /// The catalogue as last read or saved, for targets that cannot return it.
-    pub(super) known: Option<Catalogue>,
+    pub(super) cached_catalogue: Option<Catalogue>,
     /// New versions, by name, of backups whose version changed but whose digest still matches.
-    pub(super) proven: BTreeMap<String, String>,
+    pub(super) verified_versions: BTreeMap<String, String>,
     /// The term in which leadership was confirmed at the start of this run.
     pub(super) term: u64,
     /// The tag of this process's last upload.
@@ -46,14 +46,14 @@ pub(super) struct Runner {
     /// Whether an expired backup could not be removed, for example because a proof was reading it.
     pub(super) has_failed_removal: bool,
     /// A backup that could not be sent yet.
-    pub(super) staged: Option<Staged>,
+    pub(super) staged: Option<StagedBackup>,
     /// Whether this run is due by the timetable. Otherwise its backup is extra.
     pub(super) is_scheduled: bool,
 }
 
 /// The result of a successful run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum BackupOutcome {
     Taken,
     /// Nothing has changed since the newest backup.
     Unchanged,
@@ -69,23 +69,23 @@ enum ForeignBackups {
     Unknown,
 }
 
-impl Runner {
+impl BackupRunner {
     pub(super) fn new(
-        plan: Plan,
-        target: Target,
-        origin: Box<dyn Origin>,
-        board: TargetBoard,
+        plan: BackupPlan,
+        target: BackupTarget,
+        host: Box<dyn BackupHost>,
+        status: TargetStatus,
     ) -> Self {
         let stop = target.context.stop.clone();
-        let (known, proven, sent_tag, staged) = (None, BTreeMap::new(), None, None);
+        let (cached_catalogue, verified_versions, sent_tag, staged) = (None, BTreeMap::new(), None, None);
         Self {
             plan,
             target,
-            origin,
+            host,
             stop,
-            board,
-            known,
-            proven,
+            status,
+            cached_catalogue,
+            verified_versions,
             term: 0,
             sent_tag,
             has_failed_removal: false,
@@ -95,7 +95,7 @@ impl Runner {
     }
 
     /// Takes a backup, unless nothing has changed.
-    pub(super) fn run(&mut self) -> Result<Outcome, BackupError> {
+    pub(super) fn run(&mut self) -> Result<BackupOutcome, BackupError> {
         let mut catalogue = self.load()?;
         self.check_not_replaced(&catalogue)?;
         let outcome = self.run_with(&mut catalogue)?;
@@ -105,47 +105,47 @@ impl Runner {
         if let Err(why) = self.record_broken(&mut catalogue) {
             log::warn!("the catalogue may not say that a backup is broken: {why}");
         }
-        self.board.kept(&catalogue);
+        self.status.record_kept(&catalogue);
         Ok(outcome)
     }
 
-    fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<Outcome, BackupError> {
+    fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<BackupOutcome, BackupError> {
         self.check_keys(catalogue)?;
         // A backup of an empty database must not hide the last backup of a lost one.
         match self.foreign_backups(catalogue)? {
-            ForeignBackups::Present if self.origin.is_empty()? => {
+            ForeignBackups::Present if self.host.is_empty()? => {
                 return Err(BackupError::EmptyDatabase { target: self.target.describe() });
             }
-            ForeignBackups::Unknown if self.origin.is_empty()? => return Ok(Outcome::Empty),
+            ForeignBackups::Unknown if self.host.is_empty()? => return Ok(BackupOutcome::Empty),
             ForeignBackups::Present | ForeignBackups::Unknown | ForeignBackups::Absent => {}
         }
         stats::add(Stat::ProviderChecks, 1);
-        let now = self.origin.content_tag();
-        let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_backup());
+        let now = self.host.content_tag();
+        let is_needed = self.host.is_damaged() || self.status.archive(|log| log.wants_backup());
         let current = catalogue.newest().filter(|newest| !is_needed && newest.tag == now);
         if let Some(newest) = current.cloned()
-            && self.is_good(&newest)?
+            && self.is_usable(&newest)?
         {
             let is_counted = self.count_newest_as_scheduled(catalogue)?;
             if is_counted || self.has_failed_removal || self.plan.is_append_only {
-                self.clear_old(catalogue);
+                self.apply_retention(catalogue);
             }
             return Ok(self.skip(catalogue, &now));
         }
-        let content = self.origin.pin(self.plan.log.as_ref().map(|log| log.number))?;
+        let content = self.host.pin(self.plan.log.as_ref().map(|log| log.number))?;
         let began = Instant::now();
         // Remove expired backups first, so that they do not make the disk space check fail.
-        self.clear_old(catalogue);
+        self.apply_retention(catalogue);
         let mut staged = self.staged(content, catalogue)?;
-        if !is_needed && self.is_known(&staged.copy, catalogue)? {
+        if !is_needed && self.is_duplicate(&staged.backup, catalogue)? {
             if self.count_newest_as_scheduled(catalogue)? {
-                self.clear_old(catalogue);
+                self.apply_retention(catalogue);
             }
-            self.sent_tag = Some(staged.copy.tag.clone());
-            return Ok(self.skip(catalogue, &staged.copy.tag));
+            self.sent_tag = Some(staged.backup.tag.clone());
+            return Ok(self.skip(catalogue, &staged.backup.tag));
         }
         let sent = self.send(&mut staged, catalogue);
-        if sent.is_err() && staged.is_lasting() {
+        if sent.is_err() && staged.can_resend() {
             self.staged = Some(staged);
         }
         let entry = sent?;
@@ -156,12 +156,12 @@ impl Runner {
         let (Entry { name, stored_bytes, .. }, spent) = (&entry, began.elapsed());
         let time = crate::duration::print(spent);
         log::info!("completed auto upload of {name} ({stored_bytes} bytes) to {place} in {time}");
-        if let Some(lost) = self.board.lost() {
+        if let Some(lost) = self.status.lost() {
             self.forget_lost(catalogue, &lost);
         }
-        self.board.taken(&entry, spent);
-        self.clear_old(catalogue);
-        Ok(Outcome::Taken)
+        self.status.record_backup(&entry, spent);
+        self.apply_retention(catalogue);
+        Ok(BackupOutcome::Taken)
     }
 
     /// Lets an extra backup of the unchanged data serve a scheduled run. Returns whether one does.
@@ -177,12 +177,12 @@ impl Runner {
     }
 
     /// Records that the upload was skipped because the newest backup is current.
-    fn skip(&mut self, catalogue: &Catalogue, tag: &str) -> Outcome {
+    fn skip(&mut self, catalogue: &Catalogue, tag: &str) -> BackupOutcome {
         let is_own = self.sent_tag.as_deref() == Some(tag);
         stats::add(if is_own { Stat::UploadsSkipped } else { Stat::UploadsSkippedId }, 1);
         self.staged = None;
-        self.board.confirmed(catalogue);
-        Outcome::Unchanged
+        self.status.record_unchanged(catalogue);
+        BackupOutcome::Unchanged
     }
 
     fn foreign_backups(&mut self, catalogue: &Catalogue) -> Result<ForeignBackups, BackupError> {
@@ -209,17 +209,17 @@ impl Runner {
 
     /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
     /// wear.
-    fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<Staged, BackupError> {
+    fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<StagedBackup, BackupError> {
         let folder = &self.target.context.folder;
         // If the disk has filled up since, free the space for the node.
-        let has_room = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free);
-        let held = self.staged.take().filter(|staged| has_room && staged.copy.tag == content.tag);
+        let has_space = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free);
+        let held = self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag);
         if let Some(staged) = held {
             return Ok(staged);
         }
-        let is_exact = self.plan.pack == Pack::None && !self.plan.vacuum;
+        let is_exact = self.plan.compression == BackupCompression::None && !self.plan.vacuum;
         let bytes = content.snapshot.bytes();
-        self.check_room(catalogue, is_exact.then_some(bytes), bytes)?;
+        self.check_target_space(catalogue, is_exact.then_some(bytes), bytes)?;
         stage::stage(content, &self.plan, folder, &self.stop)
             .inspect(|_| stats::add(Stat::ProviderCopies, 1))
             .inspect_err(|_| stats::add(Stat::ProviderCopiesFailed, 1))
@@ -228,28 +228,28 @@ impl Runner {
     /// Whether the staged backup equals the newest stored one, as after an `UPDATE` of no rows. If
     /// so, updates the stored tag, so that a duplicate does not push an older backup out of
     /// retention.
-    fn is_known(&mut self, new: &Entry, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
+    fn is_duplicate(&mut self, new: &Entry, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
         let same = catalogue.newest().filter(|newest| {
             new.sha256.is_some() && newest.sha256 == new.sha256 && newest.packed == new.packed
         });
         let Some(same) = same.cloned() else { return Ok(false) };
-        if !self.is_good(&same)? {
+        if !self.is_usable(&same)? {
             return Ok(false);
         }
-        check_leads(&*self.origin, self.term)?;
+        check_leads(&*self.host, self.term)?;
         self.update(catalogue, |now| now.confirm(&new.tag, &new.lineage))?;
         Ok(true)
     }
 }
 
 /// Fails unless this node still leads in `term`. Another leader may have taken a newer backup.
-pub(super) fn check_leads(origin: &dyn Origin, term: u64) -> Result<(), NotLeading> {
-    if origin.confirm_lead()? == term { Ok(()) } else { Err(NotLeading::Interrupted) }
+pub(super) fn check_leads(host: &dyn BackupHost, term: u64) -> Result<(), NotLeading> {
+    if host.confirm_lead()? == term { Ok(()) } else { Err(NotLeading::Interrupted) }
 }
 
 /// [`check_leads`] as the condition of a write.
-pub(super) fn may_replace(origin: &dyn Origin, term: u64) -> Result<(), PlaceError> {
-    check_leads(origin, term).map_err(|why| PlaceError::Changed(why.to_string()))
+pub(super) fn may_replace(host: &dyn BackupHost, term: u64) -> Result<(), PlaceError> {
+    check_leads(host, term).map_err(|why| PlaceError::Changed(why.to_string()))
 }
 
 /// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.

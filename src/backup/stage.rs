@@ -9,7 +9,7 @@ use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 use std::sync::Mutex;
 
-use super::config::{Pack, Plan};
+use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
 use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
@@ -33,16 +33,16 @@ const ZSTD_LEVEL: i32 = 3;
 static COPYING: Mutex<()> = Mutex::new(());
 
 /// A backup that is ready to be sent.
-pub(super) struct Staged {
-    database: Database,
+pub(super) struct StagedBackup {
+    database: StagedData,
     /// Its entry in the catalogue, as far as that is known before the upload.
-    pub(super) copy: Entry,
+    pub(super) backup: Entry,
     /// Where the log continues the backup, if the log is archived.
     pub(super) start: Option<Start>,
 }
 
 /// Where the backup comes from.
-enum Database {
+enum StagedData {
     /// An unlinked temporary file.
     File(File),
     /// A snapshot of the live database, which can be read only once.
@@ -50,32 +50,32 @@ enum Database {
 }
 
 /// A stream, and its length where that is known.
-type Source = (Reader, Option<u64>);
+type UploadStream = (Reader, Option<u64>);
 
-impl Staged {
+impl StagedBackup {
     /// Whether it can be sent more than once.
-    pub(super) fn is_lasting(&self) -> bool {
-        matches!(self.database, Database::File(_))
+    pub(super) fn can_resend(&self) -> bool {
+        matches!(self.database, StagedData::File(_))
     }
 
     /// Opens the stream to upload, from the start of the backup.
-    pub(super) fn source(&mut self, packed: Pack) -> io::Result<Source> {
+    pub(super) fn source(&mut self, packed: BackupCompression) -> io::Result<UploadStream> {
         match &mut self.database {
-            Database::File(file) => {
+            StagedData::File(file) => {
                 file.rewind()?;
-                pack(file.try_clone()?, self.copy.bytes, packed)
+                pack(file.try_clone()?, self.backup.bytes, packed)
             }
-            Database::Pinned(pages) => {
+            StagedData::Pinned(pages) => {
                 let pages =
                     pages.take().ok_or_else(|| io::Error::other("the copy was sent before"))?;
-                pack(pages, self.copy.bytes, packed)
+                pack(pages, self.backup.bytes, packed)
             }
         }
     }
 }
 
 /// Names a temporary file, and removes any that a crash left under this name.
-fn temporary(folder: &Path, name: &str, plan: &Plan) -> io::Result<Temporary> {
+fn temporary(folder: &Path, name: &str, plan: &BackupPlan) -> io::Result<Temporary> {
     // A label may be no valid name of a file.
     let target = crc32c::crc32c(plan.label.as_bytes());
     let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
@@ -86,46 +86,46 @@ fn temporary(folder: &Path, name: &str, plan: &Plan) -> io::Result<Temporary> {
 /// Prepares a snapshot for upload, with temporary files in `folder`. A failure leaves none behind.
 pub(super) fn stage(
     content: Content,
-    plan: &Plan,
+    plan: &BackupPlan,
     folder: &Path,
     stop: &Stop,
-) -> Result<Staged, BackupError> {
+) -> Result<StagedBackup, BackupError> {
     let Content { snapshot, tag } = content;
-    let mut copy = Entry {
+    let mut backup = Entry {
         tag,
         lineage: snapshot.standing().lineage(),
         index: snapshot.at().index,
         term: snapshot.at().term,
         taken_at: os::unix_milliseconds(),
         bytes: snapshot.bytes(),
-        packed: plan.pack.name().to_owned(),
+        packed: plan.compression.name().to_owned(),
         encrypted_to: plan.keys.short_names(),
         ..Entry::default()
     };
     let start =
         if plan.log.is_some() { Some(Start::of(&snapshot, &stop.goes_on())?) } else { None };
     if !plan.verify && !plan.vacuum {
-        let database = Database::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
-        return Ok(Staged { database, copy, start });
+        let database = StagedData::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
+        return Ok(StagedBackup { database, backup, start });
     }
     let turn = os::lock(&COPYING);
-    check_room(&snapshot, plan, folder)?;
+    check_local_space(&snapshot, plan, folder)?;
     let scratch = write(snapshot, plan, folder, stop)?;
     drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
-    copy.is_verified = verified.is_some();
+    backup.is_verified = verified.is_some();
     // The catalogue is stored in clear, so it must not name the tables of an encrypted backup.
-    if copy.encrypted_to.is_empty() {
-        copy.tables = verified.unwrap_or_default();
+    if backup.encrypted_to.is_empty() {
+        backup.tables = verified.unwrap_or_default();
     }
     let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
-    (copy.bytes, copy.sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
-    Ok(Staged { database: Database::File(file), copy, start })
+    (backup.bytes, backup.sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
+    Ok(StagedBackup { database: StagedData::File(file), backup, start })
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn write(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
+fn write(snapshot: Snapshot, plan: &BackupPlan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
     let scratch = temporary(folder, "auto-backup", plan)?;
     copy::copy(&snapshot, &scratch, stop.goes_on())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
@@ -143,7 +143,7 @@ fn write(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Res
 /// Checks the backup and returns the row count of each table. Returns `None` if an index is broken.
 /// Such a backup is worth keeping, because it has all rows.
 fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, BackupError> {
-    let verdict = load::examine(path, stop.goes_on()).map_err(BackupError::Unsound)?;
+    let verdict = load::examine(path, stop.goes_on()).map_err(BackupError::Corrupt)?;
     if let Some(how) = verdict.index_damage {
         log::error!("the automatic backup is kept, but not verified: {}", load::broken_live(&how));
         return Ok(None);
@@ -151,7 +151,7 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     for warning in verdict.warnings {
         log::warn!("the automatic backup is intact, but: {warning}");
     }
-    let elements = inventory::elements(path).map_err(BackupError::Unsound)?;
+    let elements = inventory::elements(path).map_err(BackupError::Corrupt)?;
     let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
     Ok(Some(rows.collect()))
 }
@@ -163,21 +163,21 @@ fn count(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn check_room(snapshot: &Snapshot, plan: &Plan, folder: &Path) -> Result<(), BackupError> {
+fn check_local_space(snapshot: &Snapshot, plan: &BackupPlan, folder: &Path) -> Result<(), BackupError> {
     let copies = if plan.vacuum { 2 } else { 1 };
     let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free);
     let free = os::free_bytes(folder).map_err(|error| durable::at(folder, &error))?;
     if free < needed {
-        return Err(BackupError::NoRoomHere { folder: folder.to_owned(), needed, free });
+        return Err(BackupError::NoLocalSpace { folder: folder.to_owned(), needed, free });
     }
     Ok(())
 }
 
-fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> io::Result<Source> {
+fn pack(source: impl Read + Send + 'static, bytes: u64, pack: BackupCompression) -> io::Result<UploadStream> {
     Ok(match pack {
-        Pack::None => (Box::new(source), Some(bytes)),
-        Pack::Gzip => (Box::new(compress::compress(source)?), None),
-        Pack::Zstd => (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None),
+        BackupCompression::None => (Box::new(source), Some(bytes)),
+        BackupCompression::Gzip => (Box::new(compress::compress(source)?), None),
+        BackupCompression::Zstd => (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None),
     })
 }
 

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::keeper::{Keeper, Replicated};
+use super::local_catalogue::{Keeper, ReplicatedCatalogue};
 use crate::archive::Peers;
 use crate::fields::ConfigError;
 use crate::places::memory::{Fact, Memory};
@@ -34,10 +34,10 @@ pub enum Found {
     Bytes(u64),
 }
 
-pub(crate) struct Target {
-    pub(crate) place: Box<dyn Place>,
+pub(crate) struct BackupTarget {
+    pub(crate) backend: Box<dyn Place>,
     pub(super) context: Context,
-    home: Home,
+    home: CatalogueHome,
     /// Whether there may be a catalogue that this node has no right to read.
     pub(crate) hides_catalogue: bool,
     /// Equal for two configurations of one location.
@@ -45,57 +45,57 @@ pub(crate) struct Target {
 }
 
 /// Where the catalogue is kept.
-enum Home {
+enum CatalogueHome {
     Folder,
     /// The credentials may not allow reading it.
     Bucket(Memory),
     /// A command's real destination is unknown, so the nodes keep the catalogue.
-    Nodes(Replicated),
+    Nodes(ReplicatedCatalogue),
 }
 
-impl Target {
+impl BackupTarget {
     pub(crate) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
-        let place = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
+        let backend = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
         let key =
-            format!("{} {command} {:?}", place.describe().replace("/,", ","), sub.take("endpoint"));
-        let home = match place.kind() {
+            format!("{} {command} {:?}", backend.describe().replace("/,", ","), sub.take("endpoint"));
+        let home = match backend.kind() {
             // Whoever prunes it must find the catalogue there.
-            PlaceKind::Command if address.is_append_only => Home::Folder,
-            PlaceKind::Folder => Home::Folder,
-            PlaceKind::Bucket => Home::Bucket(Memory::new(&context.folder, place.describe())),
+            PlaceKind::Command if address.is_append_only => CatalogueHome::Folder,
+            PlaceKind::Folder => CatalogueHome::Folder,
+            PlaceKind::Bucket => CatalogueHome::Bucket(Memory::new(&context.folder, backend.describe())),
             PlaceKind::Command => {
-                Home::Nodes(Replicated::new(Keeper::new(&context.folder), place.name(), &command))
+                CatalogueHome::Nodes(ReplicatedCatalogue::new(Keeper::new(&context.folder), backend.name(), &command))
             }
         };
-        Ok(Self { place, context: context.clone(), home, hides_catalogue: false, key })
+        Ok(Self { backend, context: context.clone(), home, hides_catalogue: false, key })
     }
 
     /// For one of several commands, so that the nodes keep a catalogue for each.
-    pub(super) fn keep_catalogue_apart(&mut self) {
-        if let Home::Nodes(catalogue) = &mut self.home {
-            catalogue.is_apart = true;
+    pub(super) fn use_per_command_catalogue(&mut self) {
+        if let CatalogueHome::Nodes(catalogue) = &mut self.home {
+            catalogue.is_per_command = true;
         }
     }
 
     pub(crate) fn describe(&self) -> String {
-        self.place.describe()
+        self.backend.describe()
     }
 
     pub(crate) fn name(&self) -> &str {
-        self.place.name()
+        self.backend.name()
     }
 
     /// Gives the target access to the other nodes. Called once, before any I/O.
     pub(crate) fn attach(&mut self, peers: Arc<dyn Peers>) {
-        if let Home::Nodes(catalogue) = &mut self.home {
+        if let CatalogueHome::Nodes(catalogue) = &mut self.home {
             catalogue.peers = Some(peers);
         }
     }
 
     pub(crate) fn find(&self, name: &str) -> Result<Found, PlaceError> {
-        match self.place.stat(name) {
+        match self.backend.stat(name) {
             Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
             Err(PlaceError::Denied(_)) => Ok(Found::Unknown),
             Err(PlaceError::Missing(_)) => Ok(Found::Absent),
@@ -105,15 +105,15 @@ impl Target {
 
     /// Opens a file, if the target is a command that can print it. Such a target tells no sizes.
     pub(super) fn fetch(&self, name: &str) -> Option<Reader> {
-        if self.place.kind() != PlaceKind::Command {
+        if self.backend.kind() != PlaceKind::Command {
             return None;
         }
-        self.place.get(name).ok()
+        self.backend.get(name).ok()
     }
 
     /// Identifies the stored version of a backup; `None` if the backend does not tell.
     pub(crate) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
-        match self.place.version(name) {
+        match self.backend.version(name) {
             Err(PlaceError::Denied(_)) => Ok(None),
             version => version,
         }
@@ -128,7 +128,7 @@ impl Target {
         may_replace: MayReplace<'_>,
     ) -> Result<(), PlaceError> {
         let content = Content::Copy(copy, seen);
-        self.place.put(Put { name: &copy.name, content, source, may_replace })
+        self.backend.put(Put { name: &copy.name, content, source, may_replace })
     }
 
     pub(super) fn catalogue_name(&self) -> String {
@@ -138,21 +138,21 @@ impl Target {
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
     pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
         let name = self.catalogue_name();
-        let memory = match &mut self.home {
-            Home::Folder => return places::optional(self.place.read(&name)),
-            Home::Nodes(catalogue) => return Ok(catalogue.newest()?),
-            Home::Bucket(memory) => memory,
+        let facts = match &mut self.home {
+            CatalogueHome::Folder => return places::optional(self.backend.read(&name)),
+            CatalogueHome::Nodes(catalogue) => return Ok(catalogue.newest()?),
+            CatalogueHome::Bucket(facts) => facts,
         };
-        match self.place.read(&name) {
+        match self.backend.read(&name) {
             Ok(bytes) => {
-                memory.note(Fact::ReadableCatalogue, "yes");
+                facts.note(Fact::ReadableCatalogue, "yes");
                 self.hides_catalogue = false;
                 Ok(Some(bytes))
             }
             Err(PlaceError::Missing(_)) => Ok(None),
             // Without list permission, a missing object is also reported as denied. But if it was
             // readable before, starting a new one would lose the list of backups.
-            Err(PlaceError::Denied(why)) if memory.get(Fact::ReadableCatalogue).is_none() => {
+            Err(PlaceError::Denied(why)) if facts.get(Fact::ReadableCatalogue).is_none() => {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
                     log::warn!("{why}: older copies are not known, and none is removed");
                 }
@@ -164,13 +164,13 @@ impl Target {
 
     /// Whether this node would take a refusal of the catalogue for keys that may only write.
     pub(super) fn has_never_read(&self) -> bool {
-        let Home::Bucket(memory) = &self.home else { return false };
-        memory.get(Fact::ReadableCatalogue).is_none()
+        let CatalogueHome::Bucket(facts) = &self.home else { return false };
+        facts.get(Fact::ReadableCatalogue).is_none()
     }
 
     /// Whether other clusters may keep their backups in the same catalogue.
     pub(crate) fn is_shared(&self) -> bool {
-        !matches!(self.home, Home::Nodes(_))
+        !matches!(self.home, CatalogueHome::Nodes(_))
     }
 
     /// Replaces the catalogue atomically.
@@ -179,11 +179,11 @@ impl Target {
         mut bytes: &[u8],
         may_replace: MayReplace<'_>,
     ) -> Result<(), PlaceError> {
-        if let Home::Nodes(catalogue) = &self.home {
+        if let CatalogueHome::Nodes(catalogue) = &self.home {
             may_replace()?;
             return Ok(catalogue.save(bytes)?);
         }
         let (name, source) = (&self.catalogue_name(), &mut bytes);
-        self.place.put(Put { name, content: Content::Catalogue, source, may_replace })
+        self.backend.put(Put { name, content: Content::Catalogue, source, may_replace })
     }
 }

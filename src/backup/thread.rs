@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{never, select};
 
-use super::board::TargetBoard;
-use super::config::Due;
-use super::order::{Report, Unfulfilled};
-use super::run::{Outcome, Runner};
-use super::timetable::{Now, Timetable};
+use super::target_status::TargetStatus;
+use super::config::BackupFrequency;
+use super::on_demand::{OnDemandResult, OnDemandError};
+use super::run::{BackupOutcome, BackupRunner};
+use super::timetable::{ClockTimes, Timetable};
 use crate::archive::ArchiverHandle;
 use crate::os::{self, Sleeper, Worker};
 use crate::past::catalogue::Catalogue;
@@ -33,13 +33,13 @@ const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
 
 /// How often an idle leader reads the catalogue, to notice a test restore. Each time is one
 /// request.
-const LOOK_EVERY: Duration = Duration::from_hours(1);
+const RESTORE_CHECK_EVERY: Duration = Duration::from_hours(1);
 
 /// The running threads; dropping this ends them.
-pub struct Thread(pub(super) Vec<Running>);
+pub struct Thread(pub(super) Vec<TargetThreads>);
 
 /// The threads of one target.
-pub(super) struct Running {
+pub(super) struct TargetThreads {
     stop: Stop,
     worker: Worker,
     /// It stops after the backups, so that it sees what they did last.
@@ -49,7 +49,7 @@ pub(super) struct Running {
 impl Thread {
     /// Cancels the running backups without waiting for them.
     pub fn begin_stop(&mut self) {
-        self.0.iter_mut().for_each(Running::begin_stop);
+        self.0.iter_mut().for_each(TargetThreads::begin_stop);
     }
 
     /// Ends the threads without sending the last entries.
@@ -59,18 +59,18 @@ impl Thread {
 
     /// Prepares the stop. It waits until each archive can restore all writes so far, or
     /// `is_cancelled` says yes. It cancels the running backups to other targets.
-    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
-        self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(Running::begin_stop);
+    pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
+        self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(TargetThreads::begin_stop);
         let mut archives: Vec<_> =
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
         crate::sorting::by_key(&mut archives, |archive| archive.has_alarm());
-        let mut was_hurried = false;
+        let mut was_cancelled = false;
         for archive in archives {
             archive.drain(&mut || {
-                was_hurried |= is_hurried();
-                was_hurried
+                was_cancelled |= is_cancelled();
+                was_cancelled
             });
         }
     }
@@ -82,13 +82,13 @@ impl Drop for Thread {
     }
 }
 
-impl Running {
-    pub(super) fn start(runner: Runner, archiving: Option<ArchiverHandle>) -> io::Result<Self> {
+impl TargetThreads {
+    pub(super) fn start(runner: BackupRunner, archiving: Option<ArchiverHandle>) -> io::Result<Self> {
         let stop = runner.stop.clone();
-        let board = runner.board.clone();
-        let report = move |failure| board.with(|it| it.heartbeat_error = failure);
+        let status = runner.status.clone();
+        let report = move |failure| status.with(|it| it.heartbeat_error = failure);
         let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
-        let work = move |sleeper: &Sleeper| Timed { heartbeat, ..Timed::new(runner) }.run(sleeper);
+        let work = move |sleeper: &Sleeper| BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper);
         Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
     }
 
@@ -99,11 +99,11 @@ impl Running {
 }
 
 /// A runner with its timetable.
-pub(super) struct Timed {
-    pub(super) runner: Runner,
-    board: TargetBoard,
+pub(super) struct BackupScheduler {
+    pub(super) runner: BackupRunner,
+    status: TargetStatus,
     heartbeat: Option<Worker>,
-    table: Timetable,
+    timetable: Timetable,
     began: Instant,
     is_leading: bool,
     /// The wall-clock time of `began`, as computed at the last check.
@@ -113,26 +113,26 @@ pub(super) struct Timed {
     /// When a schedule began on this node. It tells whether the first backup was missed.
     since: Option<i64>,
     /// Monotonic time at which a follower next tries to read the catalogue.
-    try_at: Duration,
+    next_catalogue_read: Duration,
     /// Monotonic time at which the leader next looks for clusters that were restored from its own.
-    look_at: Duration,
-    tag_at_last_look: String,
+    next_restore_check: Duration,
+    tag_at_last_check: String,
 }
 
-impl Timed {
-    pub(super) fn new(runner: Runner) -> Self {
-        let (board, began) = (runner.board.clone(), os::now());
+impl BackupScheduler {
+    pub(super) fn new(runner: BackupRunner) -> Self {
+        let (status, began) = (runner.status.clone(), os::now());
         let now = now(began);
-        let table = Timetable::new(runner.plan.due.clone(), now);
+        let timetable = Timetable::new(runner.plan.frequency.clone(), now);
         Self {
-            board,
-            since: matches!(runner.plan.due, Due::At(_)).then(|| since(&runner, now.wall)),
-            try_at: Duration::ZERO,
-            look_at: Duration::ZERO,
-            tag_at_last_look: String::new(),
+            status,
+            since: matches!(runner.plan.frequency, BackupFrequency::At(_)).then(|| since(&runner, now.wall)),
+            next_catalogue_read: Duration::ZERO,
+            next_restore_check: Duration::ZERO,
+            tag_at_last_check: String::new(),
             heartbeat: None,
             runner,
-            table,
+            timetable,
             began,
             is_leading: false,
             zero: zero(now),
@@ -141,20 +141,20 @@ impl Timed {
     }
 
     fn run(&mut self, sleeper: &Sleeper) {
-        let watch = Arc::clone(&self.board.watch);
+        let requests = Arc::clone(&self.status.requests);
         loop {
             let pause = self.tick();
             // An on-demand backup waits like a scheduled one, until the leader is ready.
-            let is_ready = self.is_leading && !self.board.archive(|log| log.is_opening());
-            let ordered = if is_ready { watch.ordered.clone() } else { never() };
+            let is_ready = self.is_leading && !self.status.archive(|log| log.is_opening());
+            let ordered = if is_ready { requests.backup_requests.clone() } else { never() };
             select! {
                 recv(ordered) -> first => {
                     let waiting: Vec<_> = first.into_iter().chain(ordered.try_iter()).collect();
-                    let report = self.obey();
+                    let report = self.take_on_demand();
                     waiting.iter().for_each(|reply| drop(reply.send(report.clone())));
                 }
                 recv(sleeper.0) -> _ => return,
-                recv(watch.asked) -> probe => {
+                recv(requests.lookup_requests) -> probe => {
                     if self.is_leading {
                         self.runner.check_newest();
                     }
@@ -167,7 +167,7 @@ impl Timed {
 
     /// Takes a backup if this node leads and one is due. Returns the time until the next check.
     pub(super) fn tick(&mut self) -> Duration {
-        let is_due = self.runner.origin.is_due();
+        let is_due = self.runner.host.is_due();
         if is_due != self.is_leading {
             self.is_leading = is_due;
             self.on_leadership_change();
@@ -177,43 +177,43 @@ impl Timed {
             self.try_catalogue();
             return POLL_EVERY;
         }
-        if self.board.archive(|log| log.is_opening()) {
+        if self.status.archive(|log| log.is_opening()) {
             return OPENING_POLL_EVERY;
         }
         // After a failure, the timetable decides when to try again.
-        let is_needed = self.board.archive(|log| !log.has_backup_failed && log.needs_backup());
-        let is_lost = (self.board.lost().is_some() || self.runner.has_new_keys())
-            && self.board.gauges().failures == 0
-            && !self.board.archive(|log| log.is_closed());
-        let has_turn = self.table.is_due(self.now());
-        let is_scheduled = has_turn && !self.table.retries_only_extra(self.now());
+        let is_needed = self.status.archive(|log| !log.has_backup_failed && log.needs_backup());
+        let is_lost = (self.status.lost().is_some() || self.runner.has_new_keys())
+            && self.status.gauges().failures == 0
+            && !self.status.archive(|log| log.is_closed());
+        let has_turn = self.timetable.is_due(self.now());
+        let is_scheduled = has_turn && !self.timetable.retries_only_extra(self.now());
         if has_turn || is_needed || is_lost {
-            let is_first = is_needed && self.board.gauges().kept == 0;
+            let is_first = is_needed && self.status.gauges().kept == 0;
             if is_first {
                 // The archive's first backup takes the place of the first scheduled one.
-                self.table.resume(Some(self.now().wall), self.now());
+                self.timetable.resume(Some(self.now().wall), self.now());
             }
             self.take_one(is_scheduled || is_first).ok();
         }
         self.look_for_restores();
         let now = self.now();
-        let wait = self.table.wait(now);
-        self.board.with(|it| it.next_due = Some(now.wall.saturating_add(os::milliseconds(wait))));
+        let wait = self.timetable.wait(now);
+        self.status.with(|it| it.next_due = Some(now.wall.saturating_add(os::milliseconds(wait))));
         wait.min(POLL_EVERY)
     }
 
-    fn now(&self) -> Now {
+    fn now(&self) -> ClockTimes {
         now(self.began)
     }
 
     /// Reads a bucket's catalogue on a follower, until that has worked once. As the leader, the
     /// node then knows that a refusal is temporary, and does not replace the catalogue.
     fn try_catalogue(&mut self) {
-        let now = self.now().steady;
-        if now < self.try_at || !self.runner.target.has_never_read() {
+        let now = self.now().monotonic;
+        if now < self.next_catalogue_read || !self.runner.target.has_never_read() {
             return;
         }
-        self.try_at = now + self.table.interval().min(TRY_EVERY_MAX);
+        self.next_catalogue_read = now + self.timetable.interval().min(TRY_EVERY_MAX);
         if let Err(why) = self.runner.target.catalogue() {
             log::debug!("the catalogue cannot be read yet: {why}");
         }
@@ -221,27 +221,27 @@ impl Timed {
 
     /// Lets an idle cluster show that it is alive. The writes of a busy one show that.
     fn look_for_restores(&mut self) {
-        let now = self.now().steady;
-        if now < self.look_at {
+        let now = self.now().monotonic;
+        if now < self.next_restore_check {
             return;
         }
-        self.look_at = now + LOOK_EVERY;
-        let tag = self.runner.origin.content_tag();
-        if tag == self.tag_at_last_look && self.runner.target.is_shared() {
+        self.next_restore_check = now + RESTORE_CHECK_EVERY;
+        let tag = self.runner.host.content_tag();
+        if tag == self.tag_at_last_check && self.runner.target.is_shared() {
             self.runner.look_for_restores();
         }
-        self.tag_at_last_look = tag;
+        self.tag_at_last_check = tag;
     }
 
     /// Handles gaining or losing leadership, which makes the cached state of the target stale.
     fn on_leadership_change(&mut self) {
-        self.runner.known = None;
+        self.runner.cached_catalogue = None;
         self.runner.sent_tag = None;
         self.runner.staged = None;
         self.taken = None;
-        self.board.with(|it| it.doubt = None);
+        self.status.with(|it| it.lookup_failure = None);
         if !self.is_leading {
-            self.board.with(|it| it.next_due = None);
+            self.status.with(|it| it.next_due = None);
             return;
         }
         match self.runner.load() {
@@ -250,14 +250,14 @@ impl Timed {
                 // The next backup may be a day away.
                 if let Err(why) = self.runner.check_not_replaced(&catalogue) {
                     log::warn!("{why}");
-                    self.board.failed(&why);
+                    self.status.record_failure(&why);
                 }
             }
             Err(why) => {
-                let place = self.runner.target.describe();
-                log::warn!("cannot list the backups at {place}: {why}");
-                self.board.failed(&why);
-                self.table.failed(self.now());
+                let destination = self.runner.target.describe();
+                log::warn!("cannot list the backups at {destination}: {why}");
+                self.status.record_failure(&why);
+                self.timetable.failed(self.now());
             }
         }
     }
@@ -265,7 +265,7 @@ impl Timed {
     fn resume(&mut self, catalogue: &Catalogue) {
         let newest = catalogue.taken().rfind(|it| !it.is_extra).map(|newest| newest.taken_at);
         let now = self.now();
-        self.table.resume(newest.or(self.since.filter(|since| *since <= now.wall)), now);
+        self.timetable.resume(newest.or(self.since.filter(|since| *since <= now.wall)), now);
     }
 
     /// Handles a wall-clock jump: corrects the time of this process's last backup, or else
@@ -277,91 +277,91 @@ impl Timed {
             return;
         }
         if let Some(taken) = self.taken {
-            let age = os::milliseconds(now.steady.saturating_sub(taken));
-            self.runner.restamp(now.wall.saturating_sub(age));
-        } else if let Some(catalogue) = self.runner.known.clone() {
+            let age = os::milliseconds(now.monotonic.saturating_sub(taken));
+            self.runner.correct_newest_time(now.wall.saturating_sub(age));
+        } else if let Some(catalogue) = self.runner.cached_catalogue.clone() {
             self.resume(&catalogue);
         }
     }
 
     /// Calls the heartbeat's URL, unless the backup has a broken index or the archive is in
     /// trouble.
-    fn beat(&self) {
-        if self.board.newest().is_some() && self.board.flaw().is_none() {
+    fn send_heartbeat(&self) {
+        if self.status.newest().is_some() && self.status.problem().is_none() {
             self.heartbeat.iter().for_each(Worker::wake);
         }
     }
 
     /// Takes a backup that has all writes so far.
-    pub(super) fn obey(&mut self) -> Report {
-        let goal = self.runner.origin.position().changed;
+    pub(super) fn take_on_demand(&mut self) -> OnDemandResult {
+        let goal = self.runner.host.position().changed;
         // After a load, the archive first gets the database as the load left it.
         let first = self.take_one(false)?;
-        let is_old = self.board.newest().is_some_and(|copy| copy.position().changed < goal);
+        let is_old = self.status.newest().is_some_and(|copy| copy.position().changed < goal);
         if is_old { self.take_one(false) } else { Ok(first) }
     }
 
     /// An unscheduled backup leaves the timetable alone, or frequent loads would put it off.
-    fn take_one(&mut self, is_scheduled: bool) -> Report {
+    fn take_one(&mut self, is_scheduled: bool) -> OnDemandResult {
         let now = self.now();
         self.runner.is_scheduled = is_scheduled;
         if is_scheduled {
-            self.table.start(now);
+            self.timetable.start(now);
         }
-        self.board.running(Some(now.wall));
+        self.status.set_running(Some(now.wall));
         let outcome = self.runner.run();
-        self.board.running(None);
+        self.status.set_running(None);
         match &outcome {
-            Ok(outcome @ (Outcome::Taken | Outcome::Unchanged)) => {
-                if *outcome == Outcome::Taken {
-                    self.taken = Some(now.steady);
+            Ok(outcome @ (BackupOutcome::Taken | BackupOutcome::Unchanged)) => {
+                if *outcome == BackupOutcome::Taken {
+                    self.taken = Some(now.monotonic);
                 }
                 if is_scheduled {
-                    self.table.succeeded(self.now());
+                    self.timetable.succeeded(self.now());
                 } else {
-                    self.table.extra_succeeded();
+                    self.timetable.extra_succeeded();
                 }
-                self.board.succeeded();
-                self.beat();
+                self.status.record_success();
+                self.send_heartbeat();
             }
             // Retry soon, because the first tables may be created at any moment.
-            Ok(Outcome::Empty) => {
-                self.board.with(|it| it.doubt = None);
-                self.table.failed(self.now());
+            Ok(BackupOutcome::Empty) => {
+                self.status.with(|it| it.lookup_failure = None);
+                self.timetable.failed(self.now());
             }
             Err(_) if self.runner.stop.is_set() => {}
             Err(why) => {
                 stats::add(Stat::UploadsFailed, 1);
-                let place = self.runner.target.describe();
-                log::warn!("failed to upload to {place}: {why}");
+                let destination = self.runner.target.describe();
+                log::warn!("failed to upload to {destination}: {why}");
                 if is_scheduled {
-                    self.table.failed(self.now());
+                    self.timetable.failed(self.now());
                 } else {
-                    self.table.extra_failed(self.now());
+                    self.timetable.extra_failed(self.now());
                 }
-                self.board.failed(why);
+                self.status.record_failure(why);
             }
         }
-        outcome.map_err(|why| Unfulfilled::Failed(why.to_string()))
+        outcome.map_err(|why| OnDemandError::Failed(why.to_string()))
     }
 }
 
 /// The time at which this node first started with the runner's target, which may be `now`.
-fn since(runner: &Runner, now: i64) -> i64 {
-    let place = format!("schedule of {}", runner.target.describe());
-    let mut memory = Memory::new(&runner.target.context.folder, place);
-    let known = memory.get(Fact::Since).and_then(|since| since.parse().ok());
+fn since(runner: &BackupRunner, now: i64) -> i64 {
+    let destination = format!("schedule of {}", runner.target.describe());
+    let mut facts = Memory::new(&runner.target.context.folder, destination);
+    let known = facts.get(Fact::Since).and_then(|since| since.parse().ok());
     // A time in the future is from a wrong clock.
     let since = known.unwrap_or(now).min(now);
-    memory.note(Fact::Since, &since.to_string());
+    facts.note(Fact::Since, &since.to_string());
     since
 }
 
-fn now(began: Instant) -> Now {
-    Now { steady: os::since(began), wall: os::unix_milliseconds() }
+fn now(began: Instant) -> ClockTimes {
+    ClockTimes { monotonic: os::since(began), wall: os::unix_milliseconds() }
 }
 
 /// The wall-clock time at which the monotonic time was zero.
-fn zero(now: Now) -> i64 {
-    now.wall.saturating_sub(os::milliseconds(now.steady))
+fn zero(now: ClockTimes) -> i64 {
+    now.wall.saturating_sub(os::milliseconds(now.monotonic))
 }

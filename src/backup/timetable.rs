@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use super::config::Due;
+use super::config::BackupFrequency;
 use crate::fields::ConfigError;
 use crate::os;
 
@@ -35,9 +35,9 @@ const WEEKDAY: usize = 4;
 
 /// A reading of both clocks.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Now {
+pub(super) struct ClockTimes {
     /// Monotonic time since an arbitrary start.
-    pub(super) steady: Duration,
+    pub(super) monotonic: Duration,
     /// Milliseconds since 1970; may jump in either direction.
     pub(super) wall: i64,
 }
@@ -45,9 +45,9 @@ pub(super) struct Now {
 /// When backups are due, and how the last one went.
 #[derive(Debug)]
 pub(super) struct Timetable {
-    due: Due,
+    frequency: BackupFrequency,
     /// The next due time of an interval, on the monotonic clock.
-    next_steady: Duration,
+    next_monotonic: Duration,
     /// The next due time of a schedule, on the wall clock, if there is one.
     next_wall: Option<i64>,
     retry: Option<Duration>,
@@ -58,38 +58,38 @@ pub(super) struct Timetable {
 }
 
 impl Timetable {
-    pub(super) fn new(due: Due, now: Now) -> Self {
+    pub(super) fn new(frequency: BackupFrequency, now: ClockTimes) -> Self {
         let mut table = Self {
-            due,
-            next_steady: Duration::MAX,
+            frequency,
+            next_monotonic: Duration::MAX,
             next_wall: None,
             retry: None,
             is_retry_extra: false,
             failures: 0,
             last_start: None,
         };
-        table.next_steady = now.steady.saturating_add(table.interval());
+        table.next_monotonic = now.monotonic.saturating_add(table.interval());
         table.next_wall = table.scheduled_after(now.wall);
         table
     }
 
     pub(super) fn interval(&self) -> Duration {
-        match &self.due {
-            Due::Every(interval) => *interval,
-            Due::At(_) => Duration::MAX,
+        match &self.frequency {
+            BackupFrequency::Every(interval) => *interval,
+            BackupFrequency::At(_) => Duration::MAX,
         }
     }
 
     fn scheduled_after(&self, wall: i64) -> Option<i64> {
-        match &self.due {
-            Due::Every(_) => None,
-            Due::At(schedule) => schedule.next(wall),
+        match &self.frequency {
+            BackupFrequency::Every(_) => None,
+            BackupFrequency::At(schedule) => schedule.next(wall),
         }
     }
 
     /// Reschedules from `newest`, the time of the last backup by any leader.
-    pub(super) fn resume(&mut self, newest: Option<i64>, now: Now) {
-        let is_interval = matches!(self.due, Due::Every(_));
+    pub(super) fn resume(&mut self, newest: Option<i64>, now: ClockTimes) {
+        let is_interval = matches!(self.frequency, BackupFrequency::Every(_));
         let Some(newest) = newest else {
             if is_interval {
                 self.begin_soon(now);
@@ -99,7 +99,7 @@ impl Timetable {
         match u64::try_from(now.wall.saturating_sub(newest)) {
             Ok(age) if is_interval => {
                 let wait = self.interval().saturating_sub(Duration::from_millis(age));
-                self.next_steady = now.steady.saturating_add(wait);
+                self.next_monotonic = now.monotonic.saturating_add(wait);
             }
             // A backup that was missed while there was no leader is due now.
             Ok(_) => self.next_wall = self.scheduled_after(newest),
@@ -108,54 +108,54 @@ impl Timetable {
         }
     }
 
-    fn begin_soon(&mut self, now: Now) {
-        self.next_steady = self.next_steady.min(now.steady.saturating_add(FIRST_MAX));
+    fn begin_soon(&mut self, now: ClockTimes) {
+        self.next_monotonic = self.next_monotonic.min(now.monotonic.saturating_add(FIRST_MAX));
     }
 
     /// Whether to start a backup now.
-    pub(super) fn is_due(&mut self, now: Now) -> bool {
+    pub(super) fn is_due(&mut self, now: ClockTimes) -> bool {
         let next = self.scheduled_after(now.wall);
         self.next_wall = self.next_wall.into_iter().chain(next).min();
         if let Some(retry) = self.retry {
-            return retry <= now.steady;
+            return retry <= now.monotonic;
         }
         self.has_reached_next(now)
     }
 
     /// Whether a backup that is due only repeats one outside the timetable.
-    pub(super) fn retries_only_extra(&self, now: Now) -> bool {
+    pub(super) fn retries_only_extra(&self, now: ClockTimes) -> bool {
         self.is_retry_extra && !self.has_reached_next(now)
     }
 
-    fn has_reached_next(&self, now: Now) -> bool {
-        let is_early = self.last_start.is_some_and(|last| now.steady < last + GAP_MIN);
-        self.next_steady <= now.steady
+    fn has_reached_next(&self, now: ClockTimes) -> bool {
+        let is_early = self.last_start.is_some_and(|last| now.monotonic < last + GAP_MIN);
+        self.next_monotonic <= now.monotonic
             || !is_early && self.next_wall.is_some_and(|next| next <= now.wall)
     }
 
     /// Records the start of a backup.
-    pub(super) fn start(&mut self, now: Now) {
-        self.last_start = Some(now.steady);
+    pub(super) fn start(&mut self, now: ClockTimes) {
+        self.last_start = Some(now.monotonic);
         self.retry = None;
         self.is_retry_extra = false;
         self.advance(now);
     }
 
-    pub(super) fn succeeded(&mut self, now: Now) {
+    pub(super) fn succeeded(&mut self, now: ClockTimes) {
         self.failures = 0;
         self.advance(now);
     }
 
     /// Schedules a retry with exponential backoff.
-    pub(super) fn failed(&mut self, now: Now) {
+    pub(super) fn failed(&mut self, now: ClockTimes) {
         let wait = os::backoff(RETRY_MIN, RETRY_MAX, self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.retry = Some(now.steady.saturating_add(wait).min(self.next_steady));
+        self.retry = Some(now.monotonic.saturating_add(wait).min(self.next_monotonic));
         self.is_retry_extra = false;
     }
 
     /// Like [`Self::failed`], for a backup outside the timetable.
-    pub(super) fn extra_failed(&mut self, now: Now) {
+    pub(super) fn extra_failed(&mut self, now: ClockTimes) {
         let is_retry_extra = self.retry.is_none() || self.is_retry_extra;
         self.failed(now);
         self.is_retry_extra = is_retry_extra;
@@ -169,14 +169,14 @@ impl Timetable {
     }
 
     /// Skips all due times up to `now`.
-    fn advance(&mut self, now: Now) {
-        if self.next_steady <= now.steady {
+    fn advance(&mut self, now: ClockTimes) {
+        if self.next_monotonic <= now.monotonic {
             let interval = self.interval().max(Duration::from_nanos(1));
-            let late = (now.steady - self.next_steady).as_nanos() / interval.as_nanos() + 1;
+            let late = (now.monotonic - self.next_monotonic).as_nanos() / interval.as_nanos() + 1;
             let late = u32::try_from(late).unwrap_or(u32::MAX);
-            let next = self.next_steady.saturating_add(interval.saturating_mul(late));
+            let next = self.next_monotonic.saturating_add(interval.saturating_mul(late));
             // With a tiny interval, `late` may have saturated.
-            self.next_steady = next.max(now.steady);
+            self.next_monotonic = next.max(now.monotonic);
         }
         if self.next_wall.is_none_or(|next| next <= now.wall) {
             self.next_wall = self.scheduled_after(now.wall);
@@ -184,25 +184,25 @@ impl Timetable {
     }
 
     /// Time until the next backup is due, if no clock jumps.
-    pub(super) fn wait(&self, now: Now) -> Duration {
+    pub(super) fn wait(&self, now: ClockTimes) -> Duration {
         if let Some(retry) = self.retry {
-            return retry.saturating_sub(now.steady);
+            return retry.saturating_sub(now.monotonic);
         }
-        let steady = self.next_steady.saturating_sub(now.steady);
-        let Some(next_wall) = self.next_wall else { return steady };
+        let monotonic = self.next_monotonic.saturating_sub(now.monotonic);
+        let Some(next_wall) = self.next_wall else { return monotonic };
         let wall = u64::try_from(next_wall.saturating_sub(now.wall)).unwrap_or(0);
-        steady.min(Duration::from_millis(wall))
+        monotonic.min(Duration::from_millis(wall))
     }
 }
 
 /// A parsed cron expression.
 #[derive(Clone, Debug)]
-pub(super) struct Schedule {
+pub(super) struct CronSchedule {
     pattern: Box<Cron>,
     pub(super) text: String,
 }
 
-impl Schedule {
+impl CronSchedule {
     pub(super) fn parse(text: &str) -> Result<Self, ConfigError> {
         // As in cron: if a day field starts with `*`, both must match; otherwise either is enough.
         let is_open = |at| text.split_whitespace().nth(at).is_some_and(|day| day.starts_with('*'));
@@ -238,21 +238,21 @@ pub(super) fn civil(unix_milliseconds: i64) -> Option<DateTime> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::timetable::Schedule;
+    use crate::backup::timetable::CronSchedule;
 
     const YEAR: i64 = 365 * 24 * 3_600_000;
     const MINUTE: u64 = 60;
 
-    fn at(seconds: u64, wall: i64) -> Now {
-        Now { steady: Duration::from_secs(seconds), wall }
+    fn at(seconds: u64, wall: i64) -> ClockTimes {
+        ClockTimes { monotonic: Duration::from_secs(seconds), wall }
     }
 
     fn hourly() -> Timetable {
-        Timetable::new(Due::At(Schedule::parse("0 * * * *").unwrap()), at(0, 10 * YEAR))
+        Timetable::new(BackupFrequency::At(CronSchedule::parse("0 * * * *").unwrap()), at(0, 10 * YEAR))
     }
 
     fn every(seconds: u64) -> Timetable {
-        Timetable::new(Due::Every(Duration::from_secs(seconds)), at(0, 0))
+        Timetable::new(BackupFrequency::Every(Duration::from_secs(seconds)), at(0, 0))
     }
 
     /// Counts the backups started during `seconds`, all successful. `wall` gives the wall clock.
@@ -290,17 +290,17 @@ mod tests {
 
     #[test]
     fn schedules_survive_clocks_that_jump() {
-        let steady = |second| 10 * YEAR + milliseconds(second);
-        assert_eq!(starts(&mut hourly(), 0..7201, steady), 2);
+        let monotonic = |second| 10 * YEAR + milliseconds(second);
+        assert_eq!(starts(&mut hourly(), 0..7201, monotonic), 2);
         let mut table = hourly();
-        assert_eq!(starts(&mut table, 0..7200, steady), 1);
-        let ahead = |second| steady(second) + 30 * YEAR;
+        assert_eq!(starts(&mut table, 0..7200, monotonic), 1);
+        let ahead = |second| monotonic(second) + 30 * YEAR;
         assert_eq!(starts(&mut table, 7200..7300, ahead), 1, "what was missed, once");
         assert_eq!(starts(&mut table, 7300..10_900, ahead), 1, "and then each hour");
-        let back = |second| steady(second) - 9 * YEAR;
+        let back = |second| monotonic(second) - 9 * YEAR;
         assert_eq!(starts(&mut table, 10_900..18_100, back), 2, "also after a jump back");
         let mut table = hourly();
-        let wild = |second: u64| steady(second) + if second.is_multiple_of(2) { YEAR } else { 0 };
+        let wild = |second: u64| monotonic(second) + if second.is_multiple_of(2) { YEAR } else { 0 };
         let count = starts(&mut table, 0..3600, wild);
         assert!(count <= 3600 / GAP_MIN.as_secs() + 1, "{count}: no storm");
     }
@@ -317,7 +317,7 @@ mod tests {
             let wait = table.wait(now).as_secs();
             assert!(!table.is_due(now));
             waits.push(wait);
-            now.steady += Duration::from_secs(wait);
+            now.monotonic += Duration::from_secs(wait);
             assert!(table.is_due(now));
         }
         assert_eq!(waits[..9], [1, 2, 4, 8, 16, 32, 64, 128, 256]);
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn a_new_leader_takes_soon_what_was_missed() {
         let day = Duration::from_secs(86_400);
-        let fresh = || Timetable::new(Due::Every(day), at(0, YEAR));
+        let fresh = || Timetable::new(BackupFrequency::Every(day), at(0, YEAR));
         let waits = |newest: Option<i64>| {
             let mut table = fresh();
             table.resume(newest, at(5, YEAR));
@@ -365,11 +365,11 @@ mod tests {
     fn times_of_the_day_are_in_utc() {
         let minute = 60_000;
         let day = 24 * 60 * minute;
-        let nightly = Schedule::parse("30 3 * * *").unwrap();
+        let nightly = CronSchedule::parse("30 3 * * *").unwrap();
         assert_eq!(nightly.next(0), Some(210 * minute));
         assert_eq!(nightly.next(210 * minute), Some(day + 210 * minute));
         assert_eq!(nightly.next(-1), Some(210 * minute));
-        let quarters = Schedule::parse("*/15 * * * *").unwrap();
+        let quarters = CronSchedule::parse("*/15 * * * *").unwrap();
         assert_eq!(quarters.next(1), Some(15 * minute));
         // The epoch was a Thursday, and January 5 the first Monday.
         for (text, expected) in [
@@ -379,13 +379,13 @@ mod tests {
             ("0 0 1-31/2 * 1", [3, 5]),
             ("0 0 * * 1", [5, 12]),
         ] {
-            let schedule = Schedule::parse(text).unwrap();
+            let schedule = CronSchedule::parse(text).unwrap();
             let first = schedule.next(0).unwrap();
             let days = [first, schedule.next(first).unwrap()].map(|at| at / day + 1);
             assert_eq!(days, expected, "{text}");
         }
         for text in ["", "* * * *", "* * * * * *", "61 * * * *", "0 0 31 2 *", "nightly"] {
-            let error = Schedule::parse(text).unwrap_err().to_string();
+            let error = CronSchedule::parse(text).unwrap_err().to_string();
             assert!(error.contains("five fields"), "{text}: {error}");
         }
     }

@@ -3,10 +3,10 @@
 //! A backup without a timestamp replaces the previous one only if the database is known to descend
 //! from that. Any other file is renamed first: it may be the last backup of a lost database.
 
-use super::config::Pack;
+use super::config::BackupCompression;
 use super::error::BackupError;
-use super::run::{Runner, check_leads, may_replace, stamp};
-use super::stage::{self, Staged};
+use super::run::{BackupRunner, check_leads, may_replace, stamp};
+use super::stage::{self, StagedBackup};
 use super::target::Found;
 use crate::db::lineage::Lineage;
 use crate::os;
@@ -18,30 +18,30 @@ use crate::places::{Copy, PlaceError, Seen};
 /// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
 
-impl Runner {
+impl BackupRunner {
     /// Sends and catalogues a backup.
     pub(super) fn send(
         &mut self,
-        staged: &mut Staged,
+        staged: &mut StagedBackup,
         catalogue: &mut Catalogue,
     ) -> Result<Entry, BackupError> {
-        let (mut source, packed_bytes) = staged.source(self.plan.pack)?;
-        self.check_room(catalogue, packed_bytes, staged.copy.bytes)?;
-        check_leads(&*self.origin, self.term)?;
+        let (mut source, packed_bytes) = staged.source(self.plan.compression)?;
+        self.check_target_space(catalogue, packed_bytes, staged.backup.bytes)?;
+        check_leads(&*self.host, self.term)?;
         let seen = if self.plan.timestamp {
             Seen::Absent
         } else {
-            self.set_foreign_copy_aside(catalogue)?
+            self.set_foreign_backup_aside(catalogue)?
         };
         let stored_bytes = if self.plan.keys.recipients.is_some() { None } else { packed_bytes };
         let begun =
-            Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.describe(staged, catalogue)? };
-        if self.plan.pack == Pack::Gzip {
+            Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.new_entry(staged, catalogue)? };
+        if self.plan.compression == BackupCompression::Gzip {
             source = Box::new(shelf::attach_label(source, &begun)?);
         }
         let mut source = stage::encrypt(source, &self.plan.keys)?;
         self.update(catalogue, |now| now.begin(begun.clone()))?;
-        let copy = Copy {
+        let backup = Copy {
             name: begun.name.clone(),
             bytes: stored_bytes,
             index: begun.index,
@@ -50,12 +50,12 @@ impl Runner {
             sha256: begun.sha256.clone(),
         };
         let mut metered = Metered::new(&mut source, self.plan.max_rate, self.stop.clone());
-        let (origin, term) = (&*self.origin, self.term);
-        let mut still_leads = || may_replace(origin, term);
-        let sent = self.target.put(&copy, &seen, &mut metered, &mut still_leads);
+        let (host, term) = (&*self.host, self.term);
+        let mut still_leads = || may_replace(host, term);
+        let sent = self.target.put(&backup, &seen, &mut metered, &mut still_leads);
         let sent = sent.and_then(|()| Ok(metered.finish()?));
         let (stored_bytes, stored_sha256) =
-            sent.inspect_err(|_| self.give_up(catalogue, &begun))?;
+            sent.inspect_err(|_| self.abort_upload(catalogue, &begun))?;
         let version = self.target.version(&begun.name).unwrap_or_else(|why| {
             log::debug!("the copy will be identified only by its length: {why}");
             None
@@ -75,30 +75,30 @@ impl Runner {
     }
 
     /// Makes the entry of a backup whose upload begins.
-    fn describe(&mut self, staged: &Staged, catalogue: &Catalogue) -> Result<Entry, BackupError> {
-        let mut copy = staged.copy.clone();
-        copy.name = if self.plan.timestamp {
-            self.free_name(catalogue, copy.taken_at)?
+    fn new_entry(&mut self, staged: &StagedBackup, catalogue: &Catalogue) -> Result<Entry, BackupError> {
+        let mut backup = staged.backup.clone();
+        backup.name = if self.plan.timestamp {
+            self.unused_name(catalogue, backup.taken_at)?
         } else {
             self.target.name().to_owned()
         };
-        let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
-        let same_data = catalogue.newest().filter(|newest| newest.tag == copy.tag);
-        copy.alive_at = same_data.and_then(|newest| newest.alive_at);
+        let log = self.status.archive(|log| log.timeline()).zip(staged.start.clone());
+        let same_data = catalogue.newest().filter(|newest| newest.tag == backup.tag);
+        backup.alive_at = same_data.and_then(|newest| newest.alive_at);
         let now = os::unix_milliseconds().unsigned_abs();
         Ok(Entry {
             sequence: catalogue.sequence + 1,
             log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.plan.timestamp && !self.is_scheduled,
-            alive_at: sign_of_life(&copy, &catalogue.others, now).or(copy.alive_at),
-            replaces: self.origin.replaced(),
-            ..copy
+            alive_at: sign_of_life(&backup, &catalogue.others, now).or(backup.alive_at),
+            replaces: self.host.replaced(),
+            ..backup
         })
     }
 
     /// Renames the file that the upload would replace, unless the database descends from it.
     /// Returns what the upload may replace.
-    fn set_foreign_copy_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
+    fn set_foreign_backup_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
         let name = self.target.name().to_owned();
         // Look before the check of ownership, so that any later change makes the upload fail.
         let found = self.target.find(&name)?;
@@ -116,15 +116,15 @@ impl Runner {
         }
         let other = catalogue.others.iter().rfind(|entry| entry.name == name);
         let taken_at = other.map_or_else(os::unix_milliseconds, |other| other.taken_at);
-        let kept_as = self.free_name(catalogue, taken_at)?;
-        let place = self.target.describe();
-        let Lineage { is_born, forebears, .. } = self.origin.position().lineage;
-        let may_descend = !is_born || !forebears.is_empty() || !self.origin.replaced().is_empty();
-        match self.target.place.set_aside(&name, &kept_as) {
+        let kept_as = self.unused_name(catalogue, taken_at)?;
+        let destination = self.target.describe();
+        let Lineage { is_born: is_kept_from_start, forebears: ancestors, .. } = self.host.position().lineage;
+        let may_descend = !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
+        match self.target.backend.set_aside(&name, &kept_as) {
             // Commands that know only one name must go on working after a restore from them.
             Err(PlaceError::Final(_)) if found == Found::Unknown && may_descend => return Ok(seen),
             kept => {
-                kept.map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
+                kept.map_err(|error| BackupError::ForeignBackup { target: destination.clone(), error })?;
             }
         }
         let what = if other.is_some_and(|other| other.is_left) {
@@ -132,7 +132,7 @@ impl Runner {
         } else {
             "not known as this cluster's"
         };
-        log::warn!("{place} held a copy that is {what}: it is kept as {kept_as}");
+        log::warn!("{destination} held a copy that is {what}: it is kept as {kept_as}");
         self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
         // A target that cannot rename leaves the original in place.
         Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
@@ -143,18 +143,18 @@ impl Runner {
     fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
         let Some(file) = self.target.fetch(name) else { return Ok(true) };
         if let Some(found) = shelf::read_label(file) {
-            return Ok(self.origin.position().continues(&found.position(), false));
+            return Ok(self.host.position().continues(&found.position(), false));
         }
         let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
         if self.sent_tag.is_some() {
             return Ok(true);
         }
-        Ok(throttle::digest(&mut self.target.place.get(name)?, &self.stop)? == *digest)
+        Ok(throttle::digest(&mut self.target.backend.get(name)?, &self.stop)? == *digest)
     }
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.
-    fn give_up(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
-        let undone = self.target.place.discard(&begun.name).map_err(BackupError::from);
+    fn abort_upload(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
+        let undone = self.target.backend.discard(&begun.name).map_err(BackupError::from);
         let undone =
             undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
         if let Err(why) = undone {
@@ -163,25 +163,25 @@ impl Runner {
     }
 
     /// Checks the free space at the target. `bytes` is the size of the uncompressed database.
-    pub(super) fn check_room(
+    pub(super) fn check_target_space(
         &self,
         catalogue: &Catalogue,
         stored_bytes: Option<u64>,
         bytes: u64,
     ) -> Result<(), BackupError> {
-        let Some(free) = self.target.place.free_bytes() else { return Ok(()) };
+        let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         // Estimate the size from the previous backup, if that used the same compression.
-        let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.pack.name());
+        let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.compression.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
         let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
         if free < needed {
-            return Err(BackupError::NoRoomAtTarget { needed, free });
+            return Err(BackupError::NoSpaceAtTarget { needed, free });
         }
         Ok(())
     }
 
     /// Returns an unused name with a timestamp prefix, even if the clock was set back.
-    fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
+    fn unused_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
         let plain = self.target.name().to_owned();
         let time = stamp(taken_at);
         let mut name = format!("{time}_{plain}");
@@ -189,7 +189,7 @@ impl Runner {
         // A removed backup may have had that name, and a stale catalogue would take this one for
         // it.
         let mut listed = catalogue.entries.iter().chain(&catalogue.others);
-        if self.plan.timestamp && listed.any(|copy| stamp(copy.taken_at) > time) {
+        if self.plan.timestamp && listed.any(|backup| stamp(backup.taken_at) > time) {
             number = catalogue.sequence + 1;
             name = format!("{time}_{number}_{plain}");
         }
@@ -214,6 +214,6 @@ impl Runner {
         if let Some(warning) = &warning {
             log::warn!("{warning}");
         }
-        self.board.with(|it| it.shrunk = warning);
+        self.status.with(|it| it.shrunk = warning);
     }
 }

@@ -19,7 +19,7 @@ use super::screen::message;
 use super::session::Session;
 use super::terminal::warn;
 use super::values::read_duration;
-use crate::backup::{self, Pruning};
+use crate::backup::{self, PruneOptions};
 use crate::fields::Fields;
 use crate::past::{ArchiveError, Location, Verified, inventory, local_time, verify};
 use crate::stop::Stop;
@@ -198,15 +198,15 @@ impl Verify {
 
 impl Prune {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (how, mut has_one) = (Pruning { delay: self.delay, is_dry_run: self.dry_run }, false);
+        let (how, mut has_one) = (PruneOptions { delay: self.delay, is_dry_run: self.dry_run }, false);
         each(self.from.as_deref(), session, |location, fields| {
             let Some(pruned) = backup::prune(location, fields, how)? else {
                 return Ok("left to the leader, because it is not append-only".to_owned());
             };
             has_one = true;
             let done = if self.dry_run { "would remove" } else { "removed" };
-            let (copies, others) = (pruned.copies.len(), pruned.other_files);
-            let names = pruned.copies.iter().fold(String::new(), |all, name| all + "\n  " + name);
+            let (copies, others) = (pruned.backups.len(), pruned.other_files);
+            let names = pruned.backups.iter().fold(String::new(), |all, name| all + "\n  " + name);
             Ok(format!("{done}: copies {copies}, other files {others}{names}"))
         })?;
         let text = "no target has \"append_only\": true, so there is nothing to prune";

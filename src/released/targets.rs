@@ -18,7 +18,7 @@ type MayReplace<'a> = &'a mut dyn FnMut() -> Told<()>;
 /// Builds a target from the `type` and `sub` fields of a configuration.
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
     let target = Fields::new("in sub", sub)
-        .and_then(|sub| target::Target::new(&Address::new(kind, sub), context));
+        .and_then(|sub| target::BackupTarget::new(&Address::new(kind, sub), context));
     Ok(Box::new(Adapter(text(target)?)))
 }
 
@@ -167,7 +167,7 @@ pub trait Source {
 
 struct Adapter<T>(T);
 
-impl Target for Adapter<target::Target> {
+impl Target for Adapter<target::BackupTarget> {
     fn describe(&self) -> String {
         self.0.describe()
     }
@@ -177,11 +177,11 @@ impl Target for Adapter<target::Target> {
     }
 
     fn can_remove(&self) -> bool {
-        self.0.place.can_remove()
+        self.0.backend.can_remove()
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        self.0.place.free_bytes()
+        self.0.backend.free_bytes()
     }
 
     fn attach(&mut self, peers: Arc<dyn Peers>) {
@@ -189,11 +189,11 @@ impl Target for Adapter<target::Target> {
     }
 
     fn probe(&mut self) -> Told<()> {
-        text(self.0.place.probe())
+        text(self.0.backend.probe())
     }
 
     fn check(&mut self) -> Told<()> {
-        text(self.0.place.check())
+        text(self.0.backend.check())
     }
 
     fn find(&mut self, name: &str) -> Told<Found> {
@@ -201,7 +201,7 @@ impl Target for Adapter<target::Target> {
     }
 
     fn discard(&mut self, name: &str) -> Told<()> {
-        text(self.0.place.discard(name))
+        text(self.0.backend.discard(name))
     }
 
     fn mark(&mut self, name: &str) -> Told<Option<String>> {
@@ -209,11 +209,11 @@ impl Target for Adapter<target::Target> {
     }
 
     fn digest(&mut self, name: &str) -> Told<Option<String>> {
-        text(self.0.place.digest(name))
+        text(self.0.backend.digest(name))
     }
 
     fn set_aside(&mut self, name: &str, kept_as: &str) -> Told<()> {
-        text(self.0.place.set_aside(name, kept_as))
+        text(self.0.backend.set_aside(name, kept_as))
     }
 
     fn catalogue(&mut self) -> Told<Option<Vec<u8>>> {
@@ -237,16 +237,16 @@ impl Target for Adapter<target::Target> {
     }
 
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Told<()> {
-        match self.0.place.kind() {
+        match self.0.backend.kind() {
             PlaceKind::Bucket => self.put_over(&Seen::Unknown, copy, source, &mut || Ok(())),
             PlaceKind::Folder | PlaceKind::Command => self.put_if(copy, source, &mut || Ok(())),
         }
     }
 
     fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> Told<()> {
-        let seen = match self.0.place.version(&copy.name) {
+        let seen = match self.0.backend.version(&copy.name) {
             Ok(Some(version)) => Seen::Marked(version),
-            Ok(None) if self.0.place.kind() == PlaceKind::Folder => Seen::Absent,
+            Ok(None) if self.0.backend.kind() == PlaceKind::Folder => Seen::Absent,
             Err(PlaceError::Missing(_)) => Seen::Absent,
             Ok(None) | Err(PlaceError::Denied(_)) => Seen::Unknown,
             Err(error) => return Err(error.to_string()),
@@ -265,7 +265,7 @@ impl Target for Adapter<target::Target> {
     }
 
     fn remove(&mut self, name: &str) -> Told<()> {
-        text(self.0.place.remove(name))
+        text(self.0.backend.remove(name))
     }
 }
 

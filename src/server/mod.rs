@@ -137,7 +137,7 @@ pub(crate) fn serve(
     }
     services::end_polling(files);
     let restored = restore::end(restore);
-    let backups = parts.running_backups.take().and_then(backup::Reloading::end);
+    let backups = parts.running_backups.take().and_then(backup::ReloadingBackups::end);
     let started =
         StartedServer { node, socket, server, queue, backups, services, healing, nodes_server };
     *queued = started.shut_down(&mut signals, &mut end);
@@ -152,7 +152,7 @@ struct StartedServer {
     queue: api::QueueThread,
     backups: Option<backup::Thread>,
     services: Services,
-    healing: Option<backup::Healing>,
+    healing: Option<backup::BackupRepairThread>,
     nodes_server: http::Server,
 }
 
@@ -259,8 +259,8 @@ fn last_word(end: End, signals: &mut Signals) -> End {
     End::Stop
 }
 
-fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup::Healing>> {
-    let start = |file| backup::start_healing(node.handle(), file, &config.folder);
+fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup::BackupRepairThread>> {
+    let start = |file| backup::start_page_repair(node.handle(), file, &config.folder);
     config.auto_backup.clone().map(start).transpose()
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::error::{ServerError, failed_to, sentence};
 use super::services::Look;
 use crate::auth::{Credentials, Users};
-use crate::backup::{Board, Configured, Peers, Reloading};
+use crate::backup::{Board, Configured, Peers, ReloadingBackups};
 use crate::cdc;
 use crate::config::{Config, DiscoveryMode, Tls};
 use crate::discovery::Service;
@@ -32,7 +32,7 @@ pub(super) struct Parts {
     pub(super) join_as: Option<JoinAs>,
     /// Automatic backups, until they are started.
     pub(super) backups: Option<Configured>,
-    pub(super) running_backups: Option<Reloading>,
+    pub(super) running_backups: Option<ReloadingBackups>,
     /// Change data capture, until it is started.
     pub(super) cdc: Option<cdc::Config>,
     /// The receiver of metrics, until the push is started.
@@ -73,7 +73,7 @@ impl Parts {
     }
 
     pub(super) fn start_backups(&mut self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<()> {
-        let start = |backups| Reloading::start(backups, node, peers);
+        let start = |backups| ReloadingBackups::start(backups, node, peers);
         self.running_backups = self.backups.take().map(start).transpose()?;
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Parts {
     /// Reads the users, certificates, keys and the file of backups again.
     pub(super) fn read_again(&self) {
         self.users.iter().for_each(|users| users.read_again());
-        self.running_backups.iter().for_each(Reloading::read_again);
+        self.running_backups.iter().for_each(ReloadingBackups::read_again);
         self.caller.iter().for_each(|caller| caller.reload());
         self.api_tls.iter().chain(&self.node_tls).for_each(|doorkeeper| doorkeeper.reload());
     }

@@ -3,50 +3,50 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::family::Key;
-use super::site::version_in;
-use super::target::{Record, Target};
+use super::model::StateKey;
+use super::cluster::version_in;
+use super::target::{TakenBackup, Target};
 use super::world::World;
 use super::{DAY, MINUTE};
-use crate::backup::board::TargetBoard;
+use crate::backup::target_status::TargetStatus;
 use crate::db::lineage::Lineage;
 use crate::os;
 use crate::past::{Copies, Wish};
 use crate::stop::Stop;
 
 /// Number of fault-free days after which a new backup must exist.
-const CALM_DAYS: u32 = 3;
+const HEALTHY_DAYS: u32 = 3;
 
 impl World {
     /// The newest backup that the present database descends from.
-    fn own<'t>(&self, target: &'t Target) -> Option<&'t Record> {
+    fn own<'t>(&self, target: &'t Target) -> Option<&'t TakenBackup> {
         let site = os::lock(&self.site);
-        let (family, now) = (os::lock(&site.family), site.key());
-        let is_own = |it: &&Record| {
-            it.cluster == now.0 && family.descends(&now, &(it.cluster.clone(), it.version))
+        let (model, now) = (os::lock(&site.model), site.key());
+        let is_own = |it: &&TakenBackup| {
+            it.cluster == now.0 && model.descends(&now, &(it.cluster.clone(), it.version))
         };
         // After the data was put back, a later backup may have taken the name of an ancestor.
         let last = target.records().iter().rfind(|it| it.cluster == now.0);
-        let is_there = |it: &&Record| target.lists(it);
+        let is_there = |it: &&TakenBackup| target.lists(it);
         last.filter(is_own).or_else(|| target.records().iter().filter(is_own).rfind(is_there))
     }
 
     /// Returns for how long the newest backup has lacked a write.
     fn lag(&self, target: &Target) -> Option<u64> {
-        let (version, history) = (self.own(target)?.version, os::lock(&self.history));
+        let (version, history) = (self.own(target)?.version, os::lock(&self.version_times));
         let at = history.iter().rposition(|(held, _)| *held == version)?;
         history.get(at + 1).map(|(_, left)| self.now - left)
     }
 
     /// Asserts that the reported backup age is not too low, allowing for a clock that is behind.
-    pub(super) fn check_age(&self, target: &Target, board: &TargetBoard) {
+    pub(super) fn check_age(&self, target: &Target, board: &TargetStatus) {
         let (Some(age), Some(lag)) = (board.verified_age(), self.lag(target)) else { return };
         let truth = Duration::from_millis(lag.saturating_sub(self.offset.unsigned_abs()));
         assert!(age + Duration::from_secs(1) >= truth, "said to be {age:?} old, and is {truth:?}");
     }
 
     /// Asserts that a target without a fault keeps its schedule, whatever the other one does.
-    pub(super) fn check_punctual(&self, target: &Target, board: &TargetBoard) {
+    pub(super) fn check_punctual(&self, target: &Target, board: &TargetStatus) {
         assert_eq!(board.gauges().failures, 0, "a backup fails without a fault");
         let lag = self.lag(target).unwrap_or(0);
         assert!(
@@ -56,13 +56,13 @@ impl World {
         );
     }
 
-    /// Asserts that a recent backup exists after `CALM_DAYS` without faults.
-    pub(super) fn check_calm(&mut self, at: usize) {
-        let (target, days) = (&self.targets[at], u64::from(CALM_DAYS) * DAY);
-        if target.calm < CALM_DAYS {
+    /// Asserts that a recent backup exists after `HEALTHY_DAYS` without faults.
+    pub(super) fn check_healthy(&mut self, at: usize) {
+        let (target, days) = (&self.targets[at], u64::from(HEALTHY_DAYS) * DAY);
+        if target.healthy_days < HEALTHY_DAYS {
             return;
         }
-        assert!(self.own(target).is_some(), "no copy in {CALM_DAYS} calm days");
+        assert!(self.own(target).is_some(), "no copy in {HEALTHY_DAYS} calm days");
         let lag = self.lag(target).unwrap_or(0);
         assert!(lag <= days, "the newest copy is {lag} ms old after calm days");
         let entries = target.check_catalogue(&os::lock(&self.site).cluster, self.now - days);
@@ -77,11 +77,11 @@ impl World {
         keys: &Path,
         timeline: Option<String>,
     ) -> Result<(PathBuf, Lineage), String> {
-        self.tell_time();
+        self.set_clock();
         let path = self.targets[0].disks.data("restored");
         let locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
-        let copies = Copies::of(&locations, Wish { timeline, ..Wish::default() }, &Stop::default());
-        let fetched = copies.expect("the configuration is good").fetch(&path);
+        let backups = Copies::of(&locations, Wish { timeline, ..Wish::default() }, &Stop::default());
+        let fetched = backups.expect("the configuration is good").fetch(&path);
         fetched.map(|it| (path, it.origin)).map_err(|error| error.to_string())
     }
 
@@ -89,16 +89,16 @@ impl World {
         let count = self.targets.len();
         for range in (0..count).map(|at| at..at + 1).chain((count > 1).then_some(0..count)) {
             let from = &self.targets[range];
-            let mut events = vec![self.judge(from)];
+            let mut events = vec![self.check_restore(from)];
             if from.len() > 1 {
                 events.push("restores from both");
             }
             if self.random.chance(200) {
-                events.push(from[0].with_stale_list(self.random.below(12), || self.judge(from)));
+                events.push(from[0].with_stale_list(self.random.below(12), || self.check_restore(from)));
                 events.push("stale mirror");
             }
             if events[0] == "restores refused" && self.random.chance(200) {
-                self.judge_names(from);
+                self.check_named_restores(from);
                 events.push("restores by name");
             }
             let recipient = from[0].sound().and_then(|it| it.recipient.as_ref());
@@ -127,30 +127,30 @@ impl World {
     }
 
     /// Restores, and compares the outcome with the model. Returns its name.
-    fn judge(&self, from: &[Target]) -> &'static str {
+    fn check_restore(&self, from: &[Target]) -> &'static str {
         let (all, sound) = states(from);
         let found = self.version_of(from, &self.owner.all(), None);
         let site = os::lock(&self.site);
-        let family = os::lock(&site.family);
-        let has_rivals = family.heads(&all).len() > 1 || family.heads(&sound).len() > 1;
+        let model = os::lock(&site.model);
+        let has_diverged = model.heads(&all).len() > 1 || model.heads(&sound).len() > 1;
         match found {
             Ok(version) => {
                 // A damaged successor has given up one of two diverged timelines, and cannot tell
                 // which.
-                let has_heir = |one: &Key, other: &Key| {
+                let has_successor = |one: &StateKey, other: &StateKey| {
                     all.iter()
-                        .any(|heir| family.descends(heir, one) && family.descends(heir, other))
+                        .any(|successor| model.descends(successor, one) && model.descends(successor, other))
                 };
-                let is_right = |got: &Key| {
+                let is_right = |got: &StateKey| {
                     sound.iter().all(|it| {
-                        family.includes(got, it) || !family.descends(it, got) && has_heir(got, it)
+                        model.includes(got, it) || !model.descends(it, got) && has_successor(got, it)
                     })
                 };
                 let is_right = sound.iter().any(|got| got.1 == version && is_right(got));
                 assert!(
                     is_right,
                     "{version} is restored; the sound heads are {:?}",
-                    family.heads(&sound)
+                    model.heads(&sound)
                 );
                 "restores exact"
             }
@@ -158,9 +158,9 @@ impl World {
                 assert!(sound.is_empty(), "a sound copy is not restored: {why}");
                 "nothing to restore"
             }
-            Err(_) if has_rivals => "restores refused",
+            Err(_) if has_diverged => "restores refused",
             Err(why) => {
-                assert!(!family.is_one_history(&all), "there is one history: {why}");
+                assert!(!model.is_one_history(&all), "there is one history: {why}");
                 // A lineage has a limit, so many diverged timelines can push one out of it.
                 "restores refused for a rival that was given up"
             }
@@ -168,22 +168,22 @@ impl World {
     }
 
     /// Follows each line of the question. Together they must give every intact diverged timeline.
-    fn judge_names(&self, from: &[Target]) {
+    fn check_named_restores(&self, from: &[Target]) {
         let keys = self.owner.all();
         let names = names_in(&self.version_of(from, &keys, None).expect_err("it has refused"));
         let restore = |name| self.version_of(from, &keys, Some(name)).ok();
         let found: Vec<u64> = names.into_iter().filter_map(restore).collect();
         let ((all, sound), site) = (states(from), os::lock(&self.site));
-        let family = os::lock(&site.family);
-        for head in family.heads(&all).iter().filter(|it| sound.contains(it)) {
-            let gives_it = |got: &Key| found.contains(&got.1) && family.includes(got, head);
+        let model = os::lock(&site.model);
+        for head in model.heads(&all).iter().filter(|it| sound.contains(it)) {
+            let gives_it = |got: &StateKey| found.contains(&got.1) && model.includes(got, head);
             assert!(sound.iter().any(gives_it), "no name gives {head:?}, only {found:?}");
         }
     }
 }
 
 /// The states of all backups, and of the intact ones.
-fn states(from: &[Target]) -> (Vec<Key>, Vec<Key>) {
+fn states(from: &[Target]) -> (Vec<StateKey>, Vec<StateKey>) {
     let all: Vec<_> = from.iter().flat_map(Target::states).collect();
     let sound = all.iter().filter(|it| it.1).map(|it| it.0.clone()).collect();
     (all.into_iter().map(|it| it.0).collect(), sound)

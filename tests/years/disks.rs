@@ -13,7 +13,7 @@ use crate::places::{Content, Metadata, Place, PlaceError, PlaceKind, Put, Reader
 
 /// The disk's current fault mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Mood {
+pub(super) enum DiskMode {
     #[default]
     Good,
     /// Nothing can be written.
@@ -26,8 +26,8 @@ pub(super) enum Mood {
 
 /// Fault settings shared between the test and the backup target.
 #[derive(Default)]
-pub(super) struct Shared {
-    pub(super) mood: Mood,
+pub(super) struct DiskFaults {
+    pub(super) mode: DiskMode,
     /// Operations left until the power fails. All later operations fail.
     pub(super) power: Option<u32>,
     /// Whether the node may have changed a file since the test last looked.
@@ -40,14 +40,14 @@ thread_local! {
 }
 
 /// A backup target that injects faults.
-pub(super) struct Moody {
+pub(super) struct FaultyBackend {
     pub(super) place: Box<dyn Place>,
-    pub(super) shared: Arc<Mutex<Shared>>,
+    pub(super) shared: Arc<Mutex<DiskFaults>>,
 }
 
-impl Moody {
+impl FaultyBackend {
     fn read_step(&self) -> Result<(), PlaceError> {
-        if os::lock(&self.shared).mood == Mood::Capped {
+        if os::lock(&self.shared).mode == DiskMode::Capped {
             return Err(PlaceError::Denied("the cap on downloads is used up".to_owned()));
         }
         self.step(false)
@@ -61,7 +61,7 @@ impl Moody {
             }
             *left -= 1;
         }
-        if writes && shared.mood == Mood::ReadOnly {
+        if writes && shared.mode == DiskMode::ReadOnly {
             return Err(PlaceError::Temporary("the disk is read-only".to_owned()));
         }
         shared.has_written |= writes;
@@ -69,7 +69,7 @@ impl Moody {
     }
 }
 
-impl Place for Moody {
+impl Place for FaultyBackend {
     fn kind(&self) -> PlaceKind {
         self.place.kind()
     }
@@ -141,8 +141,8 @@ impl Place for Moody {
         let Put { name, content: content @ Content::Copy(..), source, may_replace } = put else {
             return self.place.put(put);
         };
-        let mood = os::lock(&self.shared).mood;
-        let left = if let Mood::Full(bytes) = mood { bytes } else { u64::MAX };
+        let mode = os::lock(&self.shared).mode;
+        let left = if let DiskMode::Full(bytes) = mode { bytes } else { u64::MAX };
         let may_replace = &mut || {
             if let Some(meanwhile) = MEANWHILE.take() {
                 meanwhile();

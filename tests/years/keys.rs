@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 
 use crate::encrypt::{self, Identities};
 
-struct Pair {
+struct KeyPair {
     public: String,
     secret: String,
 }
 
-pub(super) struct Owner {
+pub(super) struct KeyOwner {
     folder: PathBuf,
     /// The recipients of each period, the oldest first. Nothing is encrypted to the first.
-    periods: Vec<Vec<Pair>>,
+    periods: Vec<Vec<KeyPair>>,
 }
 
-impl Owner {
+impl KeyOwner {
     pub(super) fn new(folder: PathBuf) -> Self {
         let mut owner = Self { folder, periods: Vec::new() };
         owner.change(1);
@@ -29,7 +29,7 @@ impl Owner {
     /// Replaces the recipients with `count` new ones. The first change turns encryption on.
     pub(super) fn change(&mut self, count: u64) {
         let keys = (0..count).map(|_| encrypt::generate(false));
-        self.periods.push(keys.map(|it| Pair { public: it.public, secret: it.secret }).collect());
+        self.periods.push(keys.map(|it| KeyPair { public: it.public, secret: it.secret }).collect());
         write(&self.all(), &self.periods);
     }
 
@@ -46,7 +46,7 @@ impl Owner {
 
     /// A file with the identities that open only backups from before this recipient's period.
     pub(super) fn before(&self, short_name: &str) -> PathBuf {
-        let has_it = |keys: &Vec<Pair>| keys.iter().any(|it| it.public.starts_with(short_name));
+        let has_it = |keys: &Vec<KeyPair>| keys.iter().any(|it| it.public.starts_with(short_name));
         let period = self.periods.iter().position(has_it).expect("the owner has made the key");
         let path = self.folder.join("old.key");
         write(&path, &self.periods[..period]);
@@ -68,7 +68,7 @@ impl Owner {
 }
 
 /// The newest key comes first, because each key that is tried takes time.
-fn write(path: &Path, periods: &[Vec<Pair>]) {
+fn write(path: &Path, periods: &[Vec<KeyPair>]) {
     let keys: Vec<&str> = periods.iter().rev().flatten().map(|key| key.secret.as_str()).collect();
     fs::write(path, keys.join("\n")).expect("it can be written");
 }

@@ -21,10 +21,10 @@
 mod archive;
 mod checks;
 mod disks;
-mod family;
+mod model;
 mod keys;
-mod rivals;
-mod site;
+mod shared_target;
+mod cluster;
 mod target;
 mod world;
 

@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-use super::disks::{Disks, Shared};
-use super::family::{Family, Key};
-use super::keys::Owner;
-use super::site::{Site, version_in};
+use super::disks::{Disks, DiskFaults};
+use super::model::{DescentModel, StateKey};
+use super::keys::KeyOwner;
+use super::cluster::{SimulatedCluster, version_in};
 use super::{DAY, HOUR};
-use crate::backup::{Pruning, prune};
+use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
 use crate::encrypt::is_encrypted;
 use crate::fields::Fields;
@@ -37,22 +37,22 @@ pub(super) enum Remover {
 }
 
 /// A backup that was taken.
-pub(super) struct Record {
+pub(super) struct TakenBackup {
     pub(super) cluster: String,
     stored: Vec<u8>,
     pub(super) version: u64,
     /// The short name of one recipient, if the backup is encrypted.
     pub(super) recipient: Option<String>,
     /// Whether the test has corrupted the file.
-    is_spoiled: bool,
+    is_corrupt: bool,
 }
 
 /// The inode, length and modification time of a file. A renamed file keeps them.
-type Stamp = (u64, u64, i64, i64);
+type FileStamp = (u64, u64, i64, i64);
 
 pub(super) struct Target {
     pub(super) disks: Disks,
-    pub(super) shared: Arc<Mutex<Shared>>,
+    pub(super) shared: Arc<Mutex<DiskFaults>>,
     pub(super) plan: Value,
     pub(super) remover: Remover,
     /// The longest time between two scheduled backups.
@@ -60,13 +60,13 @@ pub(super) struct Target {
     /// The number of days that it stays away.
     pub(super) gone: u32,
     /// The number of days in a row without a fault, including today.
-    pub(super) calm: u32,
+    pub(super) healthy_days: u32,
     /// The backups of each disk, the oldest first.
-    records: Vec<Vec<Record>>,
+    records: Vec<Vec<TakenBackup>>,
     /// All files, each with the time of its arrival.
-    files: BTreeMap<PathBuf, (Stamp, u64)>,
+    files: BTreeMap<PathBuf, (FileStamp, u64)>,
     /// The state in each file that is a backup, and whether the test has left it intact.
-    states: BTreeMap<Stamp, (Key, bool)>,
+    states: BTreeMap<FileStamp, (StateKey, bool)>,
     /// Earlier catalogues of each disk.
     old_lists: Vec<Vec<Vec<u8>>>,
     /// When others than the node removed a file.
@@ -82,10 +82,10 @@ impl Drop for Target {
         let Some(disk) = self.disk() else { return };
         let folder = self.disks.folder(disk);
         println!("{}, {} copies: {:?}", self.plan, self.states().len(), self.states());
-        for copy in self.entries(disk) {
-            let is_there = folder.join(copy["name"].as_str().unwrap_or_default()).exists();
+        for backup in self.entries(disk) {
+            let is_there = folder.join(backup["name"].as_str().unwrap_or_default()).exists();
             let fields = ["sequence", "state", "name", "tag", "left", "lineage"]
-                .map(|it| copy[it].to_string());
+                .map(|it| backup[it].to_string());
             println!("{is_there} {}", fields.join(" "));
         }
     }
@@ -115,7 +115,7 @@ impl Target {
             remover,
             period: hours * HOUR,
             gone: 0,
-            calm: 0,
+            healthy_days: 0,
             records: (0..count).map(|_| Vec::new()).collect(),
             files: BTreeMap::new(),
             states: BTreeMap::new(),
@@ -130,21 +130,21 @@ impl Target {
     }
 
     /// The backups that were taken to the mounted disk.
-    pub(super) fn records(&self) -> &[Record] {
+    pub(super) fn records(&self) -> &[TakenBackup] {
         self.disk().map_or(&[], |disk| &self.records[disk])
     }
 
     /// The newest backup that is still on the mounted disk, unaltered.
-    pub(super) fn sound(&self) -> Option<&Record> {
+    pub(super) fn sound(&self) -> Option<&TakenBackup> {
         let disk = self.disk()?;
-        self.records().iter().rfind(|it| !it.is_spoiled && self.file_of(disk, it).is_some())
+        self.records().iter().rfind(|it| !it.is_corrupt && self.file_of(disk, it).is_some())
     }
 
     /// Whether the mounted disk has a backup, and its catalogue names that file.
-    pub(super) fn lists(&self, record: &Record) -> bool {
+    pub(super) fn lists(&self, record: &TakenBackup) -> bool {
         let Some(disk) = self.disk() else { return false };
         let file = self.file_of(disk, record);
-        self.listed(disk).iter().any(|copy| Some(self.path_of(disk, copy)) == file)
+        self.listed(disk).iter().any(|backup| Some(self.path_of(disk, backup)) == file)
     }
 
     /// The target as another machine names it.
@@ -157,7 +157,7 @@ impl Target {
         location.expect("the configuration is good")
     }
 
-    fn file_of(&self, disk: usize, record: &Record) -> Option<PathBuf> {
+    fn file_of(&self, disk: usize, record: &TakenBackup) -> Option<PathBuf> {
         let folder = self.disks.folder(disk);
         let mut alike = self.files.iter().filter(|(path, (stamp, _))| {
             stamp.1 == record.stored.len() as u64 && path.starts_with(&folder)
@@ -176,8 +176,8 @@ impl Target {
         let plain = self.disks.folder(disk).join(format!("{NAME}.catalogue.json"));
         let Ok(text) = fs::read(self.versions(disk).pop().unwrap_or(plain)) else { return vec![] };
         let mut catalogue: Value = serde_json::from_slice(&text).expect("it is whole");
-        let Value::Array(copies) = catalogue["copies"].take() else { panic!("no list") };
-        copies
+        let Value::Array(backups) = catalogue["copies"].take() else { panic!("no list") };
+        backups
     }
 
     /// Whether the catalogue lists an upload that has not ended.
@@ -187,25 +187,25 @@ impl Target {
 
     /// The completed backups that the catalogue of a disk lists, the oldest first.
     fn listed(&self, disk: usize) -> Vec<Value> {
-        let mut copies = self.entries(disk);
-        copies.retain(|copy| copy["state"] == "taken");
-        copies.sort_by_key(|copy| copy["sequence"].as_u64());
-        copies
+        let mut backups = self.entries(disk);
+        backups.retain(|backup| backup["state"] == "taken");
+        backups.sort_by_key(|backup| backup["sequence"].as_u64());
+        backups
     }
 
-    fn path_of(&self, disk: usize, copy: &Value) -> PathBuf {
-        self.disks.folder(disk).join(copy["name"].as_str().expect("a name"))
+    fn path_of(&self, disk: usize, backup: &Value) -> PathBuf {
+        self.disks.folder(disk).join(backup["name"].as_str().expect("a name"))
     }
 
     /// Checks what the node has done to the files. Returns whether it has changed any.
-    pub(super) fn note_files(&mut self, now: u64, owner: &Owner, site: &Site) -> bool {
+    pub(super) fn note_files(&mut self, now: u64, owner: &KeyOwner, site: &SimulatedCluster) -> bool {
         let (mut found, is_encrypting) = (BTreeMap::new(), owner.field().is_some());
         let before: Vec<_> = (0..self.disks.count).map(|disk| self.states_on(disk)).collect();
         (0..self.disks.count).for_each(|disk| walk(&self.disks.folder(disk), &mut found));
         let lost = self.files.iter().find(|(path, (stamp, _))| found.get(*path) != Some(stamp));
         assert!(lost.is_none() || self.remover == Remover::Node, "the node has touched {lost:?}");
         let mut has_changed = lost.is_some();
-        let known: BTreeMap<Stamp, u64> = self.files.values().copied().collect();
+        let known: BTreeMap<FileStamp, u64> = self.files.values().copied().collect();
         self.files.clear();
         for (path, stamp) in found {
             let arrival = known.get(&stamp).copied();
@@ -223,30 +223,30 @@ impl Target {
             self.files.insert(path, (stamp, arrival.unwrap_or(now)));
         }
         for (disk, before) in before.iter().enumerate() {
-            self.check_kept(disk, before, &os::lock(&site.family));
+            self.check_kept(disk, before, &os::lock(&site.model));
         }
         has_changed
     }
 
-    fn states_on(&self, disk: usize) -> Vec<(Key, bool)> {
+    fn states_on(&self, disk: usize) -> Vec<(StateKey, bool)> {
         let own = self.files.iter().filter(|(path, _)| path.starts_with(self.disks.folder(disk)));
         own.filter_map(|(_, (stamp, _))| self.states.get(stamp).cloned()).collect()
     }
 
     /// The states of the backups that a restore can see, and whether each is intact.
-    pub(super) fn states(&self) -> Vec<(Key, bool)> {
+    pub(super) fn states(&self) -> Vec<(StateKey, bool)> {
         self.disk().map(|disk| self.states_on(disk)).unwrap_or_default()
     }
 
     /// Asserts that an intact backup has gone only for enough of its descendants.
-    fn check_kept(&self, disk: usize, before: &[(Key, bool)], family: &Family) {
+    fn check_kept(&self, disk: usize, before: &[(StateKey, bool)], model: &DescentModel) {
         let (now, needed) =
             (self.states_on(disk), if self.plan["keep"].is_null() { 1 } else { KEEP });
         for (lost, _) in before.iter().filter(|state| state.1 && !now.contains(state)) {
             // `prune` sees only the length of a file.
-            let counts = |(key, is_sound): &&(Key, bool)| {
+            let counts = |(key, is_sound): &&(StateKey, bool)| {
                 key.0 == lost.0
-                    && family.descends(key, lost)
+                    && model.descends(key, lost)
                     && (*is_sound || self.remover == Remover::Prune)
             };
             assert!(now.iter().filter(counts).count() >= needed, "{lost:?} has gone for {now:?}");
@@ -270,15 +270,15 @@ impl Target {
     }
 
     /// Records the newest backup on the mounted disk. Returns whether it is new.
-    pub(super) fn note_copy(&mut self, owner: &Owner) -> bool {
+    pub(super) fn note_backup(&mut self, owner: &KeyOwner) -> bool {
         let Some(disk) = self.disk() else { return false };
         let Some(newest) = self.listed(disk).pop() else { return false };
         let list = json!({ "version": 1, "copies": self.entries(disk) });
         self.old_lists[disk].push(list.to_string().into_bytes());
         let Ok(stored) = fs::read(self.path_of(disk, &newest)) else { return false };
         let cluster = cluster_of(&newest).to_owned();
-        let is_it = |record: &Record| record.stored == stored && record.cluster == cluster;
-        if self.records[disk].last().is_some_and(|last| is_it(last) && !last.is_spoiled) {
+        let is_it = |record: &TakenBackup| record.stored == stored && record.cluster == cluster;
+        if self.records[disk].last().is_some_and(|last| is_it(last) && !last.is_corrupt) {
             return false;
         }
         // A restored database may produce a backup identical to an earlier one.
@@ -288,17 +288,17 @@ impl Target {
         fs::write(&path, database).expect("it can be written");
         let (version, recipient) = (version_in(&path), newest["encrypted_to"][0].as_str());
         let recipient = recipient.map(str::to_owned);
-        self.records[disk].push(Record { cluster, stored, version, recipient, is_spoiled: false });
+        self.records[disk].push(TakenBackup { cluster, stored, version, recipient, is_corrupt: false });
         true
     }
 
     /// Asserts that each cluster's newest unaltered backup still exists.
-    pub(super) fn check_copies(&self) {
+    pub(super) fn check_backups(&self) {
         assert!(!self.disks.is_below_used(), "a copy went to the disk below");
         for (disk, records) in self.records.iter().enumerate() {
             let mut newest = BTreeMap::new();
             newest.extend(records.iter().map(|record| (&record.cluster, record)));
-            for (cluster, record) in newest.into_iter().filter(|(_, record)| !record.is_spoiled) {
+            for (cluster, record) in newest.into_iter().filter(|(_, record)| !record.is_corrupt) {
                 let is_there = self.file_of(disk, record).is_some();
                 assert!(is_there, "the newest copy of {cluster} on disk {disk} is gone");
             }
@@ -310,8 +310,8 @@ impl Target {
     pub(super) fn check_catalogue(&self, cluster: &str, time: u64) -> usize {
         let disk = self.disk().expect("all is well");
         let listed = self.listed(disk);
-        for copy in listed.iter().filter(|copy| cluster_of(copy) == cluster) {
-            let path = self.path_of(disk, copy);
+        for backup in listed.iter().filter(|backup| cluster_of(backup) == cluster) {
+            let path = self.path_of(disk, backup);
             let is_stale = self.removed.get(&path).is_some_and(|at| *at < time) && !path.exists();
             assert!(!is_stale, "the catalogue still lists {}", path.display());
         }
@@ -319,7 +319,7 @@ impl Target {
     }
 
     /// Alters or truncates the newest backup on the disk. Returns whether there is one.
-    pub(super) fn spoil(&mut self, random: &mut Random) -> bool {
+    pub(super) fn corrupt(&mut self, random: &mut Random) -> bool {
         let Some((disk, record)) = self.disk().zip(self.records().last()) else { return false };
         let Some(path) = self.file_of(disk, record) else { return false };
         let mut bytes = record.stored.clone();
@@ -333,47 +333,47 @@ impl Target {
         let old =
             std::mem::replace(&mut self.files.get_mut(&path).expect("it is known").0, stamp(&path));
         self.states.insert(stamp(&path), (self.states[&old].0.clone(), false));
-        self.records[disk].last_mut().expect("it is there").is_spoiled = true;
+        self.records[disk].last_mut().expect("it is there").is_corrupt = true;
         true
     }
 
     /// Runs `prune`, or makes only its first `steps` removals. Returns false if it refuses.
-    pub(super) fn prune(&mut self, steps: Option<usize>, now: u64, family: &Family) -> bool {
+    pub(super) fn prune(&mut self, steps: Option<usize>, now: u64, model: &DescentModel) -> bool {
         let Some(disk) = self.disk() else { return false };
         let before = self.states_on(disk);
         let fields = Fields::new("in the file", self.plan.clone()).expect("it is an object");
-        let how = Pruning { delay: None, is_dry_run: steps.is_some() };
-        let copies = match prune(&self.location(&self.disks.data("no.key")), fields, how) {
-            Ok(pruned) => pruned.expect("it is append-only").copies,
+        let how = PruneOptions { delay: None, is_dry_run: steps.is_some() };
+        let backups = match prune(&self.location(&self.disks.data("no.key")), fields, how) {
+            Ok(pruned) => pruned.expect("it is append-only").backups,
             Err(why) => {
-                assert!(self.records().last().is_none_or(|it| it.is_spoiled), "{why}");
+                assert!(self.records().last().is_none_or(|it| it.is_corrupt), "{why}");
                 return false;
             }
         };
         let mut doomed = self.versions(disk);
         doomed.pop();
         doomed.retain(|path| !path.to_string_lossy().ends_with(".0000000001"));
-        doomed.extend(copies.iter().map(|name| self.disks.folder(disk).join(name)));
+        doomed.extend(backups.iter().map(|name| self.disks.folder(disk).join(name)));
         for path in doomed.into_iter().take(steps.unwrap_or(usize::MAX)) {
             // Only a dry run leaves the file.
             assert_eq!(fs::remove_file(&path).is_ok(), steps.is_some(), "{}", path.display());
             self.forget(path, now);
         }
-        self.check_kept(disk, &before, family);
+        self.check_kept(disk, &before, model);
         if steps.is_none() {
             let mut left = BTreeMap::<String, usize>::new();
-            for copy in self.listed(disk).into_iter().filter(|copy| copy["extra"] != true) {
-                let bytes = self.files.get(&self.path_of(disk, &copy)).map(|(stamp, _)| stamp.1);
-                let count = left.entry(cluster_of(&copy).to_owned()).or_default();
-                *count += usize::from(bytes == copy["stored_bytes"].as_u64());
+            for backup in self.listed(disk).into_iter().filter(|backup| backup["extra"] != true) {
+                let bytes = self.files.get(&self.path_of(disk, &backup)).map(|(stamp, _)| stamp.1);
+                let count = left.entry(cluster_of(&backup).to_owned()).or_default();
+                *count += usize::from(bytes == backup["stored_bytes"].as_u64());
             }
             for (cluster, count) in left {
                 let own = before.iter().map(|it| it.0.clone()).filter(|key| key.0 == cluster);
                 // An image that was put back and not changed yet is a timeline too.
-                let is_left = |copy: &Value| cluster_of(copy) == cluster && copy["left"] == true;
-                let histories = family.heads(&own.collect::<Vec<_>>()).len()
+                let is_left = |backup: &Value| cluster_of(backup) == cluster && backup["left"] == true;
+                let timelines = model.heads(&own.collect::<Vec<_>>()).len()
                     + usize::from(self.listed(disk).iter().any(is_left));
-                assert!(count <= KEEP * histories, "prune leaves {count} of {cluster}");
+                assert!(count <= KEEP * timelines, "prune leaves {count} of {cluster}");
             }
         }
         true
@@ -390,7 +390,7 @@ impl Target {
         // Nobody renews the backups of a lost cluster.
         let mut records = std::mem::take(&mut self.records[0]);
         records
-            .retain(|it| it.cluster == cluster || it.is_spoiled || self.file_of(0, it).is_some());
+            .retain(|it| it.cluster == cluster || it.is_corrupt || self.file_of(0, it).is_some());
         self.records[0] = records;
         !old.is_empty()
     }
@@ -401,16 +401,16 @@ impl Target {
     }
 }
 
-fn cluster_of(copy: &Value) -> &str {
-    copy["tag"].as_str().and_then(|tag| tag.rsplitn(3, '-').nth(2)).expect("a cluster")
+fn cluster_of(backup: &Value) -> &str {
+    backup["tag"].as_str().and_then(|tag| tag.rsplitn(3, '-').nth(2)).expect("a cluster")
 }
 
-fn stamp(path: &Path) -> Stamp {
+fn stamp(path: &Path) -> FileStamp {
     let file = fs::metadata(path).expect("it is there");
     (file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
-fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, Stamp>) {
+fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, FileStamp>) {
     for entry in fs::read_dir(folder).expect("it can be listed") {
         let entry = entry.expect("it can be listed");
         if entry.file_type().expect("it has one").is_dir() {
@@ -429,7 +429,7 @@ fn check_secret(path: &Path) {
     }
     let list: Value = serde_json::from_slice(&bytes)
         .unwrap_or_else(|_| panic!("{} is stored in clear", path.display()));
-    for copy in list["copies"].as_array().into_iter().flatten() {
-        assert!(copy["encrypted_to"].is_null() || copy["tables"] == json!({}), "{copy}");
+    for backup in list["copies"].as_array().into_iter().flatten() {
+        assert!(backup["encrypted_to"].is_null() || backup["tables"] == json!({}), "{backup}");
     }
 }

@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::checks::names_in;
-use super::disks::{MEANWHILE, Mood, Moody, Shared};
-use super::keys::Owner;
-use super::site::{Machine, Saved, Site};
+use super::disks::{MEANWHILE, DiskMode, FaultyBackend, DiskFaults};
+use super::keys::KeyOwner;
+use super::cluster::{SimulatedNode, DiskImage, SimulatedCluster};
 use super::target::{LIFETIME, Remover, Target};
 use super::{DAY, HOUR, MINUTE};
-use crate::backup::board::TargetBoard;
+use crate::backup::target_status::TargetStatus;
 use crate::backup::config;
-use crate::backup::run::Runner;
-use crate::backup::thread::Timed;
+use crate::backup::run::BackupRunner;
+use crate::backup::thread::BackupScheduler;
 use crate::chance::Random;
 use crate::os;
 use crate::os::simulated::{self, Machine as Clocks};
@@ -26,7 +26,7 @@ use crate::os::simulated::{self, Machine as Clocks};
 pub(super) type Counts = BTreeMap<&'static str, u64>;
 
 /// The backup threads of a node, one for each target.
-type Threads = Vec<(Timed, TargetBoard)>;
+type Threads = Vec<(BackupScheduler, TargetStatus)>;
 
 /// 2026-12-01, when the first year begins.
 pub(super) const BEGIN: u64 = 1_796_083_200_000;
@@ -37,12 +37,12 @@ const IDLE: std::ops::Range<u64> = BEGIN + 30 * DAY..BEGIN + 35 * DAY + LIFETIME
 pub(super) struct World {
     pub(super) random: Random,
     pub(super) targets: Vec<Target>,
-    pub(super) site: Arc<Mutex<Site>>,
-    pub(super) owner: Owner,
+    pub(super) site: Arc<Mutex<SimulatedCluster>>,
+    pub(super) owner: KeyOwner,
     /// Whether the owner turns encryption on, at once or some day.
     encrypts: bool,
     /// Whether today's configuration lacks `encrypt` by mistake.
-    is_careless: bool,
+    lacks_encrypt: bool,
     /// Whether today began with an unfinished upload. Even a node without `encrypt` settles that.
     has_leftovers: bool,
     /// The true time in milliseconds since 1970.
@@ -53,8 +53,8 @@ pub(super) struct World {
     founded: u64,
     versions: u64,
     /// Each database version with its start time. A restore can bring back an earlier version.
-    pub(super) history: Arc<Mutex<Vec<(u64, u64)>>>,
-    saved: Option<Saved>,
+    pub(super) version_times: Arc<Mutex<Vec<(u64, u64)>>>,
+    saved: Option<DiskImage>,
     pub(super) counts: Counts,
 }
 
@@ -72,12 +72,12 @@ impl World {
         let targets: Vec<Target> = removers.map(|it| Target::new(it, &mut random)).collect();
         let data = targets[0].disks.data("data-1");
         fs::create_dir(&data).expect("a folder can be made");
-        let site = Site::found(
+        let site = SimulatedCluster::found(
             ("cluster-1".to_owned(), data.join("db"), random.next()),
             Arc::default(),
             None,
         );
-        let mut owner = Owner::new(targets[0].disks.data(""));
+        let mut owner = KeyOwner::new(targets[0].disks.data(""));
         if encrypts && random.chance(500) {
             owner.change(1);
         }
@@ -87,14 +87,14 @@ impl World {
             site: Arc::new(Mutex::new(site)),
             owner,
             encrypts,
-            is_careless: false,
+            lacks_encrypt: false,
             has_leftovers: false,
             now: BEGIN,
             zero: Instant::now(),
             offset: 0,
             founded: 1,
             versions: 0,
-            history: Arc::new(Mutex::new(vec![(0, BEGIN)])),
+            version_times: Arc::new(Mutex::new(vec![(0, BEGIN)])),
             saved: None,
             counts: Counts::new(),
         }
@@ -107,7 +107,7 @@ impl World {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    pub(super) fn tell_time(&self) {
+    pub(super) fn set_clock(&self) {
         let wall = i64::try_from(self.now).expect("it is small") + self.offset;
         simulated::set(Some(Clocks {
             now: self.zero + Duration::from_millis(self.now - BEGIN),
@@ -121,9 +121,9 @@ impl World {
     }
 
     /// Creates the initial state of this node's backup threads.
-    fn start(&self, node: usize, site: &Arc<Mutex<Site>>) -> Threads {
+    fn start(&self, node: usize, site: &Arc<Mutex<SimulatedCluster>>) -> Threads {
         let mut plans: Vec<Value> = self.targets.iter().map(|it| it.plan.clone()).collect();
-        if !self.is_careless
+        if !self.lacks_encrypt
             && let Some(field) = self.owner.field()
         {
             for plan in &mut plans {
@@ -133,11 +133,11 @@ impl World {
         let parsed = config::parse(&Value::from(plans).to_string(), &|_| None, &self.data());
         let all = parsed.expect("the configuration is good").into_iter().zip(&self.targets);
         all.map(|((plan, mut target), Target { shared, .. })| {
-            target.place = Box::new(Moody { place: target.place, shared: Arc::clone(shared) });
-            let board = TargetBoard::new(target.describe(), &plan);
-            drop(target.place.probe());
-            let origin = Box::new(Machine { number: node, site: Arc::clone(site) });
-            (Timed::new(Runner::new(plan, target, origin, board.clone())), board)
+            target.backend = Box::new(FaultyBackend { place: target.backend, shared: Arc::clone(shared) });
+            let board = TargetStatus::new(target.describe(), &plan);
+            drop(target.backend.probe());
+            let origin = Box::new(SimulatedNode { number: node, site: Arc::clone(site) });
+            (BackupScheduler::new(BackupRunner::new(plan, target, origin, board.clone())), board)
         })
         .collect()
     }
@@ -153,7 +153,7 @@ impl World {
         let corrected_at = begin + self.random.below(3 * HOUR);
         let is_clock_right = self.offset == 0;
         let is_corrected = is_clock_right || self.random.chance(800);
-        self.tell_time();
+        self.set_clock();
         let mut threads = self.start(0, &self.site);
         while self.now < begin + hours * HOUR {
             if is_corrected && self.now >= corrected_at {
@@ -171,7 +171,7 @@ impl World {
             }
             for (target, (_, board)) in self.targets.iter().zip(&threads) {
                 self.check_age(target, board);
-                if is_clock_right && target.calm > 0 {
+                if is_clock_right && target.healthy_days > 0 {
                     self.check_punctual(target, board);
                 }
             }
@@ -188,7 +188,7 @@ impl World {
     }
 
     fn tick(&mut self, threads: &mut Threads) {
-        self.tell_time();
+        self.set_clock();
         tick_all(threads);
         for at in 0..self.targets.len() {
             if std::mem::take(&mut os::lock(&self.targets[at].shared).has_written) {
@@ -200,8 +200,8 @@ impl World {
     fn backups_now(&mut self, threads: &mut Threads) {
         for (at, (timed, _)) in threads.iter_mut().enumerate() {
             if os::lock(&self.site).leader == 0 {
-                let report = timed.obey();
-                assert!(report.is_ok() || self.targets[at].calm == 0, "it fails: {report:?}");
+                let report = timed.take_on_demand();
+                assert!(report.is_ok() || self.targets[at].healthy_days == 0, "it fails: {report:?}");
             }
         }
         self.tick(threads);
@@ -211,9 +211,9 @@ impl World {
     /// Looks at what the node has done at a target.
     fn note(&mut self, at: usize) {
         let has_changed = self.targets[at].note_files(self.now, &self.owner, &os::lock(&self.site));
-        let must_rest = self.is_careless && !self.has_leftovers;
+        let must_rest = self.lacks_encrypt && !self.has_leftovers;
         assert!(!(has_changed && must_rest), "a node without encrypt has stored something");
-        if self.targets[at].note_copy(&self.owner) {
+        if self.targets[at].note_backup(&self.owner) {
             self.count("copies");
         }
     }
@@ -222,11 +222,11 @@ impl World {
         MEANWHILE.take();
         os::lock(&self.site).leader = 0;
         for at in 0..self.targets.len() {
-            *os::lock(&self.targets[at].shared) = Shared::default();
+            *os::lock(&self.targets[at].shared) = DiskFaults::default();
             self.note(at);
             self.remove_old(at);
-            self.targets[at].check_copies();
-            self.check_calm(at);
+            self.targets[at].check_backups();
+            self.check_healthy(at);
         }
         self.check_restores();
     }
@@ -241,8 +241,8 @@ impl World {
         } else if target.remover == Remover::Prune && self.random.chance(200) {
             let steps = usize::try_from(self.random.below(20)).ok();
             let steps = if self.random.chance(400) { steps } else { None };
-            let family = Arc::clone(&os::lock(&self.site).family);
-            if target.prune(steps, self.now, &os::lock(&family)) {
+            let model = Arc::clone(&os::lock(&self.site).model);
+            if target.prune(steps, self.now, &os::lock(&model)) {
                 self.count(if steps.is_some() { "prune interrupted" } else { "pruned" });
             }
         }
@@ -250,13 +250,13 @@ impl World {
 
     /// Notes a fault that may prevent today's backups at all targets.
     fn disturb(&mut self, what: &'static str) {
-        self.targets.iter_mut().for_each(|target| target.calm = 0);
+        self.targets.iter_mut().for_each(|target| target.healthy_days = 0);
         self.count(what);
     }
 
     /// Injects overnight faults.
     fn begin_day(&mut self, is_idle: bool) {
-        (0..self.targets.len()).for_each(|at| self.trouble_target(at));
+        (0..self.targets.len()).for_each(|at| self.inject_target_faults(at));
         // Losing the data also loses the node's record of the backup target.
         let are_mounted = self.targets.iter().all(|target| target.disks.mounted.is_some());
         if !is_idle && self.random.chance(20) && are_mounted {
@@ -281,8 +281,8 @@ impl World {
         }
         // Only an encrypted backup can tell a node that its configuration is wrong.
         let tells = |it: &Target| it.records().last().is_some_and(|it| it.recipient.is_some());
-        self.is_careless = self.targets.iter().all(tells) && self.random.chance(80);
-        if self.is_careless {
+        self.lacks_encrypt = self.targets.iter().all(tells) && self.random.chance(80);
+        if self.lacks_encrypt {
             self.has_leftovers = self.targets.iter().any(Target::has_unfinished);
             self.disturb("started without encrypt");
         }
@@ -293,11 +293,11 @@ impl World {
         }
     }
 
-    fn trouble_target(&mut self, at: usize) {
+    fn inject_target_faults(&mut self, at: usize) {
         let may_go = self.targets.len() > 1 && self.targets.iter().all(|it| it.gone == 0);
         let (target, random, mut faults) = (&mut self.targets[at], &mut self.random, Vec::new());
         target.gone = target.gone.saturating_sub(1);
-        if may_go && target.calm > 0 && random.chance(30) {
+        if may_go && target.healthy_days > 0 && random.chance(30) {
             target.gone = 7;
             faults.push("target gone for a week");
         }
@@ -309,25 +309,25 @@ impl World {
         if random.chance(if is_urgent { 800 } else { 100 }) {
             let disk = random.below(target.disks.count as u64 + 1);
             let disk = usize::try_from(disk).ok().filter(|disk| *disk < target.disks.count);
-            if disk.is_some() || target.disks.are_apart() && target.calm > 0 {
+            if disk.is_some() || target.disks.are_apart() && target.healthy_days > 0 {
                 target.disks.mount(disk);
                 faults.push(if disk.is_some() { "disk swapped" } else { "disk not mounted" });
             }
         }
         if random.chance(60) {
-            let full = Mood::Full(random.below(4000));
-            os::lock(&target.shared).mood = if random.chance(500) { Mood::ReadOnly } else { full };
+            let full = DiskMode::Full(random.below(4000));
+            os::lock(&target.shared).mode = if random.chance(500) { DiskMode::ReadOnly } else { full };
             faults.push("disk full or read-only");
         }
         if random.chance(20) {
-            os::lock(&target.shared).mood = Mood::Capped;
+            os::lock(&target.shared).mode = DiskMode::Capped;
             faults.push("reads refused");
         }
-        if random.chance(30) && target.spoil(random) {
+        if random.chance(30) && target.corrupt(random) {
             faults.push("copy changed by hand");
         }
         let is_calm = faults.is_empty() && target.disk().is_some();
-        target.calm = if is_calm { target.calm + 1 } else { 0 };
+        target.healthy_days = if is_calm { target.healthy_days + 1 } else { 0 };
         for fault in faults {
             self.count(fault);
         }
@@ -337,11 +337,11 @@ impl World {
         self.versions += 1;
         let bytes = self.random.below(6000);
         os::lock(&self.site).write(self.versions, bytes);
-        os::lock(&self.history).push((self.versions, self.now));
+        os::lock(&self.version_times).push((self.versions, self.now));
     }
 
     fn note_break(&mut self) {
-        os::lock(&self.history).push((os::lock(&self.site).version, self.now));
+        os::lock(&self.version_times).push((os::lock(&self.site).version, self.now));
     }
 
     /// Loses the data directory. The next cluster starts from a backup or with an empty table. If
@@ -362,7 +362,7 @@ impl World {
         // Unless they are later than the loaded one, it descends from these or gives them up.
         let stored = self.targets.iter().flat_map(Target::states).map(|it| it.0).collect();
         let from = restored.as_ref().map(|(file, origin)| (file.as_path(), origin, stored));
-        let site = Site::found(cluster, Arc::clone(&os::lock(&self.site).family), from);
+        let site = SimulatedCluster::found(cluster, Arc::clone(&os::lock(&self.site).model), from);
         self.disturb(if restored.is_some() { "restored and founded anew" } else { "founded anew" });
         *os::lock(&self.site) = site;
         self.note_break();
@@ -378,13 +378,13 @@ impl World {
         os::lock(&old).write(self.versions, 100);
         // Its clock is ahead, so that a backup is due and seems to be the newest.
         self.offset = i64::try_from(2 * DAY).expect("it is small");
-        self.is_careless = false;
-        self.tell_time();
+        self.lacks_encrypt = false;
+        self.set_clock();
         tick_all(&mut self.start(0, &old));
         self.offset = 0;
         for at in 0..self.targets.len() {
             self.targets[at].note_files(self.now, &self.owner, &os::lock(&old));
-            if self.targets[at].note_copy(&self.owner) {
+            if self.targets[at].note_backup(&self.owner) {
                 self.count("late upload of the old side");
             }
         }
@@ -393,19 +393,19 @@ impl World {
     /// Makes another node take over, write and back up during the next upload.
     fn move_leadership(&mut self) {
         self.write();
-        self.tell_time();
+        self.set_clock();
         let mut other = self.start(1, &self.site);
         let (site, comes_back) = (Arc::clone(&self.site), self.random.chance(500));
         let version = self.versions + 1;
         self.versions = version;
-        let (history, zero) = (Arc::clone(&self.history), self.zero);
+        let (version_times, zero) = (Arc::clone(&self.version_times), self.zero);
         MEANWHILE.set(Some(Box::new(move || {
             {
                 let mut site = os::lock(&site);
                 (site.leader, site.term) = (1, site.term + 1);
                 site.write(version, 100);
                 let now = u64::try_from(os::since(zero).as_millis()).expect("it is small");
-                os::lock(&history).push((version, BEGIN + now));
+                os::lock(&version_times).push((version, BEGIN + now));
             }
             // The first check discovers the existing backups. A new one is due then or soon after.
             tick_all(&mut other);

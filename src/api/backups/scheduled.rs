@@ -11,7 +11,7 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
         && call.request.method == Method::Post
     {
         let refusal = |why| ApiError::Text(409, format!("no backup was taken: {why}"));
-        board.prepare_order().map_err(refusal)?;
+        board.prepare_on_demand().map_err(refusal)?;
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let text = "the leader takes no scheduled backups: start it with -auto-backup";

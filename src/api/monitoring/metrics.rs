@@ -113,7 +113,7 @@ pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
     for sample in samples(call.api) {
         push_metric(&mut text, sample);
     }
-    for (name, help, values) in call.api.settings.backups.iter().flat_map(Board::labelled) {
+    for (name, help, values) in call.api.settings.backups.iter().flat_map(Board::target_gauges) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
         for (label, value) in values {
             let label = label.replace('\\', "\\\\").replace('"', "\\\"");

@@ -23,8 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 
 /// The restore settings.
-pub(in crate::backup) struct Plan {
-    pub(super) wanted: Wanted,
+pub(in crate::backup) struct AutoRestoreConfig {
+    pub(super) goal: RestoreGoal,
     /// The timeline, if the user has named one.
     pub(super) timeline: Option<String>,
     /// Whether the node starts empty if no backup can be fetched.
@@ -32,9 +32,9 @@ pub(in crate::backup) struct Plan {
 }
 
 /// The database to restore.
-pub(super) enum Wanted {
+pub(super) enum RestoreGoal {
     /// The newest good backup.
-    Copy(Vec<Shelf>),
+    NewestBackup(Vec<Shelf>),
     /// A moment of an archive. A time that seems to be in the future must
     /// not keep a node with data from starting, so its error waits until the moment is needed.
     Moment(Vec<Location>, Result<Moment, TimeError>),
@@ -44,41 +44,41 @@ pub(in crate::backup) fn parse(
     text: &str,
     lookup: Lookup<'_>,
     stop: &Stop,
-) -> Result<Plan, ConfigError> {
-    let targets = config::each(text, lookup, |number, fields| Target::parse(number, fields, stop))?;
+) -> Result<AutoRestoreConfig, ConfigError> {
+    let targets = config::parse_each(text, lookup, |number, fields| RestoreTargetConfig::parse(number, fields, stop))?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
     let timeline = targets.iter().find_map(|target| target.timeline.clone());
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
     moments.dedup();
     let locations = targets.iter().map(|target| target.location.clone()).collect();
-    let wanted = match &moments[..] {
+    let goal = match &moments[..] {
         [] => {
-            let open = |target: Target| Shelf::new(target.location, target.timeout, stop);
-            Wanted::Copy(targets.into_iter().map(open).collect::<Result<_, _>>()?)
+            let open = |target: RestoreTargetConfig| Shelf::new(target.location, target.timeout, stop);
+            RestoreGoal::NewestBackup(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
-        [Asked::At(time)] => Wanted::Moment(locations, Moment::read(time)),
-        [Asked::Before(entry)] => Wanted::Moment(locations, Ok(Moment::Before(*entry))),
+        [ConfiguredMoment::At(time)] => RestoreGoal::Moment(locations, Moment::read(time)),
+        [ConfiguredMoment::Before(entry)] => RestoreGoal::Moment(locations, Ok(Moment::Before(*entry))),
         _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
-    Ok(Plan { wanted, timeline, continues_on_failure })
+    Ok(AutoRestoreConfig { goal, timeline, continues_on_failure })
 }
 
 /// One object of the file.
-struct Target {
+struct RestoreTargetConfig {
     location: Location,
     timeout: Duration,
     continues_on_failure: bool,
-    moment: Option<Asked>,
+    moment: Option<ConfiguredMoment>,
     timeline: Option<String>,
 }
 
 #[derive(Clone, PartialEq)]
-enum Asked {
+enum ConfiguredMoment {
     At(String),
     Before(u64),
 }
 
-impl Target {
+impl RestoreTargetConfig {
     fn parse(number: usize, mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
         let location = Location::take(number, &mut fields)?;
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
@@ -86,7 +86,7 @@ impl Target {
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
         let (at, before) = (fields.text("at")?, fields.count("before")?);
         forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
-        let moment = at.map(Asked::At).or(before.map(Asked::Before));
+        let moment = at.map(ConfiguredMoment::At).or(before.map(ConfiguredMoment::Before));
         let timeline = fields.text("timeline")?;
         forbid(
             fields.take("encrypt").is_some(),

@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How long to wait for another node's restore before logging a warning.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// A restore in progress. Dropping it stops and joins its thread.
 pub struct Installing {
@@ -48,7 +48,7 @@ impl Drop for Installing {
 }
 
 /// The result of one attempt.
-enum Attempt {
+enum InstallAttempt {
     /// The database is still empty, and this node cannot load the backup yet.
     TooEarly,
     /// The restore is over.
@@ -56,7 +56,7 @@ enum Attempt {
     /// The attempt failed and will be retried.
     Failed(String),
     /// The cluster needs the backup, which this node could not make or can never load.
-    NoCopy(String),
+    NoBackup(String),
 }
 
 impl Restore {
@@ -70,30 +70,30 @@ impl Restore {
 }
 
 fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Option<String> {
-    let (mut said, mut began) = (String::new(), Some(Instant::now()));
+    let (mut last_logged, mut began) = (String::new(), Some(Instant::now()));
     while !stop.is_set() {
         match attempt(restore, node) {
-            Attempt::Done(outcome) => {
+            InstallAttempt::Done(outcome) => {
                 finish(restore, node, outcome);
                 break;
             }
-            Attempt::NoCopy(why) => {
+            InstallAttempt::NoBackup(why) => {
                 // Another node may have the backup, and a supervisor may start this one again.
                 log::error!("auto-restore: the cluster has no data, so this node stops");
                 signal_hook::low_level::raise(SIGTERM).ok();
                 return Some(why);
             }
-            Attempt::Failed(why) => {
+            InstallAttempt::Failed(why) => {
                 stats::add(Stat::AutoRestoresFailed, 1);
-                if why != said {
+                if why != last_logged {
                     log::error!("auto-restore: {why}; it is tried again until it works");
-                    said = why;
+                    last_logged = why;
                 }
                 sleeper.sleep(RETRY_AFTER);
             }
-            Attempt::TooEarly => {
+            InstallAttempt::TooEarly => {
                 let follows = node.has_leader() && !node.is_leader();
-                if follows && began.take_if(|began| began.elapsed() > PATIENCE).is_some() {
+                if follows && began.take_if(|began| began.elapsed() > WARN_AFTER).is_some() {
                     log::warn!(
                         "auto-restore waits for the leader to restore its copy; if the \
                          leader has none, start this node without -auto-restore"
@@ -106,40 +106,40 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Opti
     None
 }
 
-fn attempt(restore: &Restore, node: &Handle) -> Attempt {
+fn attempt(restore: &Restore, node: &Handle) -> InstallAttempt {
     use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
     let is_leader = node.is_leader();
     if is_leader && node.wait_applied(WAIT_MAX).is_err() {
-        return Attempt::TooEarly;
+        return InstallAttempt::TooEarly;
     }
     match node.is_empty() {
-        Ok(false) => return Attempt::Done(Restored::NotEmpty),
-        Ok(true) if !is_leader => return Attempt::TooEarly,
+        Ok(false) => return InstallAttempt::Done(Restored::NotEmpty),
+        Ok(true) if !is_leader => return InstallAttempt::TooEarly,
         Ok(true) => {}
-        Err(why) => return Attempt::Failed(why),
+        Err(why) => return InstallAttempt::Failed(why),
     }
     if let Some(why) = &restore.failure {
-        return Attempt::NoCopy(why.clone());
+        return InstallAttempt::NoBackup(why.clone());
     }
-    let path = restore.copy();
+    let path = restore.backup_path();
     let mut copy = match File::open(&path) {
         Ok(copy) => copy,
-        Err(error) => return Attempt::Failed(format!("cannot read {}: {error}", path.display())),
+        Err(error) => return InstallAttempt::Failed(format!("cannot read {}: {error}", path.display())),
     };
     match node.restore_from(&mut copy, WAIT_MAX, &restore.origin()) {
-        Ok(outcome) => Attempt::Done(outcome),
+        Ok(outcome) => InstallAttempt::Done(outcome),
         Err(LoadError::Propose(error)) => match error {
             // The current leader takes over. If our entry is applied after all, the data shows it.
-            NotLeader | OutcomeUnknown(_) | Stopped => Attempt::TooEarly,
-            Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => Attempt::NoCopy(why),
-            Refused(why) | NoRoom(why) | NotReady(why) => Attempt::Failed(why),
+            NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
+            Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => InstallAttempt::NoBackup(why),
+            Refused(why) | NoRoom(why) | NotReady(why) => InstallAttempt::Failed(why),
         },
         Err(
             LoadError::Failed(why)
             | LoadError::Upload(why)
             | LoadError::BadFile(why)
             | LoadError::NoSpace(why),
-        ) => Attempt::Failed(why),
+        ) => InstallAttempt::Failed(why),
     }
 }
 

@@ -23,8 +23,8 @@ mod install;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use self::config::Wanted;
-use crate::backup::config::{FileError, read_file};
+use self::config::RestoreGoal;
+use crate::backup::config::{ConfigFileError, read_file};
 use crate::db::lineage::Lineage;
 use crate::past::{
     self, ArchiveError, Choice, Copies, FetchError, Location, Moment, Step, TimeError, Wish,
@@ -46,7 +46,7 @@ const DONE: &str = "restore.done";
 const FETCHED: &str = "fetched";
 
 /// File name of the completely fetched backup.
-const COPY: &str = "copy";
+const BACKUP_FILE: &str = "copy";
 
 /// A file with the lineage that the backup descends from. It is written before the backup.
 const ORIGIN: &str = "origin";
@@ -82,7 +82,7 @@ impl Restore {
         file: Option<&Path>,
         directory: &Path,
         stop: &Stop,
-    ) -> Result<Option<Self>, RestoreError> {
+    ) -> Result<Option<Self>, AutoRestoreError> {
         let read = |file| {
             read_file("auto-restore", file, |text, lookup| config::parse(text, lookup, stop))
         };
@@ -101,7 +101,7 @@ impl Restore {
             remove(&restore.folder)?;
             return Ok(None);
         };
-        if restore.copy().exists() {
+        if restore.backup_path().exists() {
             log::info!("auto-restore resumes with the copy that was fetched before");
             return Ok(Some(restore));
         }
@@ -123,7 +123,7 @@ impl Restore {
         durable::create_folder(&folder)?;
         copies::make_private(database)?;
         durable::sync_file(database)?;
-        durable::rename(database, &folder.join(COPY))?;
+        durable::rename(database, &folder.join(BACKUP_FILE))?;
         durable::replace(&folder.join(ADOPTED), origin.as_bytes())
     }
 
@@ -135,24 +135,24 @@ impl Restore {
 
     fn fetch(
         self,
-        plan: config::Plan,
+        plan: config::AutoRestoreConfig,
         joins: bool,
         stop: &Stop,
-    ) -> Result<Option<Self>, RestoreError> {
-        let is_moment = matches!(plan.wanted, Wanted::Moment(..));
+    ) -> Result<Option<Self>, AutoRestoreError> {
+        let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
         let way = if is_moment { "--at latest" } else { "--newest-copy" };
         let command = format!("{ADVICE} with {way}:");
-        let wish = Wish { timeline: plan.timeline, command, takes_any: false };
-        let fetched = match plan.wanted {
-            Wanted::Copy(shelves) => self.fetch_copy(Copies::new(shelves, wish, stop)),
-            Wanted::Moment(locations, Ok(moment)) => self.rebuild(&locations, wish, moment, stop),
-            Wanted::Moment(_, Err(why)) => Err(why.into()),
+        let options = Wish { timeline: plan.timeline, command, takes_any: false };
+        let fetched = match plan.goal {
+            RestoreGoal::NewestBackup(listings) => self.fetch_backup(Copies::new(listings, options, stop)),
+            RestoreGoal::Moment(locations, Ok(moment)) => self.rebuild(&locations, options, moment, stop),
+            RestoreGoal::Moment(_, Err(why)) => Err(why.into()),
         };
-        let why = if let Err(RestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
+        let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let needs_user = why.is_some_and(FetchError::needs_user);
         // Diverged timelines must not keep a member with a new disk from its cluster.
-        let is_open = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
-        let may_wait = joins && (is_moment && !plan.continues_on_failure || is_open);
+        let is_ambiguous = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
+        let may_wait = joins && (is_moment && !plan.continues_on_failure || is_ambiguous);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
         let Err(why) = fetched else { return Ok(Some(self)) };
         if may_wait {
@@ -169,7 +169,7 @@ impl Restore {
         Ok(None)
     }
 
-    fn fetch_copy(&self, copies: Copies) -> Result<(), RestoreError> {
+    fn fetch_backup(&self, copies: Copies) -> Result<(), AutoRestoreError> {
         log::info!("auto-restore: fetching {}", copies.describe());
         let staged = self.folder.join(FETCHED);
         let past::Fetched { bytes, place, origin } = copies.fetch(&staged)?;
@@ -180,7 +180,7 @@ impl Restore {
     /// Makes a file the backup that is to be loaded.
     fn keep(&self, file: &Path, origin: &Lineage) -> io::Result<()> {
         durable::replace(&self.folder.join(ORIGIN), origin.to_string().as_bytes())?;
-        durable::rename(file, &self.copy())
+        durable::rename(file, &self.backup_path())
     }
 
     /// What the backup descends from. An adopted one has no known origin.
@@ -191,16 +191,16 @@ impl Restore {
     fn rebuild(
         &self,
         locations: &[Location],
-        wish: Wish,
+        options: Wish,
         moment: Moment,
         stop: &Stop,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<(), AutoRestoreError> {
         for location in locations {
             location.identities().map_err(FetchError::from)?;
         }
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
-        let is_named = wish.timeline.is_some();
-        let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
+        let is_named = options.timeline.is_some();
+        let archive = Choice::open(locations, options, stop, warn)?.pick(moment, warn)?;
         let (point, _) = archive.locate_asking(moment, |_, _| false)?;
         let origin = past::origin(locations, archive.timeline(), point.entry, is_named, stop);
         archive.others().into_iter().for_each(&mut *warn);
@@ -217,8 +217,8 @@ impl Restore {
         Ok(durable::remove_folder(&scratch)?)
     }
 
-    fn copy(&self) -> PathBuf {
-        self.folder.join(COPY)
+    fn backup_path(&self) -> PathBuf {
+        self.folder.join(BACKUP_FILE)
     }
 }
 
@@ -233,9 +233,9 @@ fn remove(folder: &Path) -> io::Result<()> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RestoreError {
+pub(crate) enum AutoRestoreError {
     #[error(transparent)]
-    Config(#[from] FileError),
+    Config(#[from] ConfigFileError),
     #[error(transparent)]
     Time(#[from] TimeError),
     #[error("{}", as_fields(&.0.to_string()))]
@@ -245,14 +245,14 @@ pub(crate) enum RestoreError {
     Local(#[from] io::Error),
 }
 
-impl RestoreError {
+impl AutoRestoreError {
     /// Whether a list of the backups would help the user.
     pub(crate) const fn points_to_backups(&self) -> bool {
         matches!(self, Self::Fetch(_))
     }
 }
 
-impl From<ArchiveError> for RestoreError {
+impl From<ArchiveError> for AutoRestoreError {
     fn from(error: ArchiveError) -> Self {
         Self::Fetch(error.into())
     }

@@ -9,10 +9,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::archive::{self, ArchiverHandle, Peers, ArchiveProgress};
-use crate::backup::board::TargetBoard;
+use crate::backup::target_status::TargetStatus;
 use crate::backup::config;
-use crate::backup::run::Runner;
-use crate::backup::thread::Timed;
+use crate::backup::run::BackupRunner;
+use crate::backup::thread::BackupScheduler;
 use crate::command::{Batch, Statement};
 use crate::db::lineage::Lineage;
 use crate::node::{Accept, Handle, Node, test_settings};
@@ -42,9 +42,9 @@ impl Clock {
     }
 }
 
-struct Alone;
+struct NoPeers;
 
-impl Peers for Alone {
+impl Peers for NoPeers {
     fn others(&self) -> Vec<String> {
         Vec::new()
     }
@@ -57,9 +57,9 @@ impl Peers for Alone {
 pub(super) struct Cluster {
     node: Option<Node>,
     handle: Handle,
-    archiving: Option<ArchiverHandle>,
-    timed: Timed,
-    board: TargetBoard,
+    archiver: Option<ArchiverHandle>,
+    timed: BackupScheduler,
+    board: TargetStatus,
     _folder: TempDir,
 }
 
@@ -81,16 +81,16 @@ impl Cluster {
         }
         let (plan, target) =
             config::parse(&plan.to_string(), &|_| None, folder.path()).unwrap().remove(0);
-        target.place.probe().unwrap();
-        let board = TargetBoard::new(target.describe(), &plan);
+        target.backend.probe().unwrap();
+        let board = TargetStatus::new(target.describe(), &plan);
         let progress = ArchiveProgress::new(1);
-        let archiving =
-            archive::start(&board.archive, folder.path(), &handle, Arc::new(Alone), &progress)
+        let archiver =
+            archive::start(&board.archive, folder.path(), &handle, Arc::new(NoPeers), &progress)
                 .unwrap();
-        let runner = Runner::new(plan, target, Box::new(handle.clone()), board.clone());
-        let timed = clock.run(|| Timed::new(runner));
+        let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), board.clone());
+        let timed = clock.run(|| BackupScheduler::new(runner));
         let mut cluster =
-            Self { node: Some(node), handle, archiving, timed, board, _folder: folder };
+            Self { node: Some(node), handle, archiver, timed, board, _folder: folder };
         cluster.tick(clock);
         cluster
     }
@@ -114,15 +114,15 @@ impl Cluster {
 
     pub(super) fn backups_now(&mut self, clock: Clock) {
         self.await_archive();
-        clock.run(|| self.timed.obey()).unwrap();
+        clock.run(|| self.timed.take_on_demand()).unwrap();
         self.await_archive();
     }
 
     fn await_archive(&self) {
-        let Some(archiving) = &self.archiving else { return };
+        let Some(archiver) = &self.archiver else { return };
         self.handle.wait_applied(WAIT_MAX).unwrap();
         self.board.archive(|log| log.is_awaited = true);
-        archiving.send_now();
+        archiver.send_now();
         wait("the log is sent", || !self.board.archive(|log| log.is_awaited));
         assert_eq!(self.board.archive(|log| log.alarm()), None, "the archive has no fault");
     }
@@ -135,14 +135,14 @@ impl Cluster {
         self.board.archive(|log| log.archived)
     }
 
-    pub(super) fn copies(&self) -> usize {
+    pub(super) fn backups(&self) -> usize {
         self.board.gauges().kept
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        drop(self.archiving.take());
+        drop(self.archiver.take());
         self.node.take().into_iter().for_each(Node::stop);
     }
 }

@@ -7,7 +7,7 @@
 //! * a restore asks if two clusters have writes that the other lacks, and only then.
 
 mod cluster;
-mod promise;
+mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -19,12 +19,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use self::cluster::{Clock, Cluster};
-use self::promise::{Promise, State};
+use self::retention::{RetentionModel, State};
 use super::checks::names_in;
-use super::site::version_in;
+use super::cluster::version_in;
 use super::world::{BEGIN, Counts};
 use super::{DAY, HOUR};
-use crate::backup::{Pruning, prune};
+use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
 use crate::db::lineage::Lineage;
 use crate::fields::Fields;
@@ -32,7 +32,7 @@ use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Wish};
 use crate::stop::Stop;
 
 /// More than any `keep` here retains, with the extra backups and those that wait for `prune`.
-const COPIES_MAX: usize = 60;
+const BACKUPS_MAX: usize = 60;
 
 pub(super) struct Year {
     random: Random,
@@ -42,12 +42,12 @@ pub(super) struct Year {
     plan: Value,
     /// The hours between two scheduled backups.
     period: u64,
-    promise: Promise,
+    retention: RetentionModel,
     /// The last number that any cluster has written, and the last that production has.
     versions: u64,
     version: u64,
     /// The newest version of a cluster that has writes which production lacks.
-    rival: Option<u64>,
+    diverged: Option<u64>,
     /// The version in each file that was unpacked.
     files: BTreeMap<PathBuf, u64>,
     pub(super) counts: Counts,
@@ -80,10 +80,10 @@ impl Year {
             folder,
             plan,
             period,
-            promise: Promise::default(),
+            retention: RetentionModel::default(),
             versions: 0,
             version: 0,
-            rival: None,
+            diverged: None,
             files: BTreeMap::new(),
             counts: Counts::new(),
         }
@@ -107,8 +107,8 @@ impl Year {
         let orders = if self.random.chance(300) { 150 } else { 0 };
         (0..24).for_each(|_| self.hour(writes, orders));
         let fields = Fields::new("in the file", self.plan.clone()).unwrap();
-        prune(&self.location(), fields, Pruning { delay: None, is_dry_run: false }).unwrap();
-        self.check_copies();
+        prune(&self.location(), fields, PruneOptions { delay: None, is_dry_run: false }).unwrap();
+        self.check_backups();
         if has_log {
             self.check_moments();
             self.check_latest();
@@ -124,13 +124,13 @@ impl Year {
         self.production.tick(self.clock);
         let (time, entry) = (self.clock.now, self.production.archived());
         let state = State { time, entry, version: self.version };
-        self.promise.all.push(state);
+        self.retention.all.push(state);
         if (time / HOUR).is_multiple_of(self.period) {
-            self.promise.scheduled.push(state);
+            self.retention.scheduled.push(state);
         }
         if self.random.chance(orders) {
             self.production.backups_now(self.clock);
-            self.promise.ordered.push(state);
+            self.retention.ordered.push(state);
             self.count("backups now");
         }
     }
@@ -143,12 +143,12 @@ impl Year {
 
     /// Starts a cluster from the end of the log or from the newest backup. Also returns its
     /// version.
-    fn start_restored(&mut self, is_copy_alone: bool) -> (Cluster, u64) {
-        let (file, origin) = if is_copy_alone {
+    fn start_restored(&mut self, is_backup_alone: bool) -> (Cluster, u64) {
+        let (file, origin) = if is_backup_alone {
             self.count("restores of a copy alone");
             let file = self.scratch().join("copy");
-            let copies = Copies::of(&[self.location()], Wish::default(), &Stop::default());
-            let origin = copies.unwrap().fetch(&file).unwrap().origin;
+            let backups = Copies::of(&[self.location()], Wish::default(), &Stop::default());
+            let origin = backups.unwrap().fetch(&file).unwrap().origin;
             (file, origin)
         } else {
             self.restore_with_origin(None)
@@ -158,8 +158,8 @@ impl Year {
 
     /// Tries a restore with the configuration of production, which goes on.
     fn drill(&mut self) {
-        let is_copy_alone = self.random.chance(500);
-        let (mut drill, _) = self.start_restored(is_copy_alone);
+        let is_backup_alone = self.random.chance(500);
+        let (mut drill, _) = self.start_restored(is_backup_alone);
         if self.random.chance(500) {
             self.count("drills that wrote nothing");
             return self.check_latest();
@@ -167,7 +167,7 @@ impl Year {
         self.versions += 1;
         drill.write(self.versions);
         drill.tick(self.clock);
-        self.rival = Some(self.versions);
+        self.diverged = Some(self.versions);
         self.count("drills that wrote");
     }
 
@@ -175,9 +175,9 @@ impl Year {
     fn lose_all_disks(&mut self) {
         self.write();
         self.production.tick(self.clock);
-        let (lost, is_copy_alone) = (self.production.timeline(), self.random.chance(700));
-        let (restored, version) = self.start_restored(is_copy_alone);
-        (self.production, self.promise) = (restored, Promise::default());
+        let (lost, is_backup_alone) = (self.production.timeline(), self.random.chance(700));
+        let (restored, version) = self.start_restored(is_backup_alone);
+        (self.production, self.retention) = (restored, RetentionModel::default());
         self.count("all disks lost");
         self.check_latest();
         if version == self.version {
@@ -187,7 +187,7 @@ impl Year {
             self.restore_by_name(lost);
             self.count("the log was restored afterwards");
         } else {
-            self.rival = Some(self.version);
+            self.diverged = Some(self.version);
             self.write();
         }
     }
@@ -200,20 +200,20 @@ impl Year {
 
     fn check_latest(&mut self) {
         let found = self.version_at(Moment::Latest, None);
-        let Some(rival) = self.rival.take() else {
+        let Some(diverged) = self.diverged.take() else {
             assert_eq!(found, Ok(self.version), "the latest state is not that of production");
             return self.count("restores exact");
         };
         let question = found.expect_err("there are rivals");
         let by_name = |name| self.version_at(Moment::Latest, Some(name)).unwrap();
         let offered: BTreeSet<u64> = names_in(&question).into_iter().map(by_name).collect();
-        assert_eq!(offered, BTreeSet::from([self.version, rival]), "{question}");
+        assert_eq!(offered, BTreeSet::from([self.version, diverged]), "{question}");
         self.count("restores refused");
         self.restore_by_name(self.production.timeline());
     }
 
     fn check_moments(&mut self) {
-        let moments = self.promise.moments(&self.plan["keep"]);
+        let moments = self.retention.moments(&self.plan["keep"]);
         for state in [moments[0], *self.random.pick(moments).unwrap()] {
             let found =
                 self.version_at(Moment::Before(state.entry + 1), self.production.timeline());
@@ -222,7 +222,7 @@ impl Year {
         }
     }
 
-    fn check_copies(&mut self) {
+    fn check_backups(&mut self) {
         let (unpacked, mut stored) = (self.scratch().join("copy"), BTreeSet::new());
         for file in fs::read_dir(self.folder.path().join("target")).unwrap() {
             let path = file.unwrap().path();
@@ -234,11 +234,11 @@ impl Year {
                 }));
             }
         }
-        for state in self.promise.copies(&self.plan["keep"]) {
+        for state in self.retention.backups(&self.plan["keep"]) {
             assert!(stored.contains(&state.version), "a promised backup is lost: {state:?}");
             *self.counts.entry("promised backups found").or_default() += 1;
         }
-        assert!(self.production.copies() <= COPIES_MAX, "old backups are not removed");
+        assert!(self.production.backups() <= BACKUPS_MAX, "old backups are not removed");
     }
 
     fn location(&self) -> Location {
@@ -258,9 +258,9 @@ impl Year {
         moment: Moment,
         timeline: Option<String>,
     ) -> Result<(PathBuf, String, u64), FetchError> {
-        let wish = Wish { timeline, ..Wish::default() };
-        let choice = Choice::open(&[self.location()], wish, &Stop::default(), &mut drop)?;
-        let archive = choice.pick(moment, &mut drop)?;
+        let options = Wish { timeline, ..Wish::default() };
+        let archives = Choice::open(&[self.location()], options, &Stop::default(), &mut drop)?;
+        let archive = archives.pick(moment, &mut drop)?;
         let entry = archive.locate_asking(moment, |_, _| false)?.0.entry;
         Ok((
             archive.build(entry, &self.scratch(), &mut drop)?,

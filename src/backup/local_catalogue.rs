@@ -30,8 +30,8 @@ impl Keeper {
     }
 
     /// The local catalogue of one of several commands, which its SHA-256 identifies.
-    fn apart(&self, place: &str) -> Self {
-        let short: String = place.chars().filter(char::is_ascii_hexdigit).take(16).collect();
+    fn for_command(&self, command_hash: &str) -> Self {
+        let short: String = command_hash.chars().filter(char::is_ascii_hexdigit).take(16).collect();
         Self(self.0.with_file_name(format!("auto-backups-{short}.json")))
     }
 
@@ -43,7 +43,7 @@ impl Keeper {
     /// and returns the local one.
     pub fn answer(&self, question: &Value) -> Value {
         match question["apart"]["place"].as_str() {
-            Some(place) => json!({ "apart": self.apart(place).exchange(&question["apart"]) }),
+            Some(command_hash) => json!({ "apart": self.for_command(command_hash).exchange(&question["apart"]) }),
             None => self.exchange(question),
         }
     }
@@ -69,30 +69,30 @@ fn parsed(bytes: Option<&[u8]>) -> Option<Catalogue> {
 }
 
 /// Access to the catalogue on this node and on its peers.
-pub(super) struct Replicated {
+pub(super) struct ReplicatedCatalogue {
     own: Keeper,
     /// Identifies the command that stores the backups.
-    place: String,
+    command_hash: String,
     pub(super) peers: Option<Arc<dyn Peers>>,
     /// Whether there are other commands beside this one.
-    pub(super) is_apart: bool,
+    pub(super) is_per_command: bool,
 }
 
-impl Replicated {
+impl ReplicatedCatalogue {
     pub(super) fn new(own: Keeper, name: &str, command: &Value) -> Self {
-        let place = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
-        Self { own, place, peers: None, is_apart: false }
+        let command_hash = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
+        Self { own, command_hash, peers: None, is_per_command: false }
     }
 
     /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
     /// its sequence number is kept, because the current target has no backups yet.
     pub(super) fn newest(&self) -> io::Result<Option<Vec<u8>>> {
         let is_own = |bytes: &Vec<u8>| {
-            parsed(Some(bytes)).is_some_and(|known| known.place.as_ref() == Some(&self.place))
+            parsed(Some(bytes)).is_some_and(|known| known.place.as_ref() == Some(&self.command_hash))
         };
         // The configuration may have had another number of commands before.
-        let before = self.keeper(!self.is_apart).read()?.filter(is_own);
-        let own = self.keeper(self.is_apart).read()?;
+        let before = self.local_catalogue(!self.is_per_command).read()?.filter(is_own);
+        let own = self.local_catalogue(self.is_per_command).read()?;
         let answers = self.ask_all(json!({}));
         let others = answers.iter().map(|answer| answer["catalogue"].to_string().into_bytes());
         let sequence = |bytes: &Vec<u8>| parsed(Some(bytes)).map(|known| known.sequence);
@@ -100,7 +100,7 @@ impl Replicated {
         let newest = others.chain(before).chain(own).max_by_key(sequence);
         let newest = newest.filter(|bytes| bytes != b"null");
         let Some(known) = parsed(newest.as_deref()) else { return Ok(newest) };
-        if known.place.as_ref().is_none_or(|place| *place == self.place) {
+        if known.place.as_ref().is_none_or(|command_hash| *command_hash == self.command_hash) {
             return Ok(newest);
         }
         log::warn!(
@@ -113,22 +113,22 @@ impl Replicated {
     /// Saves the catalogue here and on all reachable peers. The rest catch up on the next save.
     pub(super) fn save(&self, catalogue: &[u8]) -> io::Result<()> {
         let catalogue = Catalogue::parse(catalogue).map_err(io::Error::other)?;
-        let catalogue = Catalogue { place: Some(self.place.clone()), ..catalogue };
-        durable::replace(&self.keeper(self.is_apart).0, &catalogue.to_bytes())?;
+        let catalogue = Catalogue { place: Some(self.command_hash.clone()), ..catalogue };
+        durable::replace(&self.local_catalogue(self.is_per_command).0, &catalogue.to_bytes())?;
         drop(self.ask_all(json!({ "catalogue": catalogue.to_json() })));
         Ok(())
     }
 
-    fn keeper(&self, is_apart: bool) -> Keeper {
-        if is_apart { self.own.apart(&self.place) } else { self.own.clone() }
+    fn local_catalogue(&self, is_per_command: bool) -> Keeper {
+        if is_per_command { self.own.for_command(&self.command_hash) } else { self.own.clone() }
     }
 
     /// Asks all other nodes at once; nodes that do not answer are left out.
     fn ask_all(&self, mut question: Value) -> Vec<Value> {
-        if !self.is_apart {
+        if !self.is_per_command {
             return self.ask_each(&question);
         }
-        question["place"] = json!(self.place);
+        question["place"] = json!(self.command_hash);
         let answers = self.ask_each(&json!({ "apart": question }));
         answers.iter().map(|answer| answer["apart"].clone()).collect()
     }

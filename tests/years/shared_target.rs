@@ -7,11 +7,11 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::archive::NotLeading;
-use crate::backup::board::TargetBoard;
+use crate::backup::target_status::TargetStatus;
 use crate::backup::config;
 use crate::backup::error::BackupError;
-use crate::backup::host::Origin;
-use crate::backup::run::Runner;
+use crate::backup::host::BackupHost;
+use crate::backup::run::BackupRunner;
 use crate::db::lineage::Lineage;
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
@@ -21,7 +21,7 @@ use crate::raft::EntryId;
 /// A leader that loses each name to another cluster while it records its upload as begun.
 struct Overtaken(PathBuf);
 
-impl Origin for Overtaken {
+impl BackupHost for Overtaken {
     fn is_due(&self) -> bool {
         true
     }
@@ -75,14 +75,14 @@ fn files(folder: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path())
 }
 
-fn runner(folder: &Path, timestamp: bool) -> Runner {
+fn runner(folder: &Path, timestamp: bool) -> BackupRunner {
     let plan = json!({
         "type": "file", "interval": "1h", "timestamp": timestamp, "min_free": 0,
         "sub": {"dir": folder, "name": "b"},
     });
     let (plan, target) = config::parse(&plan.to_string(), &|_| None, folder).unwrap().remove(0);
-    let board = TargetBoard::new(target.describe(), &plan);
-    Runner::new(plan, target, Box::new(Overtaken(folder.to_owned())), board)
+    let board = TargetStatus::new(target.describe(), &plan);
+    BackupRunner::new(plan, target, Box::new(Overtaken(folder.to_owned())), board)
 }
 
 #[test]
@@ -101,8 +101,8 @@ fn a_copy_serves_no_longer_once_it_is_set_aside_or_has_another_rank() {
     let mut runner = runner(folder.path(), false);
     let mut serves = |name: &str, replaces| {
         fs::write(folder.path().join(name), "ours").unwrap();
-        let copy = Entry { name: name.into(), stored_bytes: 4, replaces, ..Entry::default() };
-        runner.is_good(&Entry { is_verified: true, ..copy }).unwrap()
+        let backup = Entry { name: name.into(), stored_bytes: 4, replaces, ..Entry::default() };
+        runner.is_usable(&Entry { is_verified: true, ..backup }).unwrap()
     };
     assert!(serves("b", Vec::new()));
     assert!(!serves("1_b", Vec::new()));

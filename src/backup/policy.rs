@@ -19,11 +19,11 @@ use crate::past::catalogue::{Catalogue, Entry};
 
 /// This many of the newest extra backups stay within the recovery window, whatever `keep` says. It
 /// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
-const EXTRA_COPIES_KEPT: u64 = 16;
+const EXTRA_BACKUPS_KEPT: u64 = 16;
 
 /// What the removal of a backup means for the archive's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Removal {
+pub(super) enum RemovalKind {
     /// The log before the next backup expires with it.
     Expired,
     /// The log stays. So the backup may go only if the log leads to it from the backup before.
@@ -31,11 +31,11 @@ pub(super) enum Removal {
 }
 
 /// Maps a time to the first day of its period.
-type Span = fn(DateTime) -> Date;
+type PeriodStart = fn(DateTime) -> Date;
 
 /// How many backups to keep. A backup stays if any of the rules keeps it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Keep {
+pub(super) struct RetentionPolicy {
     /// Number of newest backups to keep.
     pub(super) count: u64,
     /// Number of days whose last backup is kept.
@@ -46,7 +46,7 @@ pub(super) struct Keep {
     pub(super) monthly: u64,
 }
 
-impl Keep {
+impl RetentionPolicy {
     /// Parses a number, or an object with any of `count`, `daily`, `weekly`, `monthly`.
     pub(super) fn parse(value: Value) -> Result<Self, ConfigError> {
         let keep = if let Some(count) = fields::whole(&value) {
@@ -74,29 +74,29 @@ impl Keep {
 
     /// The backups to remove, oldest first. Never includes the newest or the newest verified
     /// backup.
-    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c Entry, Removal)> {
-        let sound = catalogue.taken().rev().filter(|copy| !copy.is_broken);
-        let (extra, scheduled): (Vec<&Entry>, Vec<&Entry>) = sound.partition(|copy| copy.is_extra);
+    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c Entry, RemovalKind)> {
+        let sound = catalogue.taken().rev().filter(|backup| !backup.is_broken);
+        let (extra, scheduled): (Vec<&Entry>, Vec<&Entry>) = sound.partition(|backup| backup.is_extra);
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
-        let for_extra = Self { count: self.count.max(EXTRA_COPIES_KEPT), ..*self };
+        let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), ..*self };
         kept.extend(for_extra.retained(&extra).range(log_start..));
         let spared = [catalogue.newest(), catalogue.newest_verified()];
-        kept.extend(spared.into_iter().flatten().map(|copy| copy.sequence));
+        kept.extend(spared.into_iter().flatten().map(|backup| backup.sequence));
 
         let mut removable = Vec::new();
         let mut previous: Option<&Entry> = None;
-        for copy in catalogue.taken() {
+        for backup in catalogue.taken() {
             let can_replay =
-                previous.is_some_and(|it| !it.is_broken && it.encrypted_to == copy.encrypted_to);
-            previous = Some(copy);
-            if kept.contains(&copy.sequence) {
+                previous.is_some_and(|it| !it.is_broken && it.encrypted_to == backup.encrypted_to);
+            previous = Some(backup);
+            if kept.contains(&backup.sequence) {
                 continue;
             }
-            if copy.sequence < log_start || (copy.log.is_none() && !copy.is_broken) {
-                removable.push((copy, Removal::Expired));
-            } else if can_replay && !copy.is_broken {
-                removable.push((copy, Removal::Redundant));
+            if backup.sequence < log_start || (backup.log.is_none() && !backup.is_broken) {
+                removable.push((backup, RemovalKind::Expired));
+            } else if can_replay && !backup.is_broken {
+                removable.push((backup, RemovalKind::Redundant));
             }
         }
         removable
@@ -104,12 +104,12 @@ impl Keep {
 
     /// The sequence numbers of the backups that one of the rules keeps.
     fn retained(&self, newest_first: &[&Entry]) -> BTreeSet<u64> {
-        let newest = newest_first.iter().take(wide(self.count));
-        let mut kept: BTreeSet<u64> = newest.map(|copy| copy.sequence).collect();
-        let spans: [(u64, Span); 3] =
-            [(self.daily, DateTime::date), (self.weekly, monday), (self.monthly, first)];
-        for (number, span) in spans {
-            kept.extend(last_of_each(newest_first, span).take(wide(number)));
+        let newest = newest_first.iter().take(to_usize(self.count));
+        let mut kept: BTreeSet<u64> = newest.map(|backup| backup.sequence).collect();
+        let periods: [(u64, PeriodStart); 3] =
+            [(self.daily, DateTime::date), (self.weekly, monday), (self.monthly, first_of_month)];
+        for (number, period_start) in periods {
+            kept.extend(last_of_each(newest_first, period_start).take(to_usize(number)));
         }
         kept
     }
@@ -117,12 +117,12 @@ impl Keep {
     /// The sequence number with which the recovery window begins. It is 0 while the target has
     /// fewer backups or days than are to be kept.
     fn window_start(&self, newest_first: &[&Entry]) -> u64 {
-        let counted = newest_first.get(wide(self.count.saturating_sub(1)));
-        let by_count = counted.map_or(0, |copy| copy.sequence);
+        let counted = newest_first.get(to_usize(self.count.saturating_sub(1)));
+        let by_count = counted.map_or(0, |backup| backup.sequence);
         if self.daily == 0 {
             return by_count;
         }
-        let by_day = last_of_each(newest_first, DateTime::date).nth(wide(self.daily - 1));
+        let by_day = last_of_each(newest_first, DateTime::date).nth(to_usize(self.daily - 1));
         by_count.min(by_day.unwrap_or(0))
     }
 
@@ -140,10 +140,10 @@ impl Keep {
 }
 
 /// The sequence number of the last backup of each period, the newest first.
-fn last_of_each(newest_first: &[&Entry], span: Span) -> impl Iterator<Item = u64> {
+fn last_of_each(newest_first: &[&Entry], period_start: PeriodStart) -> impl Iterator<Item = u64> {
     let mut seen = BTreeSet::new();
-    let period = move |copy: &Entry| civil(copy.scheduled_at.unwrap_or(copy.taken_at)).map(span);
-    newest_first.iter().filter(move |copy| seen.insert(period(copy))).map(|copy| copy.sequence)
+    let period = move |backup: &Entry| civil(backup.scheduled_at.unwrap_or(backup.taken_at)).map(period_start);
+    newest_first.iter().filter(move |backup| seen.insert(period(backup))).map(|backup| backup.sequence)
 }
 
 fn monday(at: DateTime) -> Date {
@@ -151,11 +151,11 @@ fn monday(at: DateTime) -> Date {
     at.date().saturating_sub(jiff::Span::new().days(back))
 }
 
-fn first(at: DateTime) -> Date {
+fn first_of_month(at: DateTime) -> Date {
     at.date().first_of_month()
 }
 
-fn wide(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
@@ -186,7 +186,7 @@ mod tests {
 
     fn kept(keep: Value, times: &[i64], verified: &[u64]) -> Vec<u64> {
         let catalogue = catalogue(times, verified);
-        let removed = Keep::parse(keep).unwrap().removable(&catalogue);
+        let removed = RetentionPolicy::parse(keep).unwrap().removable(&catalogue);
         let removed: Vec<u64> = removed.iter().map(|(entry, _)| entry.sequence).collect();
         catalogue.taken().map(|entry| entry.sequence).filter(|n| !removed.contains(n)).collect()
     }
@@ -208,20 +208,20 @@ mod tests {
     fn a_broken_copy_pushes_out_no_good_one() {
         let mut all = catalogue(&[1, 2, 3, 4], &[]);
         all.entries[2].is_broken = true;
-        let removed = Keep::parse(json!(2)).unwrap().removable(&all);
+        let removed = RetentionPolicy::parse(json!(2)).unwrap().removable(&all);
         assert_eq!(removed.iter().map(|(entry, _)| entry.sequence).collect::<Vec<_>>(), [1]);
     }
 
-    fn removed(keep: Value, catalogue: &Catalogue) -> Vec<(u64, Removal)> {
-        let removable = Keep::parse(keep).unwrap().removable(catalogue);
-        removable.into_iter().map(|(copy, removal)| (copy.sequence, removal)).collect()
+    fn removed(keep: Value, catalogue: &Catalogue) -> Vec<(u64, RemovalKind)> {
+        let removable = RetentionPolicy::parse(keep).unwrap().removable(catalogue);
+        removable.into_iter().map(|(backup, removal)| (backup.sequence, removal)).collect()
     }
 
     #[test]
     fn extra_copies_push_out_only_each_other() {
         let mut all = catalogue(&[0; 20], &[]);
-        all.entries[2..].iter_mut().for_each(|copy| copy.is_extra = true);
-        assert_eq!(removed(json!(2), &all), [(3, Removal::Expired), (4, Removal::Expired)]);
+        all.entries[2..].iter_mut().for_each(|backup| backup.is_extra = true);
+        assert_eq!(removed(json!(2), &all), [(3, RemovalKind::Expired), (4, RemovalKind::Expired)]);
     }
 
     #[test]
@@ -234,12 +234,12 @@ mod tests {
 
     #[test]
     fn the_log_expires_only_before_the_recovery_window() {
-        use Removal::{Expired, Redundant};
+        use RemovalKind::{Expired, Redundant};
         let golden = Catalogue::parse(include_bytes!("../past/catalogue/golden.json")).unwrap();
-        let log = golden.entries.into_iter().find_map(|copy| copy.log);
+        let log = golden.entries.into_iter().find_map(|backup| backup.log);
         let twice_a_day: Vec<i64> = (0..6).map(|half| half * 12 * HOUR).collect();
         let mut all = catalogue(&twice_a_day, &[]);
-        all.entries.iter_mut().for_each(|copy| copy.log.clone_from(&log));
+        all.entries.iter_mut().for_each(|backup| backup.log.clone_from(&log));
         assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant), (5, Redundant)]);
         let two_days = [(1, Expired), (2, Expired), (3, Expired), (5, Redundant)];
         assert_eq!(removed(json!({ "daily": 2 }), &all), two_days);
@@ -277,7 +277,7 @@ mod tests {
         for value in
             [json!(0), json!({}), json!("three"), json!({ "dayly": 3 }), json!({ "daily": -1 })]
         {
-            assert!(Keep::parse(value.clone()).is_err(), "{value}");
+            assert!(RetentionPolicy::parse(value.clone()).is_err(), "{value}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::board::{Gauges, TargetBoard};
+use super::target_status::{Gauges, TargetStatus};
 use crate::archive::ArchiveStatus;
 use crate::os;
 use crate::past::{Archive, ArchiveError, inventory};
@@ -14,27 +14,27 @@ use crate::stop::Stop;
 
 /// The status of automatic backups, to at least one target. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Board(Arc<Mutex<Shared>>);
+pub struct Board(Arc<Mutex<BoardState>>);
 
 #[derive(Debug)]
-struct Shared {
-    targets: Arc<[TargetBoard]>,
+struct BoardState {
+    targets: Arc<[TargetStatus]>,
     reloader: Option<Weak<dyn Reload>>,
     /// Why the targets are not those of the file.
-    stale: Option<String>,
+    reload_error: Option<String>,
 }
 
 /// Lets [`Board`] call the owner of the threads, which itself holds the `Board`.
 pub(super) trait Reload: Send + Sync {
     /// Reloads the file if it has changed.
-    fn reload(&self) -> Result<(), Stale>;
+    fn reload(&self) -> Result<(), ReloadError>;
     /// Fails on a follower whose file encrypts to other keys than the leader's.
-    fn compare_with_leader(&self) -> Result<(), Stale>;
+    fn compare_with_leader(&self) -> Result<(), ReloadError>;
 }
 
 /// Why a backup would not be what the file of `-auto-backup` asks for.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Stale {
+pub(crate) enum ReloadError {
     #[error("{0}. Scheduled backups go on with the earlier settings until you correct the file")]
     Invalid(String),
     #[error(
@@ -56,7 +56,7 @@ pub(crate) enum Stale {
 }
 
 /// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
-pub(crate) type Labelled = (&'static str, &'static str, Vec<(String, u64)>);
+pub(crate) type TargetGauge = (&'static str, &'static str, Vec<(String, u64)>);
 
 /// How well this node can read an archive. The best comes first.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,12 +80,12 @@ impl Readability {
 }
 
 impl Board {
-    pub(super) fn new(targets: Arc<[TargetBoard]>) -> Self {
-        Self(Arc::new(Mutex::new(Shared { targets, reloader: None, stale: None })))
+    pub(super) fn new(targets: Arc<[TargetStatus]>) -> Self {
+        Self(Arc::new(Mutex::new(BoardState { targets, reloader: None, reload_error: None })))
     }
 
     /// The present targets. A change of the file replaces them.
-    pub(super) fn targets(&self) -> Arc<[TargetBoard]> {
+    pub(super) fn targets(&self) -> Arc<[TargetStatus]> {
         Arc::clone(&os::lock(&self.0).targets)
     }
 
@@ -102,21 +102,21 @@ impl Board {
     }
 
     /// Reloads the file if it has changed.
-    pub(crate) fn reload(&self) -> Result<(), Stale> {
+    pub(crate) fn reload(&self) -> Result<(), ReloadError> {
         self.reloader().map_or(Ok(()), |reloader| reloader.reload())
     }
 
     /// Shows the outcome of a reload, and logs an error once.
-    pub(super) fn note_reload(&self, done: &Result<(), Stale>) {
-        let stale = done.as_ref().err().map(Stale::to_string);
-        let before = std::mem::replace(&mut os::lock(&self.0).stale, stale.clone());
-        if let Some(why) = stale.filter(|why| before.as_ref() != Some(why)) {
+    pub(super) fn note_reload(&self, done: &Result<(), ReloadError>) {
+        let reload_error = done.as_ref().err().map(ReloadError::to_string);
+        let before = std::mem::replace(&mut os::lock(&self.0).reload_error, reload_error.clone());
+        if let Some(why) = reload_error.filter(|why| before.as_ref() != Some(why)) {
             log::error!("{why}");
         }
     }
 
     /// Fails unless an on-demand backup on this node would follow its file.
-    pub(crate) fn prepare_order(&self) -> Result<(), Stale> {
+    pub(crate) fn prepare_on_demand(&self) -> Result<(), ReloadError> {
         self.reloader().map_or(Ok(()), |it| it.reload().and_then(|()| it.compare_with_leader()))
     }
 
@@ -145,7 +145,7 @@ impl Board {
             .map(|it| Self::new([it.clone()].into()))
     }
 
-    pub(super) fn archives(&self) -> Vec<TargetBoard> {
+    pub(super) fn archives(&self) -> Vec<TargetStatus> {
         self.targets().iter().filter(|target| target.plan.log.is_some()).cloned().collect()
     }
 
@@ -170,13 +170,13 @@ impl Board {
     }
 
     /// Without an archive, any target serves to say so.
-    fn first_archive(&self) -> TargetBoard {
+    fn first_archive(&self) -> TargetStatus {
         self.archives().first().unwrap_or(&self.targets()[0]).clone()
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
     pub(crate) fn archive_of(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
-        let has_it = |it: &TargetBoard| it.archive.timeline().is_ok_and(|own| own == timeline);
+        let has_it = |it: &TargetStatus| it.archive.timeline().is_ok_and(|own| own == timeline);
         let target = self.archives().into_iter().find(has_it);
         target.unwrap_or_else(|| self.first_archive()).archive.open(timeline, stop)
     }
@@ -190,13 +190,13 @@ impl Board {
 
     /// Brings [`Self::alarm`] up to date with the targets that answer quickly.
     pub(crate) fn check_newest(&self) {
-        super::watch::wait(self.targets().iter().filter_map(TargetBoard::check_newest).collect());
+        super::requests::wait(self.targets().iter().filter_map(TargetStatus::check_newest).collect());
     }
 
     /// Time since the database last matched the newest verified backup, at the target that has
     /// waited longest.
     pub fn verified_age(&self) -> Option<Duration> {
-        oldest(self.targets().iter().map(TargetBoard::verified_age))
+        oldest(self.targets().iter().map(TargetStatus::verified_age))
     }
 
     /// Names the target of [`Self::verified_age`], if there are several.
@@ -205,13 +205,13 @@ impl Board {
         if targets.len() < 2 {
             return None;
         }
-        let age = |target: &&TargetBoard| target.verified_age().unwrap_or(Duration::MAX);
-        targets.iter().max_by_key(age).map(TargetBoard::label)
+        let age = |target: &&TargetStatus| target.verified_age().unwrap_or(Duration::MAX);
+        targets.iter().max_by_key(age).map(TargetStatus::label)
     }
 
     /// The current values for `/metrics`.
     pub fn gauges(&self) -> Gauges {
-        let all: Vec<Gauges> = self.targets().iter().map(TargetBoard::gauges).collect();
+        let all: Vec<Gauges> = self.targets().iter().map(TargetStatus::gauges).collect();
         Gauges {
             last_upload_bytes: all.iter().map(|it| it.last_upload_bytes).max().unwrap_or(0),
             age: oldest(all.iter().map(|it| it.age)),
@@ -234,8 +234,8 @@ impl Board {
     }
 
     /// The gauges that `/metrics` has for each target.
-    pub(crate) fn labelled(&self) -> [Labelled; 3] {
-        let each = |value: fn(&TargetBoard) -> Option<u64>| {
+    pub(crate) fn target_gauges(&self) -> [TargetGauge; 3] {
+        let each = |value: fn(&TargetStatus) -> Option<u64>| {
             self.targets()
                 .iter()
                 .filter_map(|target| Some((target.label(), value(target)?)))
@@ -263,13 +263,13 @@ impl Board {
     /// The `auto_backups` section of `/status`: that of the first target in trouble, or of the
     /// first one. Several targets are also listed in `targets`.
     pub fn status(&self) -> Value {
-        let is_troubled = |it: &&TargetBoard| it.gauges().failures > 0 || it.alarm().is_some();
+        let is_troubled = |it: &&TargetStatus| it.gauges().failures > 0 || it.alarm().is_some();
         let mut status =
             self.targets().iter().find(is_troubled).unwrap_or(&self.targets()[0]).status();
         if self.targets().len() > 1 {
             status["targets"] = self.targets().iter().map(|it| (it.label(), it.status())).collect();
         }
-        if let Some(why) = &os::lock(&self.0).stale {
+        if let Some(why) = &os::lock(&self.0).reload_error {
             status["file_error"] = json!(why);
         }
         status
@@ -277,18 +277,18 @@ impl Board {
 
     /// Reads the targets, and lists what they can restore.
     pub(crate) fn inventory(&self) -> Value {
-        inventory(self.targets().iter().map(TargetBoard::location), &Stop::default())
+        inventory(self.targets().iter().map(TargetStatus::location), &Stop::default())
     }
 
     /// The status of each target with its backups, for `/overview`.
     pub(crate) fn overview(&self) -> Value {
-        self.targets().iter().map(TargetBoard::overview).collect()
+        self.targets().iter().map(TargetStatus::overview).collect()
     }
 
     /// Adds to the answer what a follower must know of the archive with the key `target`. For
     /// another key, it learns what all archives have.
-    pub(super) fn tell_follower(&self, target: Option<&str>, answer: &mut Value) {
-        let is_asked = |it: &&TargetBoard| it.archive(|log| Some(log.key.as_str()) == target);
+    pub(super) fn report_to_follower(&self, target: Option<&str>, answer: &mut Value) {
+        let is_asked = |it: &&TargetStatus| it.archive(|log| Some(log.key.as_str()) == target);
         let archives = self.archives();
         let slowest = || archives.iter().min_by_key(|it| it.archive(|log| log.archived));
         if let Some(asked) = archives.iter().find(is_asked).or_else(slowest) {

@@ -3,7 +3,7 @@
 //! An upload may have been interrupted, and a listed backup may be gone or no longer serve.
 
 use super::error::BackupError;
-use super::run::{Runner, may_replace, stamp};
+use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
 use crate::past::catalogue::{Catalogue, Entry, Unreadable};
 use crate::stats::{self, Stat};
@@ -13,11 +13,11 @@ use crate::{os, past};
 /// target that removes old files would otherwise remove the last one.
 const RENEW_MS: i64 = 23 * 3_600_000;
 
-impl Runner {
+impl BackupRunner {
     /// Reads the current catalogue.
     fn read(&mut self) -> Result<Catalogue, BackupError> {
         if !self.target.is_shared()
-            && let Some(known) = &self.known
+            && let Some(known) = &self.cached_catalogue
         {
             return Ok(known.clone());
         }
@@ -25,7 +25,7 @@ impl Runner {
             self.target.catalogue().inspect_err(|_| stats::add(Stat::UploadSumsFailed, 1))?;
         let Some(bytes) = read else { return self.without_catalogue() };
         match Catalogue::parse(&bytes) {
-            Ok(catalogue) => Ok(catalogue.of_history(&self.origin.position())),
+            Ok(catalogue) => Ok(catalogue.of_history(&self.host.position())),
             Err(Unreadable::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
@@ -36,7 +36,7 @@ impl Runner {
     /// Handles a missing catalogue. Uses the cached one if the target hides its catalogue or still
     /// has the newest backup. Otherwise starts an empty one.
     fn without_catalogue(&mut self) -> Result<Catalogue, BackupError> {
-        let Some(known) = self.known.clone() else { return Ok(Catalogue::default()) };
+        let Some(known) = self.cached_catalogue.clone() else { return Ok(Catalogue::default()) };
         if self.target.hides_catalogue {
             return Ok(known);
         }
@@ -49,15 +49,15 @@ impl Runner {
 
     /// Sets a damaged catalogue aside. The backups that it lists are never overwritten or removed.
     fn replace_damaged(&mut self, why: String) -> Result<Catalogue, BackupError> {
-        let place = self.target.describe();
+        let destination = self.target.describe();
         let name = self.target.catalogue_name();
         let kept_as = format!("{name}.damaged-{}", stamp(os::unix_milliseconds()));
-        match self.target.place.set_aside(&name, &kept_as) {
+        match self.target.backend.set_aside(&name, &kept_as) {
             Ok(()) => log::warn!(
-                "the catalogue at {place} is damaged ({why}): it is kept as {kept_as}, and a new one begins"
+                "the catalogue at {destination} is damaged ({why}): it is kept as {kept_as}, and a new one begins"
             ),
             Err(error) if self.target.is_shared() => {
-                return Err(BackupError::DamagedCatalogue { target: place, why, error });
+                return Err(BackupError::DamagedCatalogue { target: destination, why, error });
             }
             Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {why}"),
         }
@@ -77,69 +77,69 @@ impl Runner {
         }
         *catalogue = read;
         change(catalogue);
-        let (origin, term) = (&*self.origin, self.term);
+        let (origin, term) = (&*self.host, self.term);
         self.target.save_catalogue(&catalogue.to_bytes(), &mut || may_replace(origin, term))?;
-        self.known = Some(catalogue.clone());
+        self.cached_catalogue = Some(catalogue.clone());
         Ok(())
     }
 
     /// Reads the catalogue and resolves this cluster's unfinished uploads. Those of other clusters
     /// may still be running.
     pub(super) fn load(&mut self) -> Result<Catalogue, BackupError> {
-        self.term = self.origin.confirm_lead()?;
-        self.origin.catch_up();
-        self.target.place.check()?;
+        self.term = self.host.confirm_lead()?;
+        self.host.catch_up();
+        self.target.backend.check()?;
         let mut catalogue = self.read()?;
         // Save that the timeline has diverged. After more writes, the indexes would not show it.
-        if self.known.is_none()
-            && catalogue.others.iter().any(|copy| copy.is_left)
+        if self.cached_catalogue.is_none()
+            && catalogue.others.iter().any(|backup| backup.is_left)
             && self.check_keys(&catalogue).and(self.check_not_replaced(&catalogue)).is_ok()
         {
             self.update(&mut catalogue, |_| ())?;
         }
-        let place = self.target.describe();
+        let destination = self.target.describe();
         let begun: Vec<Entry> =
             catalogue.entries.iter().filter(|entry| !entry.is_taken).cloned().collect();
         for entry in begun {
             let name = &entry.name;
-            let mut cleared = self.target.place.discard(name);
-            if let Some(taken) = self.found_whole(&catalogue, &entry)? {
-                log::info!("found a complete backup from before a crash at {place}: {name}");
+            let mut cleared = self.target.backend.discard(name);
+            if let Some(taken) = self.find_completed_upload(&catalogue, &entry)? {
+                log::info!("found a complete backup from before a crash at {destination}: {name}");
                 self.update(&mut catalogue, |now| now.finish(taken))?;
                 continue;
             }
             let is_claimed =
                 catalogue.taken().chain(&catalogue.others).any(|other| other.name == entry.name);
             if self.plan.timestamp && !is_claimed {
-                cleared = cleared.and(self.target.place.remove(&entry.name));
+                cleared = cleared.and(self.target.backend.remove(&entry.name));
             }
             // A cleanup can fail for ever, and must not end all later backups.
             match cleared {
                 Ok(()) => {
-                    log::info!("removed the leftovers of an unfinished backup at {place}: {name}");
+                    log::info!("removed the leftovers of an unfinished backup at {destination}: {name}");
                 }
                 Err(why) => log::warn!(
-                    "if the unfinished backup {name} has left a file at {place}, remove it: {why}"
+                    "if the unfinished backup {name} has left a file at {destination}, remove it: {why}"
                 ),
             }
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
         self.record_sign_of_life(&mut catalogue);
-        self.known = Some(catalogue.clone());
-        let replaced = self.origin.replaced();
-        self.board.with(|it| it.replaced = replaced);
-        self.board.read(&catalogue);
+        self.cached_catalogue = Some(catalogue.clone());
+        let replaced = self.host.replaced();
+        self.status.with(|it| it.replaced = replaced);
+        self.status.record_catalogue(&catalogue);
         Ok(catalogue)
     }
 
     /// Reads the catalogue between two backups, only to record a sign of life if one is needed.
     pub(super) fn look_for_restores(&mut self) {
-        let Ok(term) = self.origin.confirm_lead() else { return };
+        let Ok(term) = self.host.confirm_lead() else { return };
         self.term = term;
         if let Ok(Some(bytes)) = self.target.catalogue()
             && let Ok(catalogue) = Catalogue::parse(&bytes)
         {
-            self.record_sign_of_life(&mut catalogue.of_history(&self.origin.position()));
+            self.record_sign_of_life(&mut catalogue.of_history(&self.host.position()));
         }
     }
 
@@ -167,7 +167,7 @@ impl Runner {
     }
 
     /// Completes a begun entry if a file has its name and matches no other entry.
-    fn found_whole(
+    fn find_completed_upload(
         &mut self,
         catalogue: &Catalogue,
         begun: &Entry,
@@ -181,13 +181,13 @@ impl Runner {
         if !of_name.all(is_new) {
             return Ok(None);
         }
-        let (stored_sha256, version) = (self.target.place.digest(&begun.name)?, Some(version));
+        let (stored_sha256, version) = (self.target.backend.digest(&begun.name)?, Some(version));
         Ok(Some(Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun.clone() }))
     }
 
     /// Corrects the time of the newest backup, which this process took while the clock was wrong.
-    pub(super) fn restamp(&mut self, taken_at: i64) {
-        let Some(mut catalogue) = self.known.clone() else { return };
+    pub(super) fn correct_newest_time(&mut self, taken_at: i64) {
+        let Some(mut catalogue) = self.cached_catalogue.clone() else { return };
         let noted = self.update(&mut catalogue, |now| now.restamp(taken_at));
         if let Err(why) = noted {
             log::warn!("the newest backup has a wrong time in the catalogue: {why}");
@@ -196,91 +196,91 @@ impl Runner {
 
     /// Fails if the target has a backup of a cluster that has taken over from this one.
     pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
-        catalogue.successor_of(&self.origin.cluster_name()).map_or(Ok(()), |copy| {
-            Err(BackupError::Replaced { target: self.target.describe(), copy: copy.name.clone() })
+        catalogue.successor_of(&self.host.cluster_name()).map_or(Ok(()), |backup| {
+            Err(BackupError::Replaced { target: self.target.describe(), copy: backup.name.clone() })
         })
     }
 
     /// Fails if this node would store in clear where backups were encrypted.
     pub(super) fn check_keys(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
         let newest = catalogue.newest().or(catalogue.others.last());
-        Ok(self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?)
+        Ok(self.plan.keys.may_follow(newest.is_some_and(|backup| !backup.encrypted_to.is_empty()))?)
     }
 
     /// Whether a backup suits the plan, is still stored, and is verified if the plan requires it.
-    pub(super) fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        let age_ms = os::unix_milliseconds().saturating_sub(copy.taken_at);
+    pub(super) fn is_usable(&mut self, backup: &Entry) -> Result<bool, BackupError> {
+        let age_ms = os::unix_milliseconds().saturating_sub(backup.taken_at);
         if self.plan.is_append_only && age_ms > RENEW_MS {
             return Ok(false);
         }
-        if copy.encrypted_to != self.plan.keys.short_names() {
+        if backup.encrypted_to != self.plan.keys.short_names() {
             return Ok(false);
         }
         // Another cluster has set it aside, and the configured name holds that cluster's data.
-        if !self.plan.timestamp && copy.name != self.target.name() {
+        if !self.plan.timestamp && backup.name != self.target.name() {
             return Ok(false);
         }
         // An older release drops this list when it saves the catalogue.
-        if copy.replaces != self.origin.replaced() {
+        if backup.replaces != self.host.replaced() {
             return Ok(false);
         }
-        if self.plan.verify && !copy.is_verified {
+        if self.plan.verify && !backup.is_verified {
             return Ok(false);
         }
-        self.is_stored(copy)
+        self.is_stored(backup)
     }
 
     /// Whether the newest backup was made for other recipients, or for none.
     pub(super) fn has_new_keys(&self) -> bool {
-        self.board.newest().is_some_and(|copy| copy.encrypted_to != self.plan.keys.short_names())
+        self.status.newest().is_some_and(|backup| backup.encrypted_to != self.plan.keys.short_names())
     }
 
     /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
-    pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        self.compare(copy).inspect(|is_stored| self.board.looked_up(copy, *is_stored))
+    pub(super) fn is_stored(&mut self, backup: &Entry) -> Result<bool, BackupError> {
+        self.compare(backup).inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
     }
 
     /// Records which backups were found changed, so that the next leader knows it too. A missing
     /// file is not recorded, because its disk may come back.
     pub(super) fn record_broken(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
         let mut broken = Vec::new();
-        for copy in catalogue.taken().filter(|copy| !copy.is_broken) {
-            if self.board.has_missed(copy)
-                && !self.is_stored(copy)?
-                && matches!(self.target.find(&copy.name)?, Found::Bytes(_))
+        for backup in catalogue.taken().filter(|backup| !backup.is_broken) {
+            if self.status.has_missed(backup)
+                && !self.is_stored(backup)?
+                && matches!(self.target.find(&backup.name)?, Found::Bytes(_))
             {
-                broken.push(copy.clone());
+                broken.push(backup.clone());
             }
         }
         if broken.is_empty() {
             return Ok(());
         }
         self.update(catalogue, |now| {
-            for copy in &mut now.entries {
-                copy.is_broken |= broken.contains(copy);
+            for backup in &mut now.entries {
+                backup.is_broken |= broken.contains(backup);
             }
         })
     }
 
-    fn compare(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        let is_there = match self.target.find(&copy.name)? {
+    fn compare(&mut self, backup: &Entry) -> Result<bool, BackupError> {
+        let is_there = match self.target.find(&backup.name)? {
             Found::Unknown => return Ok(true),
             Found::Absent => false,
-            Found::Bytes(bytes) => bytes == copy.stored_bytes,
+            Found::Bytes(bytes) => bytes == backup.stored_bytes,
         };
-        if !is_there || copy.version.is_none() {
+        if !is_there || backup.version.is_none() {
             return Ok(is_there);
         }
-        let Some(version) = self.target.version(&copy.name)? else { return Ok(true) };
-        if copy.version.as_ref() == Some(&version) || self.proven.get(&copy.name) == Some(&version)
+        let Some(version) = self.target.version(&backup.name)? else { return Ok(true) };
+        if backup.version.as_ref() == Some(&version) || self.verified_versions.get(&backup.name) == Some(&version)
         {
             return Ok(true);
         }
         // Some file systems shift modification times when the time zone changes.
-        let found = self.target.place.digest(&copy.name)?;
-        let is_it = found.is_some() && found == copy.stored_sha256;
+        let found = self.target.backend.digest(&backup.name)?;
+        let is_it = found.is_some() && found == backup.stored_sha256;
         if is_it {
-            self.proven.insert(copy.name.clone(), version);
+            self.verified_versions.insert(backup.name.clone(), version);
         }
         Ok(is_it)
     }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::family::{Family, Key};
+use super::model::{DescentModel, StateKey};
 use crate::archive::NotLeading;
 use crate::backup::error::BackupError;
-use crate::backup::host::Origin;
+use crate::backup::host::BackupHost;
 use crate::chance::Random;
 use crate::command::Stamp;
 use crate::db::lineage::Lineage;
@@ -21,7 +21,7 @@ use crate::os;
 use crate::raft::EntryId;
 
 /// The state shared by all nodes of the cluster.
-pub(super) struct Site {
+pub(super) struct SimulatedCluster {
     pub(super) cluster: String,
     /// The names that takeovers have replaced.
     pub(super) replaced: Vec<String>,
@@ -33,22 +33,22 @@ pub(super) struct Site {
     random: Random,
     /// The unique number that the application wrote last.
     pub(super) version: u64,
-    pub(super) family: Arc<Mutex<Family>>,
+    pub(super) model: Arc<Mutex<DescentModel>>,
 }
 
 /// A saved copy of the data directory.
-pub(super) struct Saved {
+pub(super) struct DiskImage {
     pub(super) cluster: String,
     bytes: Vec<u8>,
     at: (u64, Standing, u64),
 }
 
-impl Site {
+impl SimulatedCluster {
     /// Creates a cluster. It has one empty table, or is restored from a file with that ancestry.
     pub(super) fn found(
         (cluster, path, seed): (String, PathBuf, u64),
-        family: Arc<Mutex<Family>>,
-        restored: Option<(&Path, &Lineage, Vec<Key>)>,
+        model: Arc<Mutex<DescentModel>>,
+        restored: Option<(&Path, &Lineage, Vec<StateKey>)>,
     ) -> Self {
         let (mut standing, random) = (Standing::default(), Random::new(seed));
         standing.set_membership(r#"{"members":[]}"#);
@@ -62,7 +62,7 @@ impl Site {
             standing,
             random,
             version: 0,
-            family,
+            model,
         };
         if let Some((file, origin, stored)) = restored {
             fs::copy(file, &site.path).expect("it can be copied");
@@ -70,15 +70,15 @@ impl Site {
             let stamp = Stamp { seed: site.random.next(), ..Stamp::default() };
             site.standing = site.standing.after_load(load, stamp, &origin.to_string());
             site.version = version_in(file);
-            os::lock(&site.family).restore(site.key(), stored);
+            os::lock(&site.model).restore(site.key(), stored);
         } else {
             site.run("CREATE TABLE t(version, filler)");
-            os::lock(&site.family).add(site.key(), &[]);
+            os::lock(&site.model).add(site.key(), &[]);
         }
         site
     }
 
-    pub(super) fn key(&self) -> Key {
+    pub(super) fn key(&self) -> StateKey {
         (self.cluster.clone(), self.version)
     }
 
@@ -86,7 +86,7 @@ impl Site {
         let parent = self.key();
         self.version = version;
         self.run(&format!("DELETE FROM t; INSERT INTO t VALUES({version}, randomblob({bytes}))"));
-        os::lock(&self.family).add(self.key(), &[parent]);
+        os::lock(&self.model).add(self.key(), &[parent]);
     }
 
     fn run(&mut self, sql: &str) {
@@ -96,14 +96,14 @@ impl Site {
         connection.execute_batch(&format!("BEGIN; {sql}; COMMIT")).expect("it runs");
     }
 
-    pub(super) fn save(&self) -> Saved {
+    pub(super) fn save(&self) -> DiskImage {
         let bytes = fs::read(&self.path).expect("it is there");
         let at = (self.term, self.standing.clone(), self.version);
-        Saved { cluster: self.cluster.clone(), bytes, at }
+        DiskImage { cluster: self.cluster.clone(), bytes, at }
     }
 
     /// Rolls the data directory back to a copy. Later entries reuse terms and indexes.
-    pub(super) fn put_back(&mut self, saved: &Saved) {
+    pub(super) fn put_back(&mut self, saved: &DiskImage) {
         fs::write(&self.path, &saved.bytes).expect("it can be written");
         (self.term, self.standing, self.version) = saved.at.clone();
     }
@@ -113,11 +113,11 @@ impl Site {
         fs::copy(&self.path, &path).expect("it can be copied");
         let (cluster, parent) = (self.cluster.clone(), self.key());
         let (replaced, standing) = (self.replaced.clone(), self.standing.clone());
-        let (random, family) = (Random::new(self.random.next()), Arc::clone(&self.family));
+        let (random, model) = (Random::new(self.random.next()), Arc::clone(&self.model));
         self.replaced.push(std::mem::replace(&mut self.cluster, name));
-        os::lock(&family).add(self.key(), &[parent]);
-        os::lock(&family).replace(&cluster, &self.cluster);
-        Self { cluster, replaced, path, standing, random, family, ..*self }
+        os::lock(&model).add(self.key(), &[parent]);
+        os::lock(&model).replace(&cluster, &self.cluster);
+        Self { cluster, replaced, path, standing, random, model, ..*self }
     }
 
     fn tag(&self) -> String {
@@ -135,18 +135,18 @@ pub(super) fn version_in(path: &Path) -> u64 {
 }
 
 /// One node of the cluster.
-pub(super) struct Machine {
+pub(super) struct SimulatedNode {
     pub(super) number: usize,
-    pub(super) site: Arc<Mutex<Site>>,
+    pub(super) site: Arc<Mutex<SimulatedCluster>>,
 }
 
-impl Machine {
-    fn with<T>(&self, look: impl FnOnce(&Site) -> T) -> T {
+impl SimulatedNode {
+    fn with<T>(&self, look: impl FnOnce(&SimulatedCluster) -> T) -> T {
         look(&os::lock(&self.site))
     }
 }
 
-impl Origin for Machine {
+impl BackupHost for SimulatedNode {
     fn is_due(&self) -> bool {
         self.with(|site| site.leader == self.number)
     }
@@ -161,7 +161,7 @@ impl Origin for Machine {
     }
 
     fn content_tag(&self) -> String {
-        self.with(Site::tag)
+        self.with(SimulatedCluster::tag)
     }
 
     fn replaced(&self) -> Vec<String> {

@@ -20,34 +20,34 @@ use crate::storage::durable;
 const FOLDER: &str = "healing";
 
 /// How often the node is asked for damage.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the peers have to repair a node, which costs no download.
 const PEERS_WAIT: Duration = Duration::from_mins(1);
 
 /// Time until the same pages are looked for again. The target may have been away.
-const AGAIN_AFTER: Duration = Duration::from_mins(15);
+const RETRY_AFTER: Duration = Duration::from_mins(15);
 
 /// A rebuild holds the backup and the database made from it. The node's own writes need space too.
-const DATABASES_OF_ROOM: u64 = 3;
+const FREE_SPACE_FACTOR: u64 = 3;
 
 /// The page size in a database's header (SQLite: fileformat2.html, section 1.3.2).
 const PAGE_SIZE_AT: u64 = 16;
 
 /// Gives a page's bytes to the node, and returns whether they were the right ones.
-pub(crate) type Offer<'o> = &'o mut dyn FnMut(u32, &[u8]) -> bool;
+pub(crate) type OfferPage<'o> = &'o mut dyn FnMut(u32, &[u8]) -> bool;
 
 /// Ends the thread `healing` when it is dropped.
-pub(crate) struct Healing(Stop);
+pub(crate) struct BackupRepairThread(Stop);
 
-impl Drop for Healing {
+impl Drop for BackupRepairThread {
     fn drop(&mut self) {
         self.0.set();
     }
 }
 
 /// Offers the `wanted` pages of a database file. Those that were accepted leave the list.
-pub(crate) fn offer_file(path: &Path, wanted: &mut Vec<u32>, offer: Offer<'_>) -> io::Result<()> {
+pub(crate) fn offer_file(path: &Path, wanted: &mut Vec<u32>, offer: OfferPage<'_>) -> io::Result<()> {
     let (file, mut size) = (File::open(path)?, [0; 2]);
     file.read_exact_at(&mut size, PAGE_SIZE_AT)?;
     // The largest size is stored as 1.
@@ -67,23 +67,23 @@ pub(crate) fn offer_targets(
     (locations, entry): (&[Location], u64),
     (scratch, stop): (&Path, &Stop),
     wanted: &mut Vec<u32>,
-    offer: Offer<'_>,
+    offer: OfferPage<'_>,
 ) -> Vec<ArchiveError> {
     let local = |error: io::Error| ArchiveError::Local(durable::at(scratch, &error).to_string());
     let folder = scratch.join("state");
     let build = |location: &Location, from_log| -> Result<PathBuf, ArchiveError> {
         fs::create_dir_all(&folder).map_err(local)?;
         // The checksums tell whether a page is right, whatever its timeline.
-        let (one, wish) =
+        let (one, options) =
             (std::slice::from_ref(location), Wish { takes_any: true, ..Wish::default() });
         if from_log {
             let archive =
-                Choice::open(one, wish, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
+                Choice::open(one, options, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
             let (end, _) = archive.locate_asking(Moment::Latest, |_, _| false)?;
             return archive.build(entry.min(end.entry), &folder, &mut drop);
         }
         let file = folder.join("copy");
-        Copies::of(one, wish, stop)?.fetch(&file)?;
+        Copies::of(one, options, stop)?.fetch(&file)?;
         Ok(file)
     };
     let archives = locations.iter().filter(|location| !location.lacks_log);
@@ -101,37 +101,37 @@ pub(crate) fn offer_targets(
 }
 
 /// Starts the thread that repairs `node` from the targets in `config`, the file of `-auto-backup`.
-pub(crate) fn start_healing(node: Handle, config: PathBuf, folder: &Path) -> io::Result<Healing> {
+pub(crate) fn start_page_repair(node: Handle, config: PathBuf, folder: &Path) -> io::Result<BackupRepairThread> {
     let (stop, scratch) = (Stop::default(), folder.join(FOLDER));
-    let healing = Healing(stop.clone());
+    let thread = BackupRepairThread(stop.clone());
     os::spawn("healing", move || {
         os::lower_priority();
         fs::remove_dir_all(&scratch).ok();
-        let (mut tried, mut sound_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
+        let (mut tried, mut intact_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
         while !stop.is_set() {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_EVERY);
             let status = node.scrub_status();
             if status.damage.is_none() {
-                (tried, sound_at) = (None, Instant::now());
+                (tried, intact_at) = (None, Instant::now());
                 continue;
             }
             let wanted = node.unhealed_pages();
             let is_news =
-                tried.as_ref().is_none_or(|(old, at)| *old != wanted || at.elapsed() > AGAIN_AFTER);
-            let waits = node.cluster().members.len() > 1 && sound_at.elapsed() < PEERS_WAIT;
+                tried.as_ref().is_none_or(|(old, at)| *old != wanted || at.elapsed() > RETRY_AFTER);
+            let waits = node.cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
             // A running scrub may find more pages, which one download can serve too.
             if is_news && !wanted.is_empty() && !waits && status.running.is_none() {
-                tried = Some((heal(&node, &config, (&scratch, &stop), wanted), Instant::now()));
+                tried = Some((repair_pages(&node, &config, (&scratch, &stop), wanted), Instant::now()));
                 fs::remove_dir_all(&scratch).ok();
             }
         }
     })?;
-    Ok(healing)
+    Ok(thread)
 }
 
 /// Returns the pages that are still wanted.
-fn heal(node: &Handle, config: &Path, place: (&Path, &Stop), mut wanted: Vec<u32>) -> Vec<u32> {
-    let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(DATABASES_OF_ROOM);
+fn repair_pages(node: &Handle, config: &Path, workspace: (&Path, &Stop), mut wanted: Vec<u32>) -> Vec<u32> {
+    let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
     let failures = match Location::read(config, &Identities::default()) {
         Ok(_) if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) => {
             vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
@@ -139,7 +139,7 @@ fn heal(node: &Handle, config: &Path, place: (&Path, &Stop), mut wanted: Vec<u32
         Ok(targets) => {
             let locations: Vec<Location> = targets.into_iter().map(|(it, _)| it).collect();
             let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
-            offer_targets((&locations, node.progress().1), place, &mut wanted, &mut offer)
+            offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
         }
         Err(error) => vec![error],
     };

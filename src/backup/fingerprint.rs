@@ -8,7 +8,7 @@ use super::config;
 use crate::text::Digest;
 
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Source {
+pub(super) struct ConfigFingerprint {
     pub(super) path: PathBuf,
     /// The data directory.
     pub(super) folder: PathBuf,
@@ -16,7 +16,7 @@ pub(super) struct Source {
     keys: Vec<Option<Digest>>,
 }
 
-impl Source {
+impl ConfigFingerprint {
     pub(super) fn read(path: &Path, folder: &Path) -> Self {
         let file = Digest::of(path);
         let keys = if file.is_some() { key_files(path) } else { Vec::new() };
@@ -33,7 +33,7 @@ impl Source {
 /// The values in `encrypt` that may name files.
 fn key_files(path: &Path) -> Vec<PathBuf> {
     let all = config::read_file("auto-backup", path, |text, lookup| {
-        config::each(text, lookup, |_, mut fields| Ok(fields.take("encrypt").unwrap_or_default()))
+        config::parse_each(text, lookup, |_, mut fields| Ok(fields.take("encrypt").unwrap_or_default()))
     });
     let values = all.iter().flatten().flat_map(|encrypt: &Value| {
         let listed = encrypt["recipients"].as_array().into_iter().flatten();

@@ -6,17 +6,17 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde_json::{Value, json};
 
-use super::board::TargetBoard;
-use super::run::Outcome;
+use super::target_status::TargetStatus;
+use super::run::BackupOutcome;
 
 /// How often the waiting thread looks whether it should go on.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-pub(super) type Report = Result<Outcome, Unfulfilled>;
+pub(super) type OnDemandResult = Result<BackupOutcome, OnDemandError>;
 
 /// Why a target does not protect all writes after an on-demand backup.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Unfulfilled {
+pub(super) enum OnDemandError {
     #[error("the node leads no longer, so the backup may not be stored. Try again")]
     Ended,
     #[error(
@@ -31,52 +31,52 @@ pub(super) enum Unfulfilled {
 impl super::Board {
     /// Takes a backup at each target and sends the log, while `waits` says yes. Each target has
     /// `label`, `place`, `result`, `copy` and `error`.
-    pub(super) fn take_at(all: &[TargetBoard], waits: &dyn Fn() -> bool) -> Value {
-        let order = |target: &TargetBoard| {
+    pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Value {
+        let request = |target: &TargetStatus| {
             // The archive must first learn of a load, which needs a backup.
             send_log(target, waits).ok();
             let (reply, report) = bounded(1);
-            target.watch.order.send(reply).ok();
+            target.requests.request_backup.send(reply).ok();
             report
         };
-        let reports: Vec<_> = all.iter().map(order).collect();
+        let reports: Vec<_> = all.iter().map(request).collect();
         let targets = all.iter().zip(reports).map(|(target, report)| {
             let copied = wait(&report, waits);
             let newest = target.newest().map(|copy| copy.name);
-let (result, copy) = match copied { Ok(Outcome::Taken) => ("taken", newest), Ok(Outcome::Unchanged) => ("unchanged", newest), Ok(Outcome::Empty) | Err(_) => ("failed", None), };
+let (result, copy) = match copied { Ok(BackupOutcome::Taken) => ("taken", newest), Ok(BackupOutcome::Unchanged) => ("unchanged", newest), Ok(BackupOutcome::Empty) | Err(_) => ("failed", None), };
             let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
             let error = error.map(|why| why.to_string());
-            let (label, place) = (target.label(), &*target.destination);
-            json!({ "label": label, "place": place, "result": result, "copy": copy, "error": error })
+            let (label, destination) = (target.label(), &*target.destination);
+            json!({ "label": label, "place": destination, "result": result, "copy": copy, "error": error })
         });
         json!({ "targets": targets.collect::<Vec<_>>() })
     }
 }
 
-fn wait(report: &Receiver<Report>, waits: &dyn Fn() -> bool) -> Report {
+fn wait(report: &Receiver<OnDemandResult>, waits: &dyn Fn() -> bool) -> OnDemandResult {
     loop {
         match report.recv_timeout(POLL_EVERY) {
             Ok(report) => return report,
             Err(RecvTimeoutError::Timeout) if waits() => {}
-            Err(_) => return Err(Unfulfilled::Ended),
+            Err(_) => return Err(OnDemandError::Ended),
         }
     }
 }
 
 /// Sends the log, and fails unless the target now protects all writes.
-fn check(outcome: Outcome, target: &TargetBoard, waits: &dyn Fn() -> bool) -> Report {
-    if outcome == Outcome::Empty {
-        return Err(Unfulfilled::Empty);
+fn check(outcome: BackupOutcome, target: &TargetStatus, waits: &dyn Fn() -> bool) -> OnDemandResult {
+    if outcome == BackupOutcome::Empty {
+        return Err(OnDemandError::Empty);
     }
     send_log(target, waits)?;
-    target.flaw().map_or(Ok(outcome), |why| Err(Unfulfilled::Failed(why)))
+    target.problem().map_or(Ok(outcome), |why| Err(OnDemandError::Failed(why)))
 }
 
-fn send_log(target: &TargetBoard, waits: &dyn Fn() -> bool) -> Result<(), Unfulfilled> {
+fn send_log(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<(), OnDemandError> {
     target.archive(|log| log.is_awaited = true);
     while target.archive(|log| log.is_awaited) {
         if !waits() {
-            return Err(Unfulfilled::Ended);
+            return Err(OnDemandError::Ended);
         }
         sleep(POLL_EVERY);
     }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::config::Plan;
-use super::watch::{Doubt, Lookup, Watch};
+use super::config::BackupPlan;
+use super::requests::{LookupFailure, PendingLookup, BackupRequests};
 use crate::archive::{SharedArchiveStatus, ArchiveStatus};
 use crate::db::lineage::Lineage;
 use crate::past::Location;
@@ -21,13 +21,13 @@ use crate::{duration, os};
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// The warning for a target that another cluster also uses.
-const OTHERS: &str = "another cluster writes to this place, or has copies there: this cluster never \
+const SHARED_TARGET_WARNING: &str = "another cluster writes to this place, or has copies there: this cluster never \
     removes them; give each cluster its own location, and delete unneeded copies by hand";
 
-const UNSOUND: &str = "the copy is stored, but it has a broken index: run REINDEX";
+const BROKEN_INDEX: &str = "the copy is stored, but it has a broken index: run REINDEX";
 
 /// The warning for backups of a diverged timeline.
-const LEFT: &str = "the data was set back, and the target has later copies that it does not descend \
+const DIVERGED_WARNING: &str = "the data was set back, and the target has later copies that it does not descend \
     from: they are never removed, and quorlite backups lists them";
 
 /// What a node cannot do with an encrypted archive.
@@ -39,16 +39,16 @@ const LISTED_MAX: usize = 200;
 
 /// Clones are cheap and share their state.
 #[derive(Clone)]
-pub(super) struct TargetBoard {
-    pub(super) plan: Arc<Plan>,
+pub(super) struct TargetStatus {
+    pub(super) plan: Arc<BackupPlan>,
     pub(super) destination: Arc<str>,
     pub(super) archive: SharedArchiveStatus,
-    pub(super) watch: Arc<Watch>,
-    state: Arc<Mutex<Facts>>,
+    pub(super) requests: Arc<BackupRequests>,
+    state: Arc<Mutex<TargetState>>,
 }
 
 /// Hides the plan, which may hold secrets.
-impl std::fmt::Debug for TargetBoard {
+impl std::fmt::Debug for TargetStatus {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.destination)
     }
@@ -56,10 +56,10 @@ impl std::fmt::Debug for TargetBoard {
 
 /// What the backup thread has found.
 #[derive(Default)]
-pub(super) struct Facts {
+pub(super) struct TargetState {
     pub(super) heartbeat_error: Option<String>,
     /// Number of backups that are not encrypted.
-    clear: usize,
+    unencrypted: usize,
     newest: Option<Entry>,
     newest_age: Age,
     spent: Duration,
@@ -80,7 +80,7 @@ pub(super) struct Facts {
     /// Number of other clusters' backups at the same target.
     others: usize,
     /// Those of them that are on a timeline from which this cluster has diverged.
-    left: usize,
+    diverged: usize,
     /// Time since the database last matched the newest verified backup.
     verified_age: Age,
     failures: u32,
@@ -91,18 +91,18 @@ pub(super) struct Facts {
     running_since: Option<i64>,
     pub(super) shrunk: Option<String>,
     /// The result of the last lookup of the newest backup.
-    pub(super) doubt: Option<Doubt>,
+    pub(super) lookup_failure: Option<LookupFailure>,
 }
 
-impl Facts {
+impl TargetState {
     fn warning(&self, encrypts: bool) -> Option<String> {
-        let others = (self.others > self.left).then(|| OTHERS.to_owned());
-        let left = (self.left > 0).then(|| LEFT.to_owned());
-        let clear = (self.clear > 0 && encrypts).then(|| {
+        let others = (self.others > self.diverged).then(|| SHARED_TARGET_WARNING.to_owned());
+        let left = (self.diverged > 0).then(|| DIVERGED_WARNING.to_owned());
+        let clear = (self.unencrypted > 0 && encrypts).then(|| {
             format!(
                 "{} older copies and their log are not encrypted: remove them, or wait until keep \
                  has done so",
-                self.clear
+                self.unencrypted
             )
         });
         let all = [self.shrunk.clone(), others, left, clear, self.heartbeat_error.clone()];
@@ -111,8 +111,8 @@ impl Facts {
 }
 
 /// The name alone does not identify a backup, because a newer one may take it.
-fn key(copy: &Entry) -> (String, i64) {
-    (copy.name.clone(), copy.taken_at)
+fn key(backup: &Entry) -> (String, i64) {
+    (backup.name.clone(), backup.taken_at)
 }
 
 /// How old a backup is.
@@ -164,18 +164,18 @@ pub struct Gauges {
     pub kept: usize,
 }
 
-impl TargetBoard {
-    pub(super) fn new(destination: String, plan: &Plan) -> Self {
+impl TargetStatus {
+    pub(super) fn new(destination: String, plan: &BackupPlan) -> Self {
         let (archive, plan) = (SharedArchiveStatus::new(plan.log.clone()), Arc::new(plan.clone()));
         let destination = destination.into();
-        Self { plan, destination, archive, watch: Arc::default(), state: Arc::default() }
+        Self { plan, destination, archive, requests: Arc::default(), state: Arc::default() }
     }
 
     pub(super) fn label(&self) -> String {
         self.plan.label.clone()
     }
 
-    pub(super) fn with<T>(&self, access: impl FnOnce(&mut Facts) -> T) -> T {
+    pub(super) fn with<T>(&self, access: impl FnOnce(&mut TargetState) -> T) -> T {
         access(&mut os::lock(&self.state))
     }
 
@@ -187,14 +187,14 @@ impl TargetBoard {
     /// Says why the archive does not protect the newest writes, or the newest backup does not
     /// count.
     pub(super) fn alarm(&self) -> Option<String> {
-        let doubt = || self.with(|state| state.doubt.as_ref().map(Doubt::to_string));
-        self.archive(|log| log.alarm()).or_else(doubt)
+        let lookup_failure = || self.with(|state| state.lookup_failure.as_ref().map(LookupFailure::to_string));
+        self.archive(|log| log.alarm()).or_else(lookup_failure)
     }
 
     /// Like [`Self::alarm`], and also says that the newest backup has not passed its check.
-    pub(super) fn flaw(&self) -> Option<String> {
-        let is_unsound = self.plan.verify && self.newest().is_some_and(|it| !it.is_verified);
-        self.alarm().or_else(|| is_unsound.then(|| UNSOUND.to_owned()))
+    pub(super) fn problem(&self) -> Option<String> {
+        let is_unverified = self.plan.verify && self.newest().is_some_and(|it| !it.is_verified);
+        self.alarm().or_else(|| is_unverified.then(|| BROKEN_INDEX.to_owned()))
     }
 
     /// The target for a reader, with its catalogue if only the nodes have that.
@@ -203,13 +203,13 @@ impl TargetBoard {
     }
 
     /// Begins to bring [`Self::alarm`] up to date with the target.
-    pub(super) fn check_newest(&self) -> Option<Lookup> {
-        if self.with(|state| state.running_since.is_some()) { None } else { self.watch.ask() }
+    pub(super) fn check_newest(&self) -> Option<PendingLookup> {
+        if self.with(|state| state.running_since.is_some()) { None } else { self.requests.request_lookup() }
     }
 
     /// The name of the newest backup, if the target no longer has it.
     pub(super) fn lost(&self) -> Option<String> {
-        let Doubt::Lost(name) = self.with(|state| state.doubt.clone())? else { return None };
+        let LookupFailure::Lost(name) = self.with(|state| state.lookup_failure.clone())? else { return None };
         Some(name)
     }
 
@@ -217,18 +217,18 @@ impl TargetBoard {
         self.with(|state| state.newest.clone())
     }
 
-    pub(super) fn looked_up(&self, copy: &Entry, is_stored: bool) {
+    pub(super) fn record_lookup(&self, backup: &Entry, is_stored: bool) {
         self.with(|state| {
-            if is_stored { state.missed.remove(&key(copy)) } else { state.missed.insert(key(copy)) }
+            if is_stored { state.missed.remove(&key(backup)) } else { state.missed.insert(key(backup)) }
         });
     }
 
-    pub(super) fn has_missed(&self, copy: &Entry) -> bool {
-        self.with(|state| state.missed.contains(&key(copy)))
+    pub(super) fn has_missed(&self, backup: &Entry) -> bool {
+        self.with(|state| state.missed.contains(&key(backup)))
     }
 
     /// Updates the status from a freshly read catalogue.
-    pub(super) fn read(&self, catalogue: &Catalogue) {
+    pub(super) fn record_catalogue(&self, catalogue: &Catalogue) {
         self.with(|state| {
             let identity = |entry: &Entry| (entry.sequence, entry.taken_at);
             if state.newest.as_ref().map(identity) != catalogue.newest().map(identity) {
@@ -237,10 +237,10 @@ impl TargetBoard {
             }
             state.newest = catalogue.newest().cloned();
         });
-        self.kept(catalogue);
+        self.record_kept(catalogue);
     }
 
-    pub(super) fn kept(&self, catalogue: &Catalogue) {
+    pub(super) fn record_kept(&self, catalogue: &Catalogue) {
         let copies = catalogue.taken().filter_map(Entry::base);
         self.archive(|log| {
             log.backups = Some(copies.collect());
@@ -252,11 +252,11 @@ impl TargetBoard {
             state.kept = catalogue.taken().count();
             let replaced = &state.replaced;
             let (earlier, others): (Vec<_>, Vec<_>) =
-                catalogue.taken_by_others().partition(|copy| copy.is_before(replaced));
+                catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
             let is_own =
-                |copy: &Entry| catalogue.newest().is_some_and(|it| it.cluster() == copy.cluster());
-            state.left = others.iter().filter(|copy| copy.is_left && is_own(copy)).count();
+                |backup: &Entry| catalogue.newest().is_some_and(|it| it.cluster() == backup.cluster());
+            state.diverged = others.iter().filter(|backup| backup.is_left && is_own(backup)).count();
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
             let brief = |it: Entry| Entry {
                 tables: [].into(),
@@ -265,14 +265,14 @@ impl TargetBoard {
                 ..it
             };
             state.listed = listed.cloned().map(brief).collect();
-            state.missed.retain(|missed| catalogue.taken().any(|copy| key(copy) == *missed));
+            state.missed.retain(|missed| catalogue.taken().any(|backup| key(backup) == *missed));
             let all = catalogue.taken().chain(&catalogue.others);
-            state.clear = all.filter(|copy| copy.encrypted_to.is_empty()).count();
+            state.unencrypted = all.filter(|backup| backup.encrypted_to.is_empty()).count();
         });
     }
 
     /// Records a new backup.
-    pub(super) fn taken(&self, entry: &Entry, spent: Duration) {
+    pub(super) fn record_backup(&self, entry: &Entry, spent: Duration) {
         self.with(|state| {
             if entry.is_verified {
                 // The age counts from the moment when the snapshot was pinned.
@@ -286,22 +286,22 @@ impl TargetBoard {
     }
 
     /// Records that the database has not changed since the newest backup.
-    pub(super) fn confirmed(&self, catalogue: &Catalogue) {
+    pub(super) fn record_unchanged(&self, catalogue: &Catalogue) {
         if catalogue.newest().is_some_and(|newest| newest.is_verified) {
             self.with(|state| state.verified_age = Age::from_now(Duration::ZERO));
         }
     }
 
-    pub(super) fn succeeded(&self) {
+    pub(super) fn record_success(&self) {
         self.archive(|log| log.has_backup_failed = false);
         self.with(|state| {
             state.failures = 0;
             state.last_error = None;
-            state.doubt = None;
+            state.lookup_failure = None;
         });
     }
 
-    pub(super) fn failed(&self, why: &impl ToString) {
+    pub(super) fn record_failure(&self, why: &impl ToString) {
         self.archive(|log| log.has_backup_failed = true);
         self.with(|state| {
             state.failures = state.failures.saturating_add(1);
@@ -310,7 +310,7 @@ impl TargetBoard {
     }
 
     /// Sets the start time of the running backup, if any.
-    pub(super) fn running(&self, since: Option<i64>) {
+    pub(super) fn set_running(&self, since: Option<i64>) {
         self.with(|state| state.running_since = since);
         self.archive(|log| log.is_backing_up = since.is_some());
     }
@@ -335,24 +335,24 @@ impl TargetBoard {
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
         let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
-        let describe = |copy: &Entry| {
-            let is_blamed = self.archive(|log| log.has_failed_proof(&copy.name));
-            let is_broken = copy.is_broken || self.has_missed(copy) || is_blamed;
+        let describe = |backup: &Entry| {
+            let is_blamed = self.archive(|log| log.has_failed_proof(&backup.name));
+            let is_broken = backup.is_broken || self.has_missed(backup) || is_blamed;
             json!({
-                "name": copy.name,
-                "taken_at": moment(copy.taken_at),
-                "index": copy.index,
-                "stored_bytes": copy.stored_bytes,
-                "verified": copy.is_verified && !is_broken,
-                "encrypted": !copy.encrypted_to.is_empty(),
+                "name": backup.name,
+                "taken_at": moment(backup.taken_at),
+                "index": backup.index,
+                "stored_bytes": backup.stored_bytes,
+                "verified": backup.is_verified && !is_broken,
+                "encrypted": !backup.encrypted_to.is_empty(),
                 "broken": is_broken,
-                "before_takeover": copy.is_before(&replaced),
+                "before_takeover": backup.is_before(&replaced),
             })
         };
         all["copies"] = copies.iter().map(describe).collect();
         self.with(|state| {
             // In the status, an alarm of the archive hides it.
-            all["doubt"] = json!(state.doubt.as_ref().map(Doubt::to_string));
+            all["doubt"] = json!(state.lookup_failure.as_ref().map(LookupFailure::to_string));
             all["verifies"] = json!(self.plan.verify);
             all["before_takeover"] = json!(state.earlier);
         });
@@ -362,13 +362,13 @@ impl TargetBoard {
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
     pub(super) fn status(&self) -> Value {
         let (log, alarm) = (self.archive(|log| Some(log.to_json())), self.alarm());
-        let is_blind = self.archive(|log| log.lacks_identity());
+        let lacks_identity = self.archive(|log| log.lacks_identity());
         let (plan, recipients) = (&self.plan, self.plan.keys.short_names());
         self.with(|state| {
             let newest = state.newest.as_ref();
             let mut all = json!({
                 "upload_destination": *self.destination,
-                "upload_interval": plan.rhythm(),
+                "upload_interval": plan.describe_frequency(),
                 "last_upload_time": newest.map_or(NEVER.to_owned(), |it| moment(it.taken_at)),
                 "last_upload_duration": duration::print(state.spent),
                 "last_index": newest.map_or(0, |newest| newest.index).to_string(),
@@ -389,7 +389,7 @@ impl TargetBoard {
                 all["encrypt"] = json!({
                     "recipients": recipients,
                     "has_identity": !plan.keys.identities.is_empty(),
-                    "off_without_identity": is_blind.then_some(NO_IDENTITY),
+                    "off_without_identity": lacks_identity.then_some(NO_IDENTITY),
                 });
             }
             if let Some(newest) = newest {
@@ -415,7 +415,7 @@ mod tests {
     fn ages_begin_where_they_were_learnt() {
         let text = r#"{"type": "file", "interval": "1h", "sub": {"dir": "/x", "name": "b"}}"#;
         let targets = crate::backup::config::parse(text, &|_| None, "/data".as_ref()).unwrap();
-        let board = TargetBoard::new(String::new(), &targets[0].0);
+        let board = TargetStatus::new(String::new(), &targets[0].0);
         assert_eq!(board.verified_age(), None);
         assert_eq!(board.status()["last_upload_time"], NEVER);
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();
@@ -428,14 +428,14 @@ mod tests {
             ..Entry::default()
         };
         catalogue.finish(entry.clone());
-        board.read(&catalogue);
+        board.record_catalogue(&catalogue);
         assert!(board.verified_age().unwrap() >= hour);
-        board.taken(&Entry { is_verified: false, ..entry.clone() }, Duration::ZERO);
+        board.record_backup(&Entry { is_verified: false, ..entry.clone() }, Duration::ZERO);
         assert!(board.verified_age().unwrap() >= hour, "one that was not verified does not count");
-        board.confirmed(&catalogue);
+        board.record_unchanged(&catalogue);
         assert!(board.verified_age().unwrap() < hour);
         catalogue.finish(Entry { taken_at: now + 9_000_000, tag: "x".to_owned(), ..entry });
-        board.read(&catalogue);
+        board.record_catalogue(&catalogue);
         assert_eq!(board.verified_age(), None, "a clock was wrong, and nobody knows by how much");
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct State {
 
 /// The states of one cluster, each list with the oldest first.
 #[derive(Default)]
-pub(super) struct Promise {
+pub(super) struct RetentionModel {
     pub(super) all: Vec<State>,
     /// Those at the times of the schedule.
     pub(super) scheduled: Vec<State>,
@@ -31,7 +31,7 @@ pub(super) struct Promise {
     pub(super) ordered: Vec<State>,
 }
 
-impl Promise {
+impl RetentionModel {
     /// The states that one rule of `keep` names, the newest first.
     fn by_rule(&self, keep: &Value, rule: &str) -> Vec<State> {
         let period = |time: u64| match rule {
@@ -60,14 +60,14 @@ impl Promise {
     }
 
     /// The states that must have a file of their own.
-    pub(super) fn copies(&self, keep: &Value) -> Vec<State> {
+    pub(super) fn backups(&self, keep: &Value) -> Vec<State> {
         let rules = ["count", "daily", "weekly", "monthly"];
-        let mut copies = rules.map(|rule| self.by_rule(keep, rule)).concat();
+        let mut backups = rules.map(|rule| self.by_rule(keep, rule)).concat();
         // A backup that has served the schedule since is kept like a scheduled one.
         let is_extra = |state: &&State| self.scheduled.iter().all(|it| it.version != state.version);
         let ordered = self.ordered.iter().rev().take(ORDERS_KEPT).filter(is_extra);
         let start = self.window_start(keep);
-        copies.extend(ordered.filter(|state| state.time >= start));
-        copies
+        backups.extend(ordered.filter(|state| state.time >= start));
+        backups
     }
 }

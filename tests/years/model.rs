@@ -4,36 +4,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster, and the number that the application wrote last.
-pub(super) type Key = (String, u64);
+pub(super) type StateKey = (String, u64);
 
 #[derive(Default)]
-pub(super) struct Family {
+pub(super) struct DescentModel {
     /// Each state counts among its own ancestors.
-    ancestors: BTreeMap<Key, BTreeSet<Key>>,
+    ancestors: BTreeMap<StateKey, BTreeSet<StateKey>>,
     /// The same without the diverged timelines that an owner has given up by naming a timeline.
-    blood: BTreeMap<Key, BTreeSet<Key>>,
+    data_ancestors: BTreeMap<StateKey, BTreeSet<StateKey>>,
     /// The clusters that a takeover has given up, with all that they write later.
     replaced: BTreeMap<String, String>,
     /// The first state of each restored cluster, and the states that have the data which it loaded.
-    sources: BTreeMap<Key, Vec<Key>>,
+    sources: BTreeMap<StateKey, Vec<StateKey>>,
 }
 
-impl Family {
-    pub(super) fn add(&mut self, child: Key, parents: &[Key]) {
+impl DescentModel {
+    pub(super) fn add(&mut self, child: StateKey, parents: &[StateKey]) {
         let mut all = BTreeSet::from([child.clone()]);
         parents.iter().for_each(|parent| all.extend(self.ancestors[parent].iter().cloned()));
-        let mut blood = BTreeSet::from([child.clone()]);
+        let mut data_ancestors = BTreeSet::from([child.clone()]);
         let sources = parents.iter().filter(|it| parents.len() == 1 || it.1 == child.1);
-        sources.for_each(|source| blood.extend(self.blood[source].iter().cloned()));
-        self.blood.insert(child.clone(), blood);
+        sources.for_each(|source| data_ancestors.extend(self.data_ancestors[source].iter().cloned()));
+        self.data_ancestors.insert(child.clone(), data_ancestors);
         self.ancestors.insert(child, all);
     }
 
     /// Adds the first state of a cluster that was restored while the targets held `stored`.
-    pub(super) fn restore(&mut self, child: Key, mut stored: Vec<Key>) {
-        let sources: Vec<Key> = stored.iter().filter(|it| it.1 == child.1).cloned().collect();
-        let is_later = |state: &Key| {
-            let follows = |source: &Key| source.0 == state.0 && self.blood[state].contains(source);
+    pub(super) fn restore(&mut self, child: StateKey, mut stored: Vec<StateKey>) {
+        let sources: Vec<StateKey> = stored.iter().filter(|it| it.1 == child.1).cloned().collect();
+        let is_later = |state: &StateKey| {
+            let follows = |source: &StateKey| source.0 == state.0 && self.data_ancestors[state].contains(source);
             state.1 != child.1 && sources.iter().all(follows)
         };
         stored.retain(|state| !is_later(state));
@@ -42,35 +42,35 @@ impl Family {
     }
 
     /// Whether `new` descends from `old`, or from all that `old` has loaded without a write.
-    pub(super) fn includes(&self, new: &Key, old: &Key) -> bool {
+    pub(super) fn includes(&self, new: &StateKey, old: &StateKey) -> bool {
         let mut sources = self.sources.get(old).into_iter().flatten();
         self.descends(new, old)
             || (!self.descends(old, new) && sources.any(|source| self.includes(new, source)))
     }
 
     /// Whether these states have never diverged.
-    pub(super) fn is_one_history(&self, all: &[Key]) -> bool {
-        let has = |new: &Key, old: &Key| {
-            self.blood[new].contains(old) || self.has_replaced(&self.blood[new], old)
+    pub(super) fn is_one_history(&self, all: &[StateKey]) -> bool {
+        let has = |new: &StateKey, old: &StateKey| {
+            self.data_ancestors[new].contains(old) || self.has_replaced(&self.data_ancestors[new], old)
         };
         all.iter().any(|new| all.iter().all(|old| has(new, old)))
     }
 
-    fn has_replaced(&self, ancestors: &BTreeSet<Key>, old: &Key) -> bool {
-        self.replaced.get(&old.0).is_some_and(|heir| ancestors.iter().any(|it| it.0 == *heir))
+    fn has_replaced(&self, ancestors: &BTreeSet<StateKey>, old: &StateKey) -> bool {
+        self.replaced.get(&old.0).is_some_and(|successor| ancestors.iter().any(|it| it.0 == *successor))
     }
 
     pub(super) fn replace(&mut self, old: &str, new: &str) {
         self.replaced.insert(old.to_owned(), new.to_owned());
     }
 
-    pub(super) fn descends(&self, new: &Key, old: &Key) -> bool {
+    pub(super) fn descends(&self, new: &StateKey, old: &StateKey) -> bool {
         self.ancestors[new].contains(old) || self.has_replaced(&self.ancestors[new], old)
     }
 
     /// The states that no other one among `all` descends from.
-    pub(super) fn heads(&self, all: &[Key]) -> BTreeSet<Key> {
-        let is_head = |old: &&Key| all.iter().all(|new| new == *old || !self.descends(new, old));
+    pub(super) fn heads(&self, all: &[StateKey]) -> BTreeSet<StateKey> {
+        let is_head = |old: &&StateKey| all.iter().all(|new| new == *old || !self.descends(new, old));
         all.iter().filter(is_head).cloned().collect()
     }
 }

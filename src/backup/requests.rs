@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
-use super::order::Report;
-use super::run::Runner;
+use super::on_demand::OnDemandResult;
+use super::run::BackupRunner;
 use crate::os::{self, lock};
 
 /// Shortest pause between two lookups. Each is a request or a command.
@@ -21,75 +21,75 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Why the newest backup does not count.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Doubt {
+pub(super) enum LookupFailure {
     /// The target answers, and has no such backup or another file of this name.
     #[error("the newest copy, {0}, was removed or changed")]
     Lost(String),
     /// The target fails with this message.
     #[error("the newest copy cannot be seen: {0}")]
-    Unseen(String),
+    Unreachable(String),
 }
 
 #[derive(Debug)]
-pub(super) struct Watch {
-    ask: Sender<Sender<()>>,
+pub(super) struct BackupRequests {
+    request_lookup: Sender<Sender<()>>,
     /// The backup thread drops each message when the lookup is done.
-    pub(super) asked: Receiver<Sender<()>>,
-    asked_at: Mutex<Option<Instant>>,
+    pub(super) lookup_requests: Receiver<Sender<()>>,
+    last_lookup_at: Mutex<Option<Instant>>,
     /// Requests for a backup, each with the channel for its report.
-    pub(super) order: Sender<Sender<Report>>,
-    pub(super) ordered: Receiver<Sender<Report>>,
+    pub(super) request_backup: Sender<Sender<OnDemandResult>>,
+    pub(super) backup_requests: Receiver<Sender<OnDemandResult>>,
 }
 
-impl Default for Watch {
+impl Default for BackupRequests {
     fn default() -> Self {
-        let (ask, asked) = bounded(1);
-        let (order, ordered) = unbounded();
-        Self { ask, asked, asked_at: Mutex::default(), order, ordered }
+        let (request_lookup, lookup_requests) = bounded(1);
+        let (request_backup, backup_requests) = unbounded();
+        Self { request_lookup, lookup_requests, last_lookup_at: Mutex::default(), request_backup, backup_requests }
     }
 }
 
-impl Watch {
+impl BackupRequests {
     /// Asks for a lookup, unless one was asked for just now.
-    pub(super) fn ask(&self) -> Option<Lookup> {
-        let mut asked_at = lock(&self.asked_at);
-        if asked_at.is_some_and(|at| os::since(at) < POLL_EVERY) {
+    pub(super) fn request_lookup(&self) -> Option<PendingLookup> {
+        let mut last_lookup_at = lock(&self.last_lookup_at);
+        if last_lookup_at.is_some_and(|at| os::since(at) < POLL_EVERY) {
             return None;
         }
-        *asked_at = Some(os::now());
+        *last_lookup_at = Some(os::now());
         let (running, done) = bounded(0);
-        self.ask.try_send(running).ok().map(|()| done)
+        self.request_lookup.try_send(running).ok().map(|()| done)
     }
 }
 
 /// A lookup that was asked for. The channel closes when it is done.
-pub(super) type Lookup = Receiver<()>;
+pub(super) type PendingLookup = Receiver<()>;
 
 /// Waits briefly for these lookups.
-pub(super) fn wait(lookups: Vec<Lookup>) {
+pub(super) fn wait(lookups: Vec<PendingLookup>) {
     let deadline = Instant::now() + WAIT_MAX;
     for done in lookups {
         done.recv_deadline(deadline).ok();
     }
 }
 
-impl Runner {
+impl BackupRunner {
     /// Looks for the newest backup at the target, and records the result in the status.
     pub(super) fn check_newest(&mut self) {
-        let Some(newest) = self.board.newest() else { return };
-        let checked = self.target.place.check().map_err(Into::into);
-        let doubt = match checked.and_then(|()| self.is_stored(&newest)) {
+        let Some(newest) = self.status.newest() else { return };
+        let checked = self.target.backend.check().map_err(Into::into);
+        let failure = match checked.and_then(|()| self.is_stored(&newest)) {
             Ok(true) => None,
-            Ok(false) => Some(Doubt::Lost(newest.name)),
-            Err(why) => Some(Doubt::Unseen(why.to_string())),
+            Ok(false) => Some(LookupFailure::Lost(newest.name)),
+            Err(why) => Some(LookupFailure::Unreachable(why.to_string())),
         };
-        if let Some(doubt @ Doubt::Lost(_)) = &doubt {
-            if self.board.lost().is_none() {
-                log::warn!("{doubt}");
+        if let Some(failure @ LookupFailure::Lost(_)) = &failure {
+            if self.status.lost().is_none() {
+                log::warn!("{failure}");
             }
             // All files may be gone, or the target may only look empty.
-            self.board.archive(|log| log.needs_index_check = true);
+            self.status.archive(|log| log.needs_index_check = true);
         }
-        self.board.with(|it| it.doubt = doubt);
+        self.status.with(|it| it.lookup_failure = failure);
     }
 }
