@@ -8,7 +8,7 @@ use std::time::Duration;
 use regex_lite::Regex;
 use serde_json::{Value, json};
 
-use super::endpoint::Endpoint;
+use super::endpoint::CdcEndpoint;
 use crate::db::capture::Wanted;
 use crate::fields::{ConfigError, Fields, expand, forbid};
 use crate::node::Capture;
@@ -18,18 +18,18 @@ use crate::{os, places, text, tls};
 const QUEUE_BYTES: u64 = 512 << 20;
 
 /// The settings of change data capture. The defaults are rqlite's.
-pub(crate) struct Config {
+pub(crate) struct CdcConfig {
     pub(crate) capture: Capture,
-    pub(super) endpoint: Endpoint,
+    pub(super) endpoint: CdcEndpoint,
     pub(super) service_id: Option<String>,
     pub(super) batch_size: usize,
     pub(super) batch_delay: Duration,
     /// How often the confirmed position is saved and shared.
     pub(super) watermark_interval: Duration,
-    pub(super) retries: Retries,
+    pub(super) retries: DeliveryRetries,
 }
 
-pub(super) struct Retries {
+pub(super) struct DeliveryRetries {
     /// `None` retries for ever.
     count_max: Option<u64>,
     doubles: bool,
@@ -39,7 +39,7 @@ pub(super) struct Retries {
 
 /// What the operator must correct before the node starts.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BadConfig {
+pub(crate) enum CdcConfigError {
     #[error(transparent)]
     Url(ConfigError),
     #[error("cannot read {0}: {1}; -cdc-config takes a URL, \"stdout\" or a JSON file")]
@@ -48,15 +48,15 @@ pub(crate) enum BadConfig {
     File(String, ConfigError),
 }
 
-impl Config {
-    pub(crate) fn read(flag: &str) -> Result<Self, BadConfig> {
+impl CdcConfig {
+    pub(crate) fn read(flag: &str) -> Result<Self, CdcConfigError> {
         if flag == "stdout" || flag.contains("://") {
-            return Self::parse(json!({ "endpoint": flag })).map_err(BadConfig::Url);
+            return Self::parse(json!({ "endpoint": flag })).map_err(CdcConfigError::Url);
         }
         let text = text::read(Path::new(flag))
-            .map_err(|error| BadConfig::Unreadable(flag.to_owned(), error))?;
+            .map_err(|error| CdcConfigError::Unreadable(flag.to_owned(), error))?;
         let value = expand::parse(&text, &|name| std::env::var(name).ok());
-        value.and_then(Self::parse).map_err(|why| BadConfig::File(flag.to_owned(), why))
+        value.and_then(Self::parse).map_err(|why| CdcConfigError::File(flag.to_owned(), why))
     }
 
     fn parse(mut value: Value) -> Result<Self, ConfigError> {
@@ -82,13 +82,13 @@ impl Config {
             batch_size: usize::try_from(batch_size).unwrap_or(usize::MAX),
             batch_delay: fields.duration("max_batch_delay")?.unwrap_or(Duration::from_millis(200)),
             watermark_interval: seconds(&mut fields, "high_watermark_interval", 1)?,
-            retries: Retries::parse(&mut fields)?,
+            retries: DeliveryRetries::parse(&mut fields)?,
         };
         fields.finish().map(|()| config)
     }
 }
 
-impl Retries {
+impl DeliveryRetries {
     fn parse(fields: &mut Fields) -> Result<Self, ConfigError> {
         let policy = fields.take("transmit_retry_policy").unwrap_or(json!("linear"));
         let doubles = policy == 1 || policy == "exponential";
@@ -125,18 +125,18 @@ fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, Co
     Ok(time)
 }
 
-fn endpoint(fields: &mut Fields) -> Result<Endpoint, ConfigError> {
+fn endpoint(fields: &mut Fields) -> Result<CdcEndpoint, ConfigError> {
     let timeout = seconds(fields, "transmit_timeout", 5)?;
     let trust = trust(fields.section("tls", "in tls")?)?;
     let command = places::command::parse("command", fields.take("command"))
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
     match (fields.needed_text("endpoint")?.as_str(), command) {
-        ("exec", Some(words)) => Ok(Endpoint::Exec { words, timeout }),
+        ("exec", Some(words)) => Ok(CdcEndpoint::Exec { words, timeout }),
         ("exec", None) | (_, Some(_)) => {
             Err(ConfigError::rule("\"endpoint\": \"exec\" and command go together"))
         }
-        ("stdout", None) => Ok(Endpoint::stdout()),
-        (url, None) => Endpoint::http(url, &trust, timeout),
+        ("stdout", None) => Ok(CdcEndpoint::stdout()),
+        (url, None) => CdcEndpoint::http(url, &trust, timeout),
     }
 }
 
@@ -160,7 +160,7 @@ mod tests {
             [(json!(1), json!(8_000_000_000_u64)), (json!("exponential"), json!("8s"))]
         {
             let config =
-                Config::parse(json!({"endpoint": "stdout", "transmit_retry_policy": policy,
+                CdcConfig::parse(json!({"endpoint": "stdout", "transmit_retry_policy": policy,
                 "transmit_min_backoff": pause, "transmit_max_retries": 3, "max_batch_size": 0}))
                 .unwrap();
             let pauses =
@@ -180,7 +180,7 @@ mod tests {
             (json!({"endpoint": "stdout", "tabel_filter": "a"}), "tabel_filter"),
             (json!({"endpoint": "stdout", "tls": {"cert_file": "a"}}), "key_file"),
         ] {
-            let why = Config::parse(file).err().unwrap().to_string();
+            let why = CdcConfig::parse(file).err().unwrap().to_string();
             assert!(why.contains(word), "{why}");
         }
     }

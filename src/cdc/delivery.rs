@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::config::Config;
-use super::peers::{self, Verdict};
+use super::config::CdcConfig;
+use super::peers::{self, GapResolution};
 use crate::command::events;
 use crate::node::{Handle, Member};
 use crate::os::{self, Worker, lock};
@@ -16,7 +16,7 @@ use crate::stop::Stop;
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 
 /// Longest time until a pause notices a shutdown or a change of leader.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Longest sleep while the outbox is empty, and the pause after a failure to read events.
 const IDLE_MAX: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const FETCH_MAX: Duration = Duration::from_secs(60);
 const BLOCKED_AFTER: Duration = Duration::from_secs(5);
 
 /// Sends a question to the node at a Raft address, with a timeout. `None` is no answer.
-pub(crate) type Ask = Box<dyn Fn(&str, &Value, Duration) -> Option<Value> + Send>;
+pub(crate) type AskPeer = Box<dyn Fn(&str, &Value, Duration) -> Option<Value> + Send>;
 
 /// Why the leader has no batch to send. It pauses and tries again.
 #[derive(Debug, thiserror::Error)]
@@ -49,23 +49,23 @@ enum NoBatch {
 }
 
 /// The running thread. Dropping it stops the thread.
-pub(crate) struct Thread {
-    shared: Arc<Shared>,
+pub(crate) struct CdcThread {
+    shared: Arc<DeliveryState>,
     _worker: Worker,
 }
 
-struct Shared {
-    config: Config,
+struct DeliveryState {
+    config: CdcConfig,
     node: Handle,
     outbox: Arc<Outbox>,
     stop: Stop,
-    health: Mutex<Health>,
+    health: Mutex<DeliveryHealth>,
 }
 
 #[derive(Clone, Default)]
-struct Health {
+struct DeliveryHealth {
     /// The reason why delivery is stalled.
-    trouble: Option<String>,
+    stall_reason: Option<String>,
     /// Why the last batch was given up, until another one arrives.
     dropping: Option<String>,
     /// When the attempt in flight began.
@@ -73,8 +73,8 @@ struct Health {
 }
 
 struct Delivery {
-    shared: Arc<Shared>,
-    ask: Ask,
+    shared: Arc<DeliveryState>,
+    ask: AskPeer,
     /// The first fields of a batch.
     head: String,
     /// Failures of the current batch.
@@ -87,15 +87,15 @@ struct Delivery {
     notice: Option<String>,
 }
 
-impl Thread {
-    pub(crate) fn start(config: Config, node: Handle, ask: Ask) -> io::Result<Self> {
+impl CdcThread {
+    pub(crate) fn start(config: CdcConfig, node: Handle, ask: AskPeer) -> io::Result<Self> {
         let outbox = node.outbox().expect("the node was started with this configuration");
         let service =
             config.service_id.as_ref().map(|id| format!(r#""service_id":{},"#, json!(id)));
         let id = json!(node.cluster().id);
         let head = format!(r#"{{{}"node_id":{id},"#, service.unwrap_or_default());
         let (stop, health) = (Stop::default(), Mutex::default());
-        let shared = Arc::new(Shared { config, node, outbox, stop, health });
+        let shared = Arc::new(DeliveryState { config, node, outbox, stop, health });
         let delivery = Delivery {
             shared: Arc::clone(&shared),
             ask,
@@ -113,7 +113,7 @@ impl Thread {
         let shared = Arc::clone(&self.shared);
         move || {
             let backlog = shared.outbox.backlog();
-            let Health { trouble, dropping, sending_since } = lock(&shared.health).clone();
+            let DeliveryHealth { stall_reason, dropping, sending_since } = lock(&shared.health).clone();
             let is_blocked = sending_since.is_some_and(|since| os::since(since) > BLOCKED_AFTER);
             let blocked = is_blocked.then_some("the endpoint is slow or does not read");
             json!({
@@ -123,14 +123,14 @@ impl Thread {
                 "high_watermark": backlog.delivered.index,
                 "queue_bytes": backlog.bytes,
                 "queue_bytes_max": shared.config.capture.wanted.bytes_max,
-                "error": trouble.as_deref().or(blocked),
+                "error": stall_reason.as_deref().or(blocked),
                 "dropping": dropping,
             })
         }
     }
 }
 
-impl Drop for Thread {
+impl Drop for CdcThread {
     fn drop(&mut self) {
         self.shared.stop.set();
         self.shared.outbox.wake();
@@ -140,7 +140,7 @@ impl Drop for Thread {
 impl Delivery {
     fn run(mut self) {
         let shared = Arc::clone(&self.shared);
-        let Shared { config, node, outbox, stop, .. } = &*shared;
+        let DeliveryState { config, node, outbox, stop, .. } = &*shared;
         let (mut led_term, mut saved_at) = (None, os::now());
         while !stop.is_set() {
             let backlog = outbox.backlog();
@@ -165,7 +165,7 @@ impl Delivery {
     }
 
     fn follow(&mut self, is_empty: bool) {
-        (self.failures, lock(&self.shared.health).trouble) = (0, None);
+        (self.failures, lock(&self.shared.health).stall_reason) = (0, None);
         if is_empty {
             return self.shared.outbox.wait(IDLE_MAX);
         }
@@ -184,11 +184,11 @@ impl Delivery {
 
     /// Makes one attempt at the next batch, or waits for it to fill.
     fn lead(&mut self, after: Position) -> Result<(), NoBatch> {
-        let Config { batch_size, batch_delay, .. } = self.shared.config;
+        let CdcConfig { batch_size, batch_delay, .. } = self.shared.config;
         let read = self.shared.outbox.read(after, batch_size)?;
         let (batch, is_loss) = match read {
             Ok(batch) => (batch, false),
-            Err(gap) => self.cross(after, gap)?,
+            Err(gap) => self.fill_gap(after, gap)?,
         };
         if !batch.groups.is_empty() {
             let gathered = os::since(*self.gathering_since.get_or_insert_with(os::now));
@@ -206,21 +206,21 @@ impl Delivery {
         }
         self.shared.outbox.confirm(batch.through);
         (self.failures, self.gathering_since) = (0, None);
-        lock(&self.shared.health).trouble = None;
+        lock(&self.shared.health).stall_reason = None;
         Ok(())
     }
 
     /// Gets the next batch from another node. If none has it, returns a notice and `true`.
-    fn cross(&mut self, after: Position, gap: Gap) -> Result<(Batch, bool), NoBatch> {
+    fn fill_gap(&mut self, after: Position, gap: Gap) -> Result<(Batch, bool), NoBatch> {
         let question = peers::question(after, self.shared.config.batch_size);
         let ask = |voter: Member| (voter.id, (self.ask)(&voter.raft_address, &question, FETCH_MAX));
-        match peers::judge(after, gap, self.voters().into_iter().map(ask)) {
-            Verdict::Found(id, batch) => {
+        match peers::resolve_gap(after, gap, self.voters().into_iter().map(ask)) {
+            GapResolution::Found(id, batch) => {
                 self.source = id;
                 Ok((batch, false))
             }
-            Verdict::Await(id) => Err(NoBatch::Awaited { index: gap.last.index, id }),
-            Verdict::Missing(Gap { last, is_loss, .. }) => {
+            GapResolution::Await(id) => Err(NoBatch::Awaited { index: gap.last.index, id }),
+            GapResolution::Missing(Gap { last, is_loss, .. }) => {
                 let notice = is_loss.then(|| notice_at(last.index, &loss(after, last)));
                 let groups = Vec::from_iter(notice);
                 Ok((Batch { groups, through: last, is_full: true }, is_loss))
@@ -230,7 +230,7 @@ impl Delivery {
 
     /// Returns whether the batch is finished: confirmed, or given up as configured.
     fn send(&mut self, batch: &Batch) -> bool {
-        let Shared { config, stop, .. } = &*self.shared;
+        let DeliveryState { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
         // Indexes may repeat after a takeover, so the endpoint must be able to tell.
         let history = self.shared.node.desk().history_since_takeover();
@@ -280,21 +280,21 @@ impl Delivery {
     }
 
     fn stall(&self, why: String, pause: Duration) {
-        if lock(&self.shared.health).trouble.is_none() {
+        if lock(&self.shared.health).stall_reason.is_none() {
             log::warn!("change events wait for another attempt: {why}");
         }
-        lock(&self.shared.health).trouble = Some(why);
+        lock(&self.shared.health).stall_reason = Some(why);
         self.pause(pause, true);
     }
 
     fn pause(&self, time: Duration, was_leader: bool) {
-        let Shared { node, stop, .. } = &*self.shared;
+        let DeliveryState { node, stop, .. } = &*self.shared;
         let began = os::now();
         while let Some(left) = time.checked_sub(os::since(began))
             && !stop.is_set()
             && node.is_leader() == was_leader
         {
-            std::thread::sleep(left.min(LOOK_EVERY));
+            std::thread::sleep(left.min(POLL_EVERY));
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::{outbound, proxy, tls};
 /// A response up to this size is read, so that its connection can be used again.
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
-pub(super) enum Endpoint {
+pub(super) enum CdcEndpoint {
     Http { agent: Agent, url: Uri },
     Stdout,
     Exec { words: Vec<String>, timeout: Duration },
@@ -24,7 +24,7 @@ pub(super) enum Endpoint {
 
 /// Why a batch is not confirmed. It is sent again, or given up as configured.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unconfirmed {
+pub(super) enum DeliveryError {
     #[error("{}", explain(.0))]
     Request(#[from] ureq::Error),
     #[error("status {0}")]
@@ -35,7 +35,7 @@ pub(super) enum Unconfirmed {
     Command(#[from] CommandError),
 }
 
-impl Endpoint {
+impl CdcEndpoint {
     pub(super) fn http(
         url: &str,
         trust: &tls::Trust,
@@ -69,7 +69,7 @@ impl Endpoint {
     }
 
     /// Succeeds once the destination has confirmed the batch.
-    pub(super) fn send(&self, mut line: &[u8], stop: &Stop) -> Result<(), Unconfirmed> {
+    pub(super) fn send(&self, mut line: &[u8], stop: &Stop) -> Result<(), DeliveryError> {
         match self {
             Self::Http { agent, url } => {
                 let request =
@@ -79,7 +79,7 @@ impl Endpoint {
                 if head.status.is_success() {
                     Ok(())
                 } else {
-                    Err(Unconfirmed::Status(head.status))
+                    Err(DeliveryError::Status(head.status))
                 }
             }
             Self::Stdout => Ok(print(line)?),

@@ -15,6 +15,6 @@ mod delivery;
 mod endpoint;
 mod peers;
 
-pub(crate) use config::Config;
-pub(crate) use delivery::Thread;
+pub(crate) use config::CdcConfig;
+pub(crate) use delivery::CdcThread;
 pub(crate) use peers::answer;

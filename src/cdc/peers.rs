@@ -34,7 +34,7 @@ pub(super) fn delivered(answer: &Value) -> Position {
 
 /// How to get the events that this node's outbox lacks.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum GapResolution {
     /// This node has the next groups.
     Found(String, Batch),
     /// This node may have them, but has not answered or is behind.
@@ -44,11 +44,11 @@ pub(super) enum Verdict {
 }
 
 /// Evaluates the answers of the other voters, by id. It stops at the first useful one.
-pub(super) fn judge(
+pub(super) fn resolve_gap(
     after: Position,
     mut gap: Gap,
     answers: impl Iterator<Item = (String, Option<Value>)>,
-) -> Verdict {
+) -> GapResolution {
     // A silent node is no reason to wait for events from before capture began.
     let (mut awaited, is_loss) = (None, gap.is_loss);
     for (id, answer) in answers {
@@ -59,7 +59,7 @@ pub(super) fn judge(
         let through = delivered(&answer);
         let confirmed = Batch { groups: Vec::new(), through, is_full: true };
         match if through > after { Some(confirmed) } else { batch(&answer) } {
-            Some(batch) if batch.through > after => return Verdict::Found(id, batch),
+            Some(batch) if batch.through > after => return GapResolution::Found(id, batch),
             Some(_) => awaited = Some(id),
             None => {
                 let is_shorter = |other: &Gap| other.last > after && other.last < gap.last;
@@ -68,8 +68,8 @@ pub(super) fn judge(
         }
     }
     match awaited {
-        Some(id) if is_loss => Verdict::Await(id),
-        Some(_) | None => Verdict::Missing(gap),
+        Some(id) if is_loss => GapResolution::Await(id),
+        Some(_) | None => GapResolution::Missing(gap),
     }
 }
 
@@ -93,20 +93,20 @@ mod tests {
         let gap = |last| Gap { after: at(1), last: at(last), is_loss: true };
         let verdict = |second| {
             let first = Some(json!({ "gap": gap(6).to_json() }));
-            judge(at(2), gap(9), [("a".to_owned(), first), ("b".to_owned(), second)].into_iter())
+            resolve_gap(at(2), gap(9), [("a".to_owned(), first), ("b".to_owned(), second)].into_iter())
         };
         let found =
-            |groups| Verdict::Found("b".into(), Batch { groups, through: at(4), is_full: true });
-        assert_eq!(verdict(Some(json!({}))), Verdict::Missing(gap(6)));
+            |groups| GapResolution::Found("b".into(), Batch { groups, through: at(4), is_full: true });
+        assert_eq!(verdict(Some(json!({}))), GapResolution::Missing(gap(6)));
         let before = Gap { is_loss: false, ..gap(9) };
         assert_eq!(
-            judge(at(2), before, [("a".into(), None)].into_iter()),
-            Verdict::Missing(before)
+            resolve_gap(at(2), before, [("a".into(), None)].into_iter()),
+            GapResolution::Missing(before)
         );
-        assert_eq!(verdict(None), Verdict::Await("b".into()));
+        assert_eq!(verdict(None), GapResolution::Await("b".into()));
         assert_eq!(
             verdict(Some(json!({"groups": [], "through": "2.0"}))),
-            Verdict::Await("b".into())
+            GapResolution::Await("b".into())
         );
         assert_eq!(
             verdict(Some(json!({"groups": ["x"], "through": "4.0"}))),

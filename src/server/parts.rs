@@ -34,7 +34,7 @@ pub(super) struct Parts {
     pub(super) backups: Option<Configured>,
     pub(super) running_backups: Option<ReloadingBackups>,
     /// Change data capture, until it is started.
-    pub(super) cdc: Option<cdc::Config>,
+    pub(super) cdc: Option<cdc::CdcConfig>,
     /// The receiver of metrics, until the push is started.
     pub(super) collector: Option<Collector>,
 }
@@ -53,7 +53,7 @@ impl Parts {
         let users = config.users.file.as_deref().map(Users::load).transpose();
         let users = users.map_err(failed_to("get credential store"))?.map(Arc::new);
         let join_as = join_as(config, users.as_ref())?;
-        let cdc = config.cdc.as_deref().map(cdc::Config::read).transpose();
+        let cdc = config.cdc.as_deref().map(cdc::CdcConfig::read).transpose();
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
         let discovery = config.cluster.discovery.as_ref().map(|it| Service::new(it, config));

@@ -24,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Dropping this stops the threads.
 pub(super) struct Services {
     _activity: Worker,
-    _cdc: Option<cdc::Thread>,
+    _cdc: Option<cdc::CdcThread>,
     _extensions: Option<Members>,
     /// It stops last, so that its last push counts the work of the others.
     _metrics: Option<Pusher>,
@@ -52,12 +52,12 @@ impl Services {
     }
 }
 
-fn deliver_changes(config: cdc::Config, node: &Handle, api: &Arc<Api>) -> io::Result<cdc::Thread> {
+fn deliver_changes(config: cdc::CdcConfig, node: &Handle, api: &Arc<Api>) -> io::Result<cdc::CdcThread> {
     let caller = Arc::clone(api);
     let ask = move |address: &str, question: &Value, timeout| {
         caller.ask_within(address, "cdc", question, timeout).ok()
     };
-    let thread = cdc::Thread::start(config, node.clone(), Box::new(ask))?;
+    let thread = cdc::CdcThread::start(config, node.clone(), Box::new(ask))?;
     api.show("cdc", thread.status());
     Ok(thread)
 }
