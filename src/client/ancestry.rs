@@ -18,19 +18,19 @@ const ATTRIBUTE: &str = "user.quorlite.origin";
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
 /// Notes the origin of a file that was written from a target, if its file system can.
-pub(super) fn note(file: &Path, origin: &Lineage) {
+pub(super) fn write_attribute(file: &Path, origin: &Lineage) {
     setxattr(file, ATTRIBUTE, origin.to_string().as_bytes(), XattrFlags::empty()).ok();
 }
 
-/// The origin of a file that [`note`] has marked, or that has a sidecar.
-pub(super) fn of(file: &Path) -> Lineage {
+/// The origin of a file that [`write_attribute`] has marked, or that has a sidecar.
+pub(super) fn of_file(file: &Path) -> Lineage {
     let mut text = [0; TEXT_BYTES_MAX];
     let length = getxattr(file, ATTRIBUTE, &mut text).unwrap_or(0);
     let mut origin = Lineage::parse(&String::from_utf8_lossy(&text[..length]));
     let sidecar = Sidecar::read(file);
-    if let Some((cluster, stretch)) = sidecar.as_ref().and_then(|it| state_in(it.etag()?)) {
+    if let Some((cluster, term_range)) = sidecar.as_ref().and_then(|it| state_in(it.etag()?)) {
         let now = os::unix_milliseconds().unsigned_abs();
-        origin.forebears.push(Forebear::Stretch(cluster.to_owned(), stretch));
+        origin.forebears.push(Forebear::Stretch(cluster.to_owned(), term_range));
         origin.forebears.push(Forebear::Alive(cluster.to_owned(), now));
     }
     origin
@@ -45,6 +45,6 @@ fn state_in(tag: &str) -> Option<(&str, Stretch)> {
 }
 
 /// The target of a request that loads a file with this origin.
-pub(super) fn target(route: &str, origin: &Lineage) -> String {
+pub(super) fn route_with_lineage(route: &str, origin: &Lineage) -> String {
     if origin.is_empty() { route.to_owned() } else { format!("{route}?origin={origin}") }
 }

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use super::history::History;
+use super::history::HistoryCommand;
 use super::secrets::{HashPassword, Keygen};
 use super::{
     backup, backups, bench, connection, diff, help, lock, mirror, node, restore, revert, sql,
@@ -30,7 +30,7 @@ pub(super) struct Arguments {
     #[arg(short, long, action = clap::ArgAction::Version)]
     version: Option<bool>,
     #[command(flatten)]
-    pub(super) connection: connection::Arguments,
+    pub(super) connection: connection::ConnectionArguments,
     #[command(subcommand)]
     pub(super) command: Option<Command>,
 }
@@ -38,89 +38,89 @@ pub(super) struct Arguments {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Run SQL that reads, and print its rows
-    Query(sql::Query),
+    Query(sql::QueryCommand),
     /// Print the rows of a query whenever they change, or wait for a condition
-    Watch(sql::Watch),
+    Watch(sql::WatchCommand),
     /// Run SQL that writes, and print what it changed
-    Execute(sql::Execute),
+    Execute(sql::ExecuteCommand),
     /// Run the statements of a file, one after the other
-    Script(sql::Script),
+    Script(sql::ScriptCommand),
     /// Run a command while no other box runs one under the same name
-    Lock(lock::Lock),
+    Lock(lock::LockCommand),
     /// Keep a plain SQLite file up to date, for programs on this box
-    Mirror(mirror::Mirror),
+    Mirror(mirror::MirrorCommand),
     /// Print the CREATE statements of all tables, indexes, views and triggers
     #[command(after_help = "Example: quorlite schema users")]
-    Schema(sql::Schema),
+    Schema(sql::SchemaCommand),
     /// Print the names of all tables
     #[command(after_help = "Example: quorlite tables --level none")]
-    Tables(sql::Tables),
+    Tables(sql::TablesCommand),
     /// Insert the rows of a CSV or JSON file into a table
-    Import(sql::Import),
+    Import(sql::ImportCommand),
     /// List the statements that changed the database
-    History(History),
+    History(HistoryCommand),
     /// Copy the live database into a file and verify the copy
-    Backup(backup::Backup),
+    Backup(backup::BackupCommand),
     /// Write the database as SQL text
-    Dump(backup::Dump),
+    Dump(backup::DumpCommand),
     /// Atomically replace the database with a SQLite file, or run a dump
-    Restore(restore::Restore),
+    Restore(restore::RestoreCommand),
     /// Replace the database of a single node with a SQLite file
-    Boot(restore::Boot),
+    Boot(restore::BootCommand),
     /// Bring back the database that the last restore of a whole file replaced
-    Undo(restore::Undo),
+    Undo(restore::UndoCommand),
     /// Take back one entry of the history, and keep all later writes
-    Revert(revert::Revert),
+    Revert(revert::RevertCommand),
     /// Compare two databases: files, or the live one
-    Diff(diff::Diff),
+    Diff(diff::DiffCommand),
     /// Print the node's status
-    Status(node::Status),
+    Status(node::StatusCommand),
     /// Print the nodes of the cluster
     #[command(after_help = "Example: quorlite nodes --all")]
-    Nodes(node::Nodes),
+    Nodes(node::NodesCommand),
     /// Exit with status 0 if the node is ready
-    Ready(node::Ready),
+    Ready(node::ReadyCommand),
     /// Print the leader's id and its address
     #[command(after_help = "Example: quorlite leader -H db1")]
-    Leader(node::Leader),
+    Leader(node::LeaderCommand),
     /// Remove a node from the cluster
     #[command(after_help = "Example: quorlite remove node3")]
-    Remove(node::Remove),
+    Remove(node::RemoveCommand),
     /// Make a read replica a voter
     #[command(after_help = "Example: quorlite promote node4")]
-    Promote(node::Assign),
+    Promote(node::RoleCommand),
     /// Make a voter a read replica
     #[command(after_help = "Example: quorlite demote node3")]
-    Demote(node::Assign),
+    Demote(node::RoleCommand),
     /// Transfer leadership to another node
     #[command(after_help = "Example: quorlite stepdown node2 --wait")]
-    Stepdown(node::Stepdown),
+    Stepdown(node::StepdownCommand),
     /// Take a snapshot and truncate the node's log
     #[command(after_help = "Example: quorlite snapshot --trailing-logs 1000")]
-    Snapshot(node::Snapshot),
+    Snapshot(node::SnapshotCommand),
     /// Check the node's whole database for damage
     #[command(after_help = "Example: quorlite scrub -H db2")]
-    Scrub(node::Scrub),
+    Scrub(node::ScrubCommand),
     /// Replace the node's database with the leader's, or heal it from a backup
     #[command(after_help = "Example: quorlite repair -H db2 --from backup.json")]
-    Repair(node::Repair),
+    Repair(node::RepairCommand),
     /// Make a surviving node a cluster of its own
-    Takeover(node::Takeover),
+    Takeover(node::TakeoverCommand),
     /// Bring a node back after another one has taken over
-    Rejoin(node::Rejoin),
+    Rejoin(node::RejoinCommand),
     /// Hash a password for the server's file of users
     #[command(after_help = "Example: quorlite hash-password < password.txt")]
     HashPassword(HashPassword),
     /// List the scheduled backups at their targets; "backups now" takes them at once
-    Backups(backups::Backups),
+    Backups(backups::BackupsCommand),
     /// Prove that the scheduled backups at their targets can be restored
-    Verify(backups::Verify),
+    Verify(backups::VerifyCommand),
     /// Remove old scheduled backups from append-only targets
-    Prune(backups::Prune),
+    Prune(backups::PruneCommand),
     /// Make a key for encrypted backups
     Keygen(Keygen),
     /// Measure a server's speed
-    Bench(bench::Arguments),
+    Bench(bench::BenchCommand),
     /// The interactive shell; the default on a terminal
     #[command(after_help = "Example: quorlite shell -H db1 -u admin")]
     Shell,

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::connection::{Call, Patience};
+use super::connection::{ClientCall, TimeoutPolicy};
 use super::failure::{Failure, Status};
-use super::point_in_time::{self, Origin};
-use super::private;
+use super::point_in_time::{self, ArchiveOptions};
+use super::private_folder;
 use super::screen::message;
 use super::session::Session;
 use super::terminal::warn;
@@ -28,13 +28,13 @@ use crate::{duration, os};
 /// How long the leader may work. A terabyte takes some hours over a slow line.
 const WORK_MAX: Duration = Duration::from_hours(24);
 
-const RIVALS: &str = "None of the rival histories descends from the others, so a restore of the \
+const DIVERGED_TIMELINES: &str = "None of the rival histories descends from the others, so a restore of the \
     newest state asks for --timeline. That ends when you restore one by its name, or remove the \
     copies of the others.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite backups --from backup.json")]
-pub(super) struct Backups {
+pub(super) struct BackupsCommand {
     /// `now` makes the leader take its scheduled backups at once, and waits for them
     #[arg(value_parser = ["now"], value_name = "now", hide_possible_values = true, conflicts_with = "from")]
     now: Option<String>,
@@ -46,22 +46,22 @@ pub(super) struct Backups {
     json: bool,
 }
 
-impl Backups {
+impl BackupsCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let is_order = self.now.is_some();
+        let is_backup_now = self.now.is_some();
         let waiting =
-            session.terminal.waiting(if is_order { "backing up" } else { "reading the targets" });
-        let found = if !is_order && (self.from.is_some() || Origin::is_in_environment()) {
+            session.terminal.spinner(if is_backup_now { "backing up" } else { "reading the targets" });
+        let found = if !is_backup_now && (self.from.is_some() || ArchiveOptions::is_in_environment()) {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
             inventory(targets.into_iter().map(|(location, _)| (location, None)), &Stop::default())
         } else {
-            ask(is_order, session)?
+            ask_leader(is_backup_now, session)?
         };
         drop(waiting);
         let targets = list(&found["targets"]);
         if self.json {
             writeln!(session.output, "{found}")?;
-        } else if !is_order {
+        } else if !is_backup_now {
             write_inventory(&found, &mut session.output)?;
         } else if !session.terminal.is_quiet {
             for target in targets.iter().filter(|target| target["copy"].is_string()) {
@@ -74,38 +74,38 @@ impl Backups {
         let mut status = None;
         for failed in targets.iter().filter(|target| target["error"].is_string()) {
             warn(format_args!("target {}: {}", text(&failed["label"]), text(&failed["error"])));
-            status = Some(if is_order { Status::Refused } else { Status::Unreachable });
+            status = Some(if is_backup_now { Status::Refused } else { Status::Unreachable });
         }
         status.map_or(Ok(()), |status| Err(Failure::silent(status)))
     }
 }
 
-fn ask(is_order: bool, session: &mut Session) -> Result<Value, Failure> {
+fn ask_leader(is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
     // A second backup does no harm, so it counts as a read.
-    let call = Call::get("backups").waiting(Patience::Moving(WORK_MAX));
-    let answer =
-        session.client.send(Call { method: if is_order { "POST" } else { "GET" }, ..call });
+    let call = ClientCall::get("backups").with_timeout(TimeoutPolicy::Transfer(WORK_MAX));
+    let response =
+        session.client.send(ClientCall { method: if is_backup_now { "POST" } else { "GET" }, ..call });
     let advice =
-        if is_order { "" } else { ". Without a node, name the file of -auto-backup with --from" };
-    let answer = answer.map_err(|it| Failure::new(it.status, format!("{}{advice}", it.text)))?;
-    if answer.lacks_route() {
+        if is_backup_now { "" } else { ". Without a node, name the file of -auto-backup with --from" };
+    let response = response.map_err(|it| Failure::new(it.status, format!("{}{advice}", it.text)))?;
+    if response.lacks_route() {
         return Err(Failure::refused(format!("the server is too old for this command{advice}")));
     }
-    answer.json()
+    response.json()
 }
 
 fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
     for target in list(&found["targets"]) {
         writeln!(output, "target {}: {}", text(&target["label"]), text(&target["place"]))?;
-        for history in list(&target["histories"]) {
-            let (name, rank) = (text(&history["name"]), text(&history["rank"]));
+        for timeline in list(&target["histories"]) {
+            let (name, rank) = (text(&timeline["name"]), text(&timeline["rank"]));
             writeln!(output, "\n  history {name} ({rank})")?;
-            for span in list(&history["log"]) {
+            for span in list(&timeline["log"]) {
                 let (from, to) = (time(&span["from"]), time(&span["to"]));
                 let (first, last) = (&span["first_entry"], &span["last_entry"]);
                 writeln!(output, "    log   {from} to {to}, entries {first} to {last}")?;
             }
-            for copy in list(&history["copies"]) {
+            for copy in list(&timeline["copies"]) {
                 let [bytes, rows, health, name] =
                     ["stored_bytes", "rows", "health", "name"].map(|key| text(&copy[key]));
                 let taken = time(&copy["taken_at"]);
@@ -117,7 +117,7 @@ fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
         }
         writeln!(output)?;
     }
-    if found["has_rivals"] == true { writeln!(output, "{RIVALS}") } else { Ok(()) }
+    if found["has_rivals"] == true { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -139,7 +139,7 @@ fn time(value: &Value) -> String {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite verify -q --from backup.json --identity backup.key")]
-pub(super) struct Verify {
+pub(super) struct VerifyCommand {
     /// The file of -auto-backup that names the targets
     #[arg(long, value_name = "CONFIG")]
     from: Option<PathBuf>,
@@ -150,7 +150,7 @@ pub(super) struct Verify {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite prune -q --from backup.json --delay 168h")]
-pub(super) struct Prune {
+pub(super) struct PruneCommand {
     /// The file of -auto-backup, with credentials that may remove
     #[arg(long, value_name = "CONFIG")]
     from: Option<PathBuf>,
@@ -162,13 +162,13 @@ pub(super) struct Prune {
     dry_run: bool,
 }
 
-impl Verify {
+impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (folder, terminal) = (private::enter()?, session.terminal);
+        let (folder, terminal) = (private_folder::enter()?, session.terminal);
         let from = self.from.iter().map(|file| format!(" --from {}", file.display()));
         let command = from.fold("quorlite restore".to_owned(), |all, more| all + &more);
-        each(self.from.as_deref(), session, |location, fields| {
-            let _waiting = terminal.waiting("verifying");
+        for_each_target(self.from.as_deref(), session, |location, fields| {
+            let _waiting = terminal.spinner("verifying");
             let (scratch, _removed) = point_in_time::scratch_in(&folder)?;
             let verified = verify(location, fields, &command, &scratch).map_err(with_advice)?;
             if let Some(text) = &verified.question {
@@ -196,10 +196,10 @@ impl Verify {
     }
 }
 
-impl Prune {
+impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (how, mut has_one) = (PruneOptions { delay: self.delay, is_dry_run: self.dry_run }, false);
-        each(self.from.as_deref(), session, |location, fields| {
+        for_each_target(self.from.as_deref(), session, |location, fields| {
             let Some(pruned) = backup::prune(location, fields, how)? else {
                 return Ok("left to the leader, because it is not append-only".to_owned());
             };
@@ -222,7 +222,7 @@ fn with_advice(error: ArchiveError) -> ArchiveError {
 }
 
 /// Does `work` at each target and prints its result. The first failure gives the exit status.
-fn each(
+fn for_each_target(
     from: Option<&Path>,
     session: &mut Session,
     mut work: impl FnMut(&Location, Fields) -> Result<String, Failure>,

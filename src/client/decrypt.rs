@@ -7,11 +7,11 @@ use std::io::{Read, Write as _};
 use std::path::Path;
 
 use super::failure::{Failure, Status};
-use super::interrupt::Unfinished;
+use super::interrupt::TempPath;
 use super::local::unwritable;
 use super::session::Session;
 use super::sidecar::Sidecar;
-use super::{inspect, private};
+use super::{inspect, private_folder};
 use crate::encrypt::{self, KeyError, OpenError};
 use crate::streams;
 
@@ -25,12 +25,12 @@ pub(super) fn is_encrypted(path: &Path) -> bool {
 }
 
 /// Checks an encrypted file against its sidecar, and decrypts it. Returns `None` for other files.
-pub(super) fn file(path: &Path, session: &Session) -> Result<Option<Unfinished>, Failure> {
+pub(super) fn file(path: &Path, session: &Session) -> Result<Option<TempPath>, Failure> {
     if !is_encrypted(path) {
         return Ok(None);
     }
     let name = path.display().to_string();
-    let unreadable = |error| unopened(&name, &OpenError::Unreadable(error));
+    let unreadable = |error| open_failure(&name, &OpenError::Unreadable(error));
     let file = File::open(path).map_err(unreadable)?;
     let bytes = file.metadata().map_err(unreadable)?.len();
     sidecar(path, session)?;
@@ -43,7 +43,7 @@ pub(super) fn sidecar(path: &Path, session: &Session) -> Result<Option<Sidecar>,
     if session.identities()?.is_empty() {
         Ok(None)
     } else {
-        Sidecar::proven(path, session.terminal)
+        Sidecar::read_verified(path, session.terminal)
     }
 }
 
@@ -53,14 +53,14 @@ pub(super) fn copy(
     source: impl Read,
     bytes: Option<u64>,
     session: &Session,
-) -> Result<Unfinished, Failure> {
-    let mut clear = session.identities()?.open(source).map_err(|error| unopened(name, &error))?;
-    let (mut file, copy) = private::make_file(bytes.unwrap_or(0))?;
+) -> Result<TempPath, Failure> {
+    let mut clear = session.identities()?.open(source).map_err(|error| open_failure(name, &error))?;
+    let (mut file, copy) = private_folder::make_file(bytes.unwrap_or(0))?;
     let progress = session.terminal.progress("decrypting", bytes);
     let mut buffer = vec![0; COPY_BYTES];
     let unread = |error| {
         let is_damage = OpenError::is_damage(&error);
-        unopened(name, &if is_damage { OpenError::Damaged } else { OpenError::Unreadable(error) })
+        open_failure(name, &if is_damage { OpenError::Damaged } else { OpenError::Unreadable(error) })
     };
     while let count @ 1.. = streams::read(&mut clear, &mut buffer).map_err(unread)? {
         file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
@@ -70,7 +70,7 @@ pub(super) fn copy(
 }
 
 /// The failure for an encrypted file that does not open.
-fn unopened(name: &str, error: &OpenError) -> Failure {
+fn open_failure(name: &str, error: &OpenError) -> Failure {
     let (status, way) = match error {
         OpenError::NoIdentity | OpenError::WrongIdentity => (Status::Usage, ""),
         OpenError::Foreign => (Status::BadFile, ""),

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::failure::Failure;
-use super::local::Local;
-use super::point_in_time::Origin;
+use super::local::LocalDatabase;
+use super::point_in_time::ArchiveOptions;
 use super::screen;
 use super::session::Session;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Tally};
@@ -25,7 +25,7 @@ More: quorlite help compare";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(super) struct Diff {
+pub(super) struct DiffCommand {
     /// The database to start from
     #[arg(value_name = "A")]
     old: PathBuf,
@@ -42,14 +42,14 @@ pub(super) struct Diff {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    origin: Origin,
+    origin: ArchiveOptions,
 }
 
-impl Diff {
+impl DiffCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let old = Local::named(&self.old, &self.origin, session)?;
-        let new = Local::named(&self.new, &self.origin, session)?;
-        let waiting = session.terminal.waiting("comparing");
+        let old = LocalDatabase::named(&self.old, &self.origin, session)?;
+        let new = LocalDatabase::named(&self.new, &self.origin, session)?;
+        let waiting = session.terminal.spinner("comparing");
         let comparison = Comparison::exact([&old.path, &new.path], &self.tables)
             .map_err(|error| failure(error, &format!("{} or {}", old.name, new.name)))?;
         drop(waiting);

@@ -113,7 +113,7 @@ impl Failure {
     }
 
     /// Whether another attempt may succeed, on this node or on another.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         matches!(self.status, Status::Unreachable | Status::NotReady | Status::Unknown)
     }
 

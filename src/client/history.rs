@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::failure::{Failure, Status};
-use super::point_in_time::Origin;
+use super::point_in_time::ArchiveOptions;
 use super::session::Session;
 use super::terminal::warn;
 use crate::command::history::{CUT, LEFT_OUT, Repeats, has_changed, is_partial};
@@ -30,7 +30,7 @@ Example: quorlite history --table users --since 1h";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(super) struct History {
+pub(super) struct HistoryCommand {
     /// Only statements that name this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
@@ -47,7 +47,7 @@ pub(super) struct History {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    origin: Origin,
+    origin: ArchiveOptions,
     /// Whether a search has passed a write whose parameters it could not see.
     #[arg(skip)]
     has_passed_unseen: Cell<bool>,
@@ -55,7 +55,7 @@ pub(super) struct History {
     repeats: RefCell<Repeats>,
 }
 
-impl History {
+impl HistoryCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if self.origin.is_given() {
             self.read_archive(&self.origin.open(Moment::Latest, session)?, None, 0, session)
@@ -79,7 +79,7 @@ impl History {
                 break;
             }
         }
-        if next > 0 && Origin::is_in_environment() {
+        if next > 0 && ArchiveOptions::is_in_environment() {
             if let Some(archive) = self.origin.open_live(session)? {
                 return self.read_archive(&archive, Some(next), printed, session);
             }
@@ -148,7 +148,7 @@ impl History {
             changes.iter().filter(|change| !shown.contains(&&change["request"])).collect();
         if !shown.is_empty() && hidden.iter().copied().any(has_changed) {
             session.output.flush()?;
-            list("is shared with other requests, and --before leaves them out too", &hidden);
+            warn_of_statements("is shared with other requests, and --before leaves them out too", &hidden);
         }
         if is_full(*printed) {
             session.output.flush()?;
@@ -163,10 +163,10 @@ impl History {
     fn print(&self, change: &Value, is_first: bool, session: &mut Session) -> io::Result<bool> {
         let (sql, text) = (change["sql"].as_str().unwrap_or_default(), text_of(change));
         let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
-        let matches = self.grep.iter().all(holds) && self.table.iter().all(|it| names(sql, it));
+        let matches = self.grep.iter().all(holds) && self.table.iter().all(|it| names_table(sql, it));
         if !matches && !is_partial(sql) {
             if self.grep.is_some()
-                && self.table.iter().all(|it| names(sql, it))
+                && self.table.iter().all(|it| names_table(sql, it))
                 && hides_written_values(change)
                 && !self.has_passed_unseen.replace(true)
             {
@@ -216,15 +216,15 @@ fn hides_written_values(change: &Value) -> bool {
 }
 
 /// Names the requests of an entry that `--before` leaves out, if there are several.
-pub(super) fn name_shared(changes: &[Value]) {
+pub(super) fn warn_of_shared_entry(changes: &[Value]) {
     if changes.iter().any(|change| change["request"] != changes[0]["request"]) {
         let all: Vec<&Value> = changes.iter().collect();
-        list("is shared by several requests, and the state before it has none of them", &all);
+        warn_of_statements("is shared by several requests, and the state before it has none of them", &all);
     }
 }
 
 /// Warns of some statements of one entry, of which there is at least one.
-fn list(what: &str, changes: &[&Value]) {
+fn warn_of_statements(what: &str, changes: &[&Value]) {
     warn(format_args!("entry {} {what}:", changes[0]["entry"]));
     for change in changes.iter().take(SHARED_MAX) {
         let user = change["user"].as_str().map(|user| format!(" by {user}")).unwrap_or_default();
@@ -257,7 +257,7 @@ fn short(text: &str) -> String {
 }
 
 /// Whether the table's name stands in the SQL as a whole word. A load concerns every table.
-fn names(sql: &str, table: &str) -> bool {
+fn names_table(sql: &str, table: &str) -> bool {
     let (sql, table) = (sql.to_ascii_lowercase(), table.to_ascii_lowercase());
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     let is_whole = |(at, _): (usize, &str)| {

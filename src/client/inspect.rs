@@ -10,8 +10,8 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Status};
-use super::interrupt::Unfinished;
-use super::private;
+use super::interrupt::TempPath;
+use super::private_folder;
 use super::terminal::Terminal;
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, LoadError, Verdict};
@@ -37,7 +37,7 @@ const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 
 /// A verified file.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct VerifiedFile {
     /// The type of the contents, after decompression.
     pub(super) kind: Kind,
     /// Whether it is gzip.
@@ -51,24 +51,24 @@ pub(super) struct Found {
     /// The database, or the scratch database built from the file.
     pub(super) contents: PathBuf,
     /// Scratch files, removed on drop.
-    pub(super) scratch: Vec<Unfinished>,
+    pub(super) scratch: Vec<TempPath>,
     /// How the indexes of the file disagree with its tables, if any do.
     pub(super) index_damage: Option<String>,
 }
 
 /// Like `examine`, but leaves at least `free_min` bytes free on the disk of `scratch`.
-pub(super) fn check_leaving(
+pub(super) fn examine_with_reserve(
     path: &Path,
     scratch: &Path,
     free_min: u64,
     terminal: Terminal,
-) -> Result<Found, Failure> {
-    let room = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
-    Checks { name: &path.display().to_string(), path, room, depth: Depth::Whole, terminal }.run()
+) -> Result<VerifiedFile, Failure> {
+    let disk_space = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
+    FileCheck { name: &path.display().to_string(), path, disk_space, depth: CheckDepth::Whole, terminal }.run()
 }
 
 /// Verifies a whole file, using the folder `scratch` for temporary files. Messages call it `name`.
-/// The caller must heed [`Found::index_damage`].
+/// The caller must heed [`VerifiedFile::index_damage`].
 ///
 /// # Errors
 /// [`Status::BadFile`] if it is invalid, [`Status::LocalFile`] on an I/O error.
@@ -77,21 +77,21 @@ pub(super) fn examine(
     path: &Path,
     scratch: &Path,
     terminal: Terminal,
-) -> Result<Found, Failure> {
-    let room = Room { folder: scratch.to_owned(), reserve: FREE_BYTES_MIN };
-    Checks { name, path, room, depth: Depth::Whole, terminal }.run()
+) -> Result<VerifiedFile, Failure> {
+    let disk_space = Room { folder: scratch.to_owned(), reserve: FREE_BYTES_MIN };
+    FileCheck { name, path, disk_space, depth: CheckDepth::Whole, terminal }.run()
 }
 
 /// Like `examine`, but checks only the header and the length of a database.
-pub(super) fn skim(name: &str, path: &Path, terminal: Terminal) -> Result<Found, Failure> {
-    let room = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
-    Checks { name, path, room, depth: Depth::Header, terminal }.run()
+pub(super) fn check_header(name: &str, path: &Path, terminal: Terminal) -> Result<VerifiedFile, Failure> {
+    let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
 }
 
 /// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
 /// Once something was decrypted, it is the private folder in there.
 pub(super) fn scratch_folder() -> PathBuf {
-    if let Some(folder) = private::entered() {
+    if let Some(folder) = private_folder::entered() {
         return folder;
     }
     let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|folder| folder.is_dir());
@@ -100,38 +100,38 @@ pub(super) fn scratch_folder() -> PathBuf {
 }
 
 /// Creates a private temporary file in `folder`.
-pub(super) fn make_scratch(folder: &Path) -> Result<(File, Unfinished), Failure> {
+pub(super) fn make_scratch(folder: &Path) -> Result<(File, TempPath), Failure> {
     let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
     let mut options = OpenOptions::new();
     options.create_new(true).read(true).write(true).mode(0o600);
-    let made = Unfinished::made(&path, || options.open(&path));
-    let (unfinished, file) =
+    let made = TempPath::create(&path, || options.open(&path));
+    let (temp_path, file) =
         made.map_err(|error| Failure::local(format!("cannot make {}", path.display()), &error))?;
-    Ok((file, unfinished))
+    Ok((file, temp_path))
 }
 
-impl Found {
+impl VerifiedFile {
     /// Lists the tables with their row counts, and the indexes, views and triggers.
     pub(super) fn elements(&self) -> Result<Vec<Element>, Failure> {
         let found = inventory::elements(&self.contents);
-        found.map_err(|error| refusal(&self.name, error))
+        found.map_err(|error| load_failure(&self.name, error))
     }
 
     /// Fails as a server would if an index is broken.
-    pub(super) fn loadable(self) -> Result<Found, Failure> {
+    pub(super) fn loadable(self) -> Result<VerifiedFile, Failure> {
         let Some(how) = &self.index_damage else { return Ok(self) };
-        Err(refusal(&self.name, LoadError::Damaged(load::broken_index(how))))
+        Err(load_failure(&self.name, LoadError::Damaged(load::broken_index(how))))
     }
 }
 
 /// The failure for a file that did not pass.
-pub(super) fn refusal(name: &str, error: LoadError) -> Failure {
+pub(super) fn load_failure(name: &str, error: LoadError) -> Failure {
     explain(name, error.into())
 }
 
 /// Why a file is rejected.
 #[derive(Debug, thiserror::Error)]
-enum Bad {
+enum FileCheckError {
     #[error(transparent)]
     File(#[from] LoadError),
     #[error("{0}")]
@@ -140,14 +140,14 @@ enum Bad {
     Local(#[from] Failure),
 }
 
-fn explain(name: &str, bad: Bad) -> Failure {
+fn explain(name: &str, bad: FileCheckError) -> Failure {
     let (status, way) = match bad {
-        Bad::Local(failure) => return failure,
-        Bad::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => (Status::LocalFile, ""),
-        Bad::Text(ref text) if needs_extension(text) => {
+        FileCheckError::Local(failure) => return failure,
+        FileCheckError::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => (Status::LocalFile, ""),
+        FileCheckError::Text(ref text) if needs_extension(text) => {
             (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
-        Bad::File(_) | Bad::Text(_) => (Status::BadFile, ""),
+        FileCheckError::File(_) | FileCheckError::Text(_) => (Status::BadFile, ""),
     };
     Failure::new(status, format!("{name}: {bad}{way}"))
 }
@@ -160,23 +160,23 @@ pub(super) fn needs_extension(error: &str) -> bool {
 
 /// How much of a database is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Depth {
+enum CheckDepth {
     Header,
     Whole,
 }
 
 /// The check of one file.
-struct Checks<'a> {
+struct FileCheck<'a> {
     name: &'a str,
     path: &'a Path,
     /// The scratch folder and its disk space reserve.
-    room: Room,
-    depth: Depth,
+    disk_space: Room,
+    depth: CheckDepth,
     terminal: Terminal,
 }
 
-impl Checks<'_> {
-    fn run(&self) -> Result<Found, Failure> {
+impl FileCheck<'_> {
+    fn run(&self) -> Result<VerifiedFile, Failure> {
         let name = self.name;
         let file = File::open(self.path).map_err(|error| Failure::unreadable(name, &error))?;
         let metadata = file.metadata().map_err(|error| Failure::unreadable(name, &error))?;
@@ -186,19 +186,19 @@ impl Checks<'_> {
         self.check(file, metadata.len()).map_err(|error| explain(name, error))
     }
 
-    fn check(&self, mut file: File, bytes: u64) -> Result<Found, Bad> {
+    fn check(&self, mut file: File, bytes: u64) -> Result<VerifiedFile, FileCheckError> {
         let progress = self.terminal.progress("checking", Some(bytes));
         let counted =
             streams::from_fn(move |to| file.read(to).inspect(|count| progress.add(*count as u64)));
-        let mut upload = Upload::new(counted, self.room.clone())?;
+        let mut upload = Upload::new(counted, self.disk_space.clone())?;
         let (kind, is_packed, is_wal) = (upload.kind(), upload.is_packed(), upload.is_wal());
         let scratch = match kind {
-            Kind::Empty => return Err(Bad::Text("the file is empty".to_owned())),
+            Kind::Empty => return Err(FileCheckError::Text("the file is empty".to_owned())),
             Kind::Database if is_packed => vec![self.unpack(&mut upload)?],
             Kind::Database => self.check_whole(bytes).map(|()| Vec::new())?,
             Kind::Script => self.script(upload)?,
         };
-        let contents = scratch.first().map_or(self.path, Unfinished::path).to_owned();
+        let contents = scratch.first().map_or(self.path, TempPath::path).to_owned();
         let is_database = kind == Kind::Database;
         let index_damage = if is_database { self.check_contents(&contents)? } else { None };
         let mut form = inventory::form(&contents)?;
@@ -207,15 +207,15 @@ impl Checks<'_> {
             form.is_wal = is_wal;
         }
         let name = self.name.to_owned();
-        Ok(Found { kind, is_packed, bytes, form, name, contents, scratch, index_damage })
+        Ok(VerifiedFile { kind, is_packed, bytes, form, name, contents, scratch, index_damage })
     }
 
     /// Runs SQL text. The first of the returned files is the database that it has made.
-    fn script(&self, mut upload: Upload<'_>) -> Result<Vec<Unfinished>, Bad> {
-        let (_, unfinished) = make_scratch(&self.room.folder)?;
-        let path = unfinished.path().to_owned();
-        let mut scratch = vec![unfinished];
-        scratch.extend(rehearse::files(&path).iter().skip(1).map(|path| Unfinished::new(path)));
+    fn script(&self, mut upload: Upload<'_>) -> Result<Vec<TempPath>, FileCheckError> {
+        let (_, temp_path) = make_scratch(&self.disk_space.folder)?;
+        let path = temp_path.path().to_owned();
+        let mut scratch = vec![temp_path];
+        scratch.extend(rehearse::files(&path).iter().skip(1).map(|path| TempPath::new(path)));
         // The upload's read error is more specific than the SQL runner's.
         let mut unread = None;
         let read =
@@ -225,41 +225,41 @@ impl Checks<'_> {
             return Err(LoadError::from(error).into());
         }
         rehearsed.map_err(|error| match error {
-            RehearsalError::Failed(message) => Bad::Text(message),
+            RehearsalError::Failed(message) => FileCheckError::Text(message),
             RehearsalError::Fault(fault) => {
                 let text = format!("cannot run {} in {}: {fault}", self.name, path.display());
-                Bad::Local(Failure::local_file(text))
+                FileCheckError::Local(Failure::local_file(text))
             }
         })?;
         // SQL may write much after the last read.
-        let free = os::free_bytes(&self.room.folder).map_err(LoadError::Read)?;
-        let needed = self.room.reserve;
+        let free = os::free_bytes(&self.disk_space.folder).map_err(LoadError::Read)?;
+        let needed = self.disk_space.reserve;
         if free < needed { Err(LoadError::NoSpace { free, needed }.into()) } else { Ok(scratch) }
     }
 
     /// Rejects a database that is cut short, or whose WAL or journal still holds pages.
-    fn check_whole(&self, bytes: u64) -> Result<(), Bad> {
+    fn check_whole(&self, bytes: u64) -> Result<(), FileCheckError> {
         let head = start_of(self.path, HEADER_BYTES).map_err(LoadError::Read)?;
         judge_length(&head, bytes).map_or(Ok(()), Err)?;
-        let [wal, journal] = companions(self.path);
+        let [wal, journal] = unmerged_journals(self.path);
         let wal = match wal {
             Some(wal) if inventory::form(self.path)?.is_wal => Some(wal),
             Some(_) | None => None,
         };
         let Some(other) = wal.or(journal) else { return Ok(()) };
-        Err(Bad::Text(format!(
+        Err(FileCheckError::Text(format!(
             "the database was not closed, a part of it is in {}: make a copy that is whole with \
              sqlite3 FILE \"VACUUM INTO 'COPY'\"",
             other.display()
         )))
     }
 
-    /// Returns [`Found::index_damage`].
-    fn check_contents(&self, path: &Path) -> Result<Option<String>, Bad> {
-        if self.depth == Depth::Header {
+    /// Returns [`VerifiedFile::index_damage`].
+    fn check_contents(&self, path: &Path) -> Result<Option<String>, FileCheckError> {
+        if self.depth == CheckDepth::Header {
             return Ok(None);
         }
-        let waiting = self.terminal.waiting("checking");
+        let waiting = self.terminal.spinner("checking");
         let Verdict { warnings, index_damage } = load::examine(path, || true)?;
         drop(waiting);
         for warning in warnings {
@@ -268,12 +268,12 @@ impl Checks<'_> {
         Ok(index_damage)
     }
 
-    fn unpack(&self, upload: &mut Upload<'_>) -> Result<Unfinished, Bad> {
-        let (mut file, unpacked) = make_scratch(&self.room.folder)?;
+    fn unpack(&self, upload: &mut Upload<'_>) -> Result<TempPath, FileCheckError> {
+        let (mut file, unpacked) = make_scratch(&self.disk_space.folder)?;
         let mut buffer = vec![0; COPY_BYTES];
         while let count @ 1.. = streams::read(upload, &mut buffer).map_err(LoadError::from)? {
             file.write_all(&buffer[..count]).map_err(|error| {
-                let what = format!("cannot unpack {} in {}", self.name, self.room.folder.display());
+                let what = format!("cannot unpack {} in {}", self.name, self.disk_space.folder.display());
                 Failure::local(what, &error)
             })?;
         }
@@ -282,7 +282,7 @@ impl Checks<'_> {
 }
 
 /// Returns the paths of the database's WAL and journal, each only if it holds pages.
-pub(super) fn companions(database: &Path) -> [Option<PathBuf>; 2] {
+pub(super) fn unmerged_journals(database: &Path) -> [Option<PathBuf>; 2] {
     let (wal, journal) = (beside(database, "-wal"), beside(database, "-journal"));
     let is_wal_used = fs::metadata(&wal).is_ok_and(|found| found.len() > WAL_HEADER_BYTES);
     let is_journal_used =
@@ -297,11 +297,11 @@ pub(super) fn start_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 
 /// Metadata that changes if a file is replaced or modified: its inode, length and time.
 #[derive(PartialEq, Eq)]
-pub(super) struct Mark((u64, u64), u64, (i64, i64));
+pub(super) struct InodeStamp((u64, u64), u64, (i64, i64));
 
-impl Mark {
-    pub(super) fn of(found: &fs::Metadata) -> Mark {
-        Mark((found.dev(), found.ino()), found.len(), (found.mtime(), found.mtime_nsec()))
+impl InodeStamp {
+    pub(super) fn of(found: &fs::Metadata) -> InodeStamp {
+        InodeStamp((found.dev(), found.ino()), found.len(), (found.mtime(), found.mtime_nsec()))
     }
 }
 

@@ -20,14 +20,14 @@ use super::failure::Status;
 use crate::os::{self, family};
 
 /// Files to remove when the program is interrupted.
-static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static TEMP_PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// The file that this command has published. It stays set until the exit, because a signal in the
 /// last moment must not look like a failed backup.
 static PUBLISHED: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// The number of writes sent but not yet answered.
-static IN_DOUBT: AtomicUsize = AtomicUsize::new(0);
+static WRITES_IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 
 /// Whether a command handles the signals itself.
 static IS_LEFT_ALONE: AtomicBool = AtomicBool::new(false);
@@ -39,10 +39,10 @@ static HAS_COMMAND: AtomicBool = AtomicBool::new(false);
 const COMMAND_GRACE: Duration = Duration::from_secs(5);
 
 /// Describes the progress of a command that writes in batches.
-static WRITTEN: Mutex<Option<String>> = Mutex::new(None);
+static PROGRESS_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// Timeout for a final message, in case stderr blocks.
-const SAYING_MAX: Duration = Duration::from_secs(1);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The terminal settings to restore on a signal.
 static TERMINAL: Mutex<Option<Termios>> = Mutex::new(None);
@@ -52,12 +52,12 @@ const REMOVALS_MAX: u32 = 100;
 
 /// A temporary file or folder that is removed on drop or on a signal.
 #[derive(Debug)]
-pub(super) struct Unfinished(PathBuf);
+pub(super) struct TempPath(PathBuf);
 
 /// While this guard exists, the signal handler reports an unknown outcome.
 #[derive(Debug)]
 #[must_use]
-pub(super) struct Doubt(());
+pub(super) struct InFlightWrite(());
 
 /// Makes signals exit with [`Status::Interrupted`]. Signals that are already ignored, as under
 /// `nohup`, stay ignored.
@@ -82,12 +82,12 @@ pub(super) fn leave_signals_alone() {
 /// that it removed are not reported as I/O errors.
 pub(super) fn unwatch() {
     // Never unlocked. The signal thread either blocks on it, or already holds it and exits.
-    std::mem::forget(os::lock(&UNFINISHED));
+    std::mem::forget(os::lock(&TEMP_PATHS));
 }
 
 /// Runs a command with this input. A signal ends it and all its processes.
 pub(super) fn run_command(command: &mut Command, input: &[u8]) -> io::Result<ExitStatus> {
-    let unsignalled = os::lock(&UNFINISHED);
+    let unsignalled = os::lock(&TEMP_PATHS);
     let mut child = command.stdin(Stdio::piped()).spawn()?;
     HAS_COMMAND.store(true, Ordering::Relaxed);
     drop(unsignalled);
@@ -97,14 +97,14 @@ pub(super) fn run_command(command: &mut Command, input: &[u8]) -> io::Result<Exi
 }
 
 fn end() {
-    let unfinished = os::lock(&UNFINISHED);
+    let temp_paths = os::lock(&TEMP_PATHS);
     if HAS_COMMAND.load(Ordering::Relaxed) {
         // Only now, so that what earlier commands have left in the background goes on.
         family::adopt_orphans().ok();
         family::end_descendants(family::uptime() + COMMAND_GRACE);
     }
     // A folder is registered before its files.
-    for path in unfinished.iter().rev() {
+    for path in temp_paths.iter().rev() {
         remove(path);
     }
     if let Some(terminal) = &*os::lock(&TERMINAL) {
@@ -114,22 +114,22 @@ fn end() {
     if let Some(path) = &*os::lock(&PUBLISHED) {
         say(format!("{} is written, but a signal interrupted the later steps", path.display()));
     }
-    if IN_DOUBT.load(Ordering::Relaxed) > 0 {
+    if WRITES_IN_FLIGHT.load(Ordering::Relaxed) > 0 {
         say(
             "nobody knows whether it was done, look before you repeat it: a signal ended the wait \
              for the answer"
                 .to_owned(),
         );
     }
-    if let Some(written) = os::lock(&WRITTEN).take() {
+    if let Some(written) = os::lock(&PROGRESS_MESSAGE).take() {
         say(written);
     }
     signal_hook::low_level::exit(Status::Interrupted as i32);
 }
 
 /// Sets the progress message that the signal handler prints.
-pub(super) fn note_written(what: String) {
-    *os::lock(&WRITTEN) = Some(what);
+pub(super) fn set_progress_message(what: String) {
+    *os::lock(&PROGRESS_MESSAGE) = Some(what);
 }
 
 /// Stops reporting the published file. The shell calls this, because it outlives its commands.
@@ -146,7 +146,7 @@ fn say(text: String) {
         said.send(()).ok();
     };
     if os::spawn("last words", write).is_ok() {
-        is_said.recv_timeout(SAYING_MAX).ok();
+        is_said.recv_timeout(MESSAGE_TIMEOUT).ok();
     }
 }
 
@@ -155,23 +155,23 @@ pub(super) fn restore_terminal_at_end() {
     *os::lock(&TERMINAL) = termios::tcgetattr(io::stdin()).ok();
 }
 
-impl Unfinished {
+impl TempPath {
     /// Registers `path` for removal unless it is published.
-    pub(super) fn new(path: &Path) -> Unfinished {
-        os::lock(&UNFINISHED).push(path.to_owned());
-        Unfinished(path.to_owned())
+    pub(super) fn new(path: &Path) -> TempPath {
+        os::lock(&TEMP_PATHS).push(path.to_owned());
+        TempPath(path.to_owned())
     }
 
     /// Creates `path` with `make` and registers it, atomically with respect to the signal handler.
     /// Nothing is registered if `make` fails.
-    pub(super) fn made<T>(
+    pub(super) fn create<T>(
         path: &Path,
         make: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<(Unfinished, T)> {
-        let mut unfinished = os::lock(&UNFINISHED);
+    ) -> io::Result<(TempPath, T)> {
+        let mut temp_paths = os::lock(&TEMP_PATHS);
         let made = make()?;
-        unfinished.push(path.to_owned());
-        Ok((Unfinished(path.to_owned()), made))
+        temp_paths.push(path.to_owned());
+        Ok((TempPath(path.to_owned()), made))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -185,42 +185,42 @@ impl Unfinished {
         name: &Path,
         publish: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut unfinished = os::lock(&UNFINISHED);
+        let mut temp_paths = os::lock(&TEMP_PATHS);
         let published = publish();
         if published.is_ok() {
-            unfinished.retain(|path| *path != self.0);
+            temp_paths.retain(|path| *path != self.0);
             *os::lock(&PUBLISHED) = Some(name.to_owned());
         }
         // Unlock first, because dropping `self` takes the lock.
-        drop(unfinished);
+        drop(temp_paths);
         published
     }
 
     /// Unregisters the path without removing it.
     pub(super) fn forget(self) {
-        os::lock(&UNFINISHED).retain(|path| *path != self.0);
+        os::lock(&TEMP_PATHS).retain(|path| *path != self.0);
     }
 }
 
-impl Doubt {
+impl InFlightWrite {
     /// Marks the point from which the request may have been executed.
-    pub(super) fn begin() -> Doubt {
-        IN_DOUBT.fetch_add(1, Ordering::Relaxed);
-        Doubt(())
+    pub(super) fn begin() -> InFlightWrite {
+        WRITES_IN_FLIGHT.fetch_add(1, Ordering::Relaxed);
+        InFlightWrite(())
     }
 }
 
-impl Drop for Doubt {
+impl Drop for InFlightWrite {
     fn drop(&mut self) {
-        IN_DOUBT.fetch_sub(1, Ordering::Relaxed);
+        WRITES_IN_FLIGHT.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for TempPath {
     fn drop(&mut self) {
-        let mut unfinished = os::lock(&UNFINISHED);
-        if let Some(at) = unfinished.iter().position(|path| *path == self.0) {
-            unfinished.remove(at);
+        let mut temp_paths = os::lock(&TEMP_PATHS);
+        if let Some(at) = temp_paths.iter().position(|path| *path == self.0) {
+            temp_paths.remove(at);
             remove(&self.0);
         }
     }

@@ -9,12 +9,12 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::connection::{Call, Patience};
+use super::connection::{ClientCall, TimeoutPolicy};
 use super::decrypt;
 use super::failure::Failure;
-use super::inspect::{self, Found};
-use super::interrupt::Unfinished;
-use super::point_in_time::{Origin, PastState};
+use super::inspect::{self, VerifiedFile};
+use super::interrupt::TempPath;
+use super::point_in_time::{ArchiveOptions, PastState};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
@@ -26,82 +26,82 @@ use crate::streams;
 const LIVE: &str = "live";
 
 /// How long a server may take to begin a backup. rqlite first writes all of it to its disk.
-const ANSWER_MAX: Duration = Duration::from_secs(600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 const COPY_BYTES: usize = 256 << 10;
 
 /// A closed SQLite file.
-pub(super) struct Local {
+pub(super) struct LocalDatabase {
     /// The name used in messages.
     pub(super) name: String,
     pub(super) path: PathBuf,
     /// Temporary files, removed on drop.
-    scratch: Vec<Unfinished>,
+    scratch: Vec<TempPath>,
 }
 
-impl Local {
+impl LocalDatabase {
     /// Opens a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
     pub(super) fn named(
         argument: &Path,
-        origin: &Origin,
+        origin: &ArchiveOptions,
         session: &mut Session,
-    ) -> Result<Local, Failure> {
+    ) -> Result<LocalDatabase, Failure> {
         if argument.as_os_str() == LIVE {
-            return Local::live(session);
+            return LocalDatabase::live(session);
         }
         let moment = match argument.to_str().and_then(|text| text.split_once(':')) {
             Some(("at", time)) => Moment::parse(time),
             Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
                 format!("\"{entry}\" is no entry: quorlite history lists their numbers")
             }),
-            _ => return Local::verified(argument, Broken::Reindex, session),
+            _ => return LocalDatabase::verified(argument, OnBrokenIndex::Reindex, session),
         };
-        Local::past(&origin.locate(moment.map_err(Failure::usage)?, session)?)
+        LocalDatabase::past(&origin.locate(moment.map_err(Failure::usage)?, session)?)
     }
 
     /// Builds a state of an archive, or finds it in the cache.
-    pub(super) fn past(state: &PastState) -> Result<Local, Failure> {
+    pub(super) fn past(state: &PastState) -> Result<LocalDatabase, Failure> {
         let (path, scratch) = state.cached()?;
-        Ok(Local { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
+        Ok(LocalDatabase { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
     }
 
     /// Opens a database or a dump, packed, encrypted or not, and checks it as a restore does.
     pub(super) fn verified(
         path: &Path,
-        broken: Broken,
+        on_broken_index: OnBrokenIndex,
         session: &Session,
-    ) -> Result<Local, Failure> {
-        Local::file(path, session, |name, clear| {
-            Sidecar::proven(clear, session.terminal)?;
-            check_reindexed(name, clear, broken, session.terminal)
+    ) -> Result<LocalDatabase, Failure> {
+        LocalDatabase::file(path, session, |name, clear| {
+            Sidecar::read_verified(clear, session.terminal)?;
+            check_reindexed(name, clear, on_broken_index, session.terminal)
         })
     }
 
     /// Like `verified`, but does not read every page, so a small query of a large file is quick.
-    pub(super) fn unverified(path: &Path, session: &Session) -> Result<Local, Failure> {
-        Local::file(path, session, |name, clear| inspect::skim(name, clear, session.terminal))
+    pub(super) fn unverified(path: &Path, session: &Session) -> Result<LocalDatabase, Failure> {
+        LocalDatabase::file(path, session, |name, clear| inspect::check_header(name, clear, session.terminal))
     }
 
     fn file(
         path: &Path,
         session: &Session,
-        check: impl FnOnce(&str, &Path) -> Result<Found, Failure>,
-    ) -> Result<Local, Failure> {
+        check: impl FnOnce(&str, &Path) -> Result<VerifiedFile, Failure>,
+    ) -> Result<LocalDatabase, Failure> {
         refuse_stream(path)?;
         let copy = decrypt::file(path, session)?;
-        let clear = copy.as_ref().map_or(path, Unfinished::path);
-        let mut local = Local::of(check(&path.display().to_string(), clear)?);
+        let clear = copy.as_ref().map_or(path, TempPath::path);
+        let mut local = LocalDatabase::of(check(&path.display().to_string(), clear)?);
         local.scratch.extend(copy);
         Ok(local)
     }
 
     /// Copies the leader's database into a temporary file.
-    pub(super) fn live(session: &mut Session) -> Result<Local, Failure> {
-        let call = Call::get("db/backup").waiting(Patience::Moving(ANSWER_MAX));
-        let mut answer = session.client.send(call)?.successful()?;
+    pub(super) fn live(session: &mut Session) -> Result<LocalDatabase, Failure> {
+        let call = ClientCall::get("db/backup").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
+        let mut response = session.client.send(call)?.successful()?;
         let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
-        let progress = session.terminal.progress("copying", answer.length());
-        let (mut reader, mut buffer) = (answer.reader(), vec![0; COPY_BYTES]);
+        let progress = session.terminal.progress("copying", response.length());
+        let (mut reader, mut buffer) = (response.reader(), vec![0; COPY_BYTES]);
         let cut = |error| {
             let text = format!("the copy of the database was cut short: {error}; try again");
             Failure::unreachable(text)
@@ -111,13 +111,13 @@ impl Local {
             progress.add(count as u64);
         }
         drop(progress);
-        let mut local = Local::of(inspect::skim(LIVE, copy.path(), session.terminal)?);
+        let mut local = LocalDatabase::of(inspect::check_header(LIVE, copy.path(), session.terminal)?);
         local.scratch.push(copy);
         Ok(local)
     }
 
-    fn of(found: Found) -> Local {
-        Local { name: found.name, path: found.contents, scratch: found.scratch }
+    fn of(found: VerifiedFile) -> LocalDatabase {
+        LocalDatabase { name: found.name, path: found.contents, scratch: found.scratch }
     }
 }
 
@@ -131,32 +131,32 @@ fn refuse_stream(path: &Path) -> Result<(), Failure> {
 }
 
 /// The failure for a temporary file that cannot be written.
-pub(super) fn unwritable(file: &Unfinished, error: &io::Error) -> Failure {
+pub(super) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
     let path = file.path().display();
     Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
 }
 
 /// What becomes of a database whose indexes disagree with its tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum OnBrokenIndex {
     Refuse,
     Reindex,
 }
 
-/// Verifies a file. If [`Found::index_damage`] is set, [`Found::contents`] is the reindexed copy.
+/// Verifies a file. If [`VerifiedFile::index_damage`] is set, [`VerifiedFile::contents`] is the reindexed copy.
 pub(super) fn check_reindexed(
     name: &str,
     path: &Path,
-    broken: Broken,
+    on_broken_index: OnBrokenIndex,
     terminal: Terminal,
-) -> Result<Found, Failure> {
+) -> Result<VerifiedFile, Failure> {
     let folder = inspect::scratch_folder();
     let mut found = inspect::examine(name, path, &folder, terminal)?;
-    if broken == Broken::Refuse {
+    if on_broken_index == OnBrokenIndex::Refuse {
         return found.loadable();
     }
     let Some(how) = &found.index_damage else { return Ok(found) };
-    let waiting = terminal.waiting("building the indexes");
+    let waiting = terminal.spinner("building the indexes");
     // An unpacked file is a temporary copy already.
     if found.scratch.is_empty() {
         let (mut file, copy) = inspect::make_scratch(&folder)?;
@@ -166,7 +166,7 @@ pub(super) fn check_reindexed(
         found.contents = copy.path().to_owned();
         found.scratch.push(copy);
     }
-    load::reindex(&found.contents, || true).map_err(|error| inspect::refusal(name, error))?;
+    load::reindex(&found.contents, || true).map_err(|error| inspect::load_failure(name, error))?;
     drop(waiting);
     warn(format_args!("{name}: an index is broken ({how}); a copy with new indexes is used"));
     Ok(found)

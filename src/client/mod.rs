@@ -66,7 +66,7 @@ mod node;
 mod output;
 mod parts;
 mod point_in_time;
-mod private;
+mod private_folder;
 mod restore;
 mod results;
 mod revert;
@@ -77,10 +77,10 @@ mod shell;
 mod sidecar;
 mod sql;
 mod sql_text;
-mod stream;
+mod hrana;
 mod terminal;
 mod values;
-mod witness;
+mod live_cluster;
 
 use std::cell::OnceCell;
 use std::ffi::OsString;
@@ -90,7 +90,7 @@ use std::process::ExitCode;
 use rustix::fs::FlockOperation;
 
 use self::arguments::{Arguments, Command};
-use self::connection::{Client, Settings};
+use self::connection::{Client, ConnectionSettings};
 use self::failure::Failure;
 use self::screen::Screen;
 use self::session::Session;
@@ -102,9 +102,9 @@ use crate::manual as pages;
 pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let given: Vec<OsString> = given.into_iter().collect();
     if let [_, first, folder] = &given[..]
-        && first == private::SWEEP
+        && first == private_folder::SWEEP
     {
-        private::sweep(folder.as_ref(), FlockOperation::LockExclusive);
+        private_folder::sweep(folder.as_ref(), FlockOperation::LockExclusive);
         return ExitCode::SUCCESS;
     }
     if given.get(1).is_some_and(|first| first == lock::guard::GUARD) {
@@ -115,7 +115,7 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return status(explain(&given, error)),
     };
     let performed = perform(arguments);
-    private::leave();
+    private_folder::leave();
     interrupt::unwatch();
     status(performed)
 }
@@ -140,7 +140,7 @@ fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
 fn status(outcome: Result<(), Failure>) -> ExitCode {
     let Err(failure) = outcome else { return ExitCode::SUCCESS };
     if !failure.text.is_empty() {
-        terminal::complain(&failure);
+        terminal::print_error(&failure);
     }
     failure.status.into()
 }
@@ -149,7 +149,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     interrupt::watch().map_err(|error| Failure::local("cannot wait for signals", &error))?;
     let mut output = Screen::new(io::stdout().lock());
     let terminal = Terminal { is_quiet: arguments.quiet };
-    let text = arguments.command.as_ref().map(|command| text_of(command, terminal));
+    let text = arguments.command.as_ref().map(|command| offline_output(command, terminal));
     if let Some(text) = text.transpose()?.flatten() {
         output.write_all(&text)?;
         return Ok(output.flush()?);
@@ -159,7 +159,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     }
     extensions::load_for_client()
         .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
-    let client = Client::new(Settings::from(&arguments.connection, terminal)?)?;
+    let client = Client::new(ConnectionSettings::from(&arguments.connection, terminal)?)?;
     let session = &mut Session { client, terminal, output, identities: OnceCell::new() };
     match arguments.command {
         None => shell::run_default(arguments.batch, session),
@@ -169,53 +169,53 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
 }
 
 /// Runs a command that needs no server, and so must not prompt for the connection's password.
-fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Failure> {
+fn offline_output(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Failure> {
     match command {
-        Command::Completions(asked) => Ok(Some(asked.text())),
+        Command::Completions(options) => Ok(Some(options.text())),
         Command::Man => Ok(Some(manual::page()?)),
-        Command::HashPassword(asked) => Ok(Some(asked.text()?)),
-        Command::Keygen(asked) => Ok(Some(asked.text(terminal)?)),
-        Command::Mirror(asked) => asked.text(),
+        Command::HashPassword(options) => Ok(Some(options.text()?)),
+        Command::Keygen(options) => Ok(Some(options.text(terminal)?)),
+        Command::Mirror(options) => options.text(),
         _ => Ok(None),
     }
 }
 
 fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
     match command {
-        Command::Query(asked) => asked.run(session),
-        Command::Watch(asked) => asked.run(session),
-        Command::Lock(asked) => asked.run(session),
-        Command::Mirror(asked) => asked.run(session),
-        Command::Execute(asked) => asked.run(session),
-        Command::Script(asked) => asked.run(session),
-        Command::Schema(asked) => asked.run(session),
-        Command::Tables(asked) => asked.run(session),
-        Command::History(asked) => asked.run(session),
-        Command::Import(asked) => asked.run(session),
-        Command::Backup(asked) => asked.run(session),
-        Command::Dump(asked) => asked.run(session),
-        Command::Restore(asked) => asked.run(session),
-        Command::Boot(asked) => asked.run(session),
-        Command::Undo(asked) => asked.run(session),
-        Command::Revert(asked) => asked.run(session),
-        Command::Diff(asked) => asked.run(session),
-        Command::Backups(asked) => asked.run(session),
-        Command::Verify(asked) => asked.run(session),
-        Command::Prune(asked) => asked.run(session),
-        Command::Status(asked) => asked.run(session),
-        Command::Nodes(asked) => asked.run(session),
-        Command::Ready(asked) => asked.run(session),
-        Command::Leader(asked) => asked.run(session),
-        Command::Remove(asked) => asked.run(session),
-        Command::Promote(asked) => asked.run(session, "promote"),
-        Command::Demote(asked) => asked.run(session, "demote"),
-        Command::Stepdown(asked) => asked.run(session),
-        Command::Snapshot(asked) => asked.run(session),
-        Command::Scrub(asked) => asked.run(session),
-        Command::Repair(asked) => asked.run(session),
-        Command::Takeover(asked) => asked.run(session),
-        Command::Rejoin(asked) => asked.run(session),
-        Command::Bench(asked) => asked.run(session),
+        Command::Query(options) => options.run(session),
+        Command::Watch(options) => options.run(session),
+        Command::Lock(options) => options.run(session),
+        Command::Mirror(options) => options.run(session),
+        Command::Execute(options) => options.run(session),
+        Command::Script(options) => options.run(session),
+        Command::Schema(options) => options.run(session),
+        Command::Tables(options) => options.run(session),
+        Command::History(options) => options.run(session),
+        Command::Import(options) => options.run(session),
+        Command::Backup(options) => options.run(session),
+        Command::Dump(options) => options.run(session),
+        Command::Restore(options) => options.run(session),
+        Command::Boot(options) => options.run(session),
+        Command::Undo(options) => options.run(session),
+        Command::Revert(options) => options.run(session),
+        Command::Diff(options) => options.run(session),
+        Command::Backups(options) => options.run(session),
+        Command::Verify(options) => options.run(session),
+        Command::Prune(options) => options.run(session),
+        Command::Status(options) => options.run(session),
+        Command::Nodes(options) => options.run(session),
+        Command::Ready(options) => options.run(session),
+        Command::Leader(options) => options.run(session),
+        Command::Remove(options) => options.run(session),
+        Command::Promote(options) => options.run(session, "promote"),
+        Command::Demote(options) => options.run(session, "demote"),
+        Command::Stepdown(options) => options.run(session),
+        Command::Snapshot(options) => options.run(session),
+        Command::Scrub(options) => options.run(session),
+        Command::Repair(options) => options.run(session),
+        Command::Takeover(options) => options.run(session),
+        Command::Rejoin(options) => options.run(session),
+        Command::Bench(options) => options.run(session),
         Command::Shell => shell::run(session),
         // Printed already, without a session.
         Command::Completions(_) | Command::Man | Command::HashPassword(_) | Command::Keygen(_) => {

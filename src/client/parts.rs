@@ -3,9 +3,9 @@
 //! A cut falls between two rows or two results. Each part gets the brackets and the column names
 //! that make it a response of its own. A short response is one part.
 
-use super::connection::{Answer, Effect};
+use super::connection::{ServerResponse, SideEffect};
 use super::failure::Failure;
-use super::results::{End, Place, Received};
+use super::results::{PartEnd, PartPosition, ResponseBody};
 
 /// Bytes after which a part ends. Its parsed values take up to eight times as much. A table sizes
 /// its columns from the first part, which holds thousands of ordinary rows.
@@ -21,22 +21,22 @@ const BETWEEN_RESULTS: usize = 2;
 const BETWEEN_ROWS: usize = 4;
 
 /// Fills the buffer with more of the response, and returns the number of bytes; 0 at its end.
-pub(super) type Source = Box<dyn FnMut(&mut [u8]) -> Result<usize, Failure>>;
+pub(super) type ResponseSource = Box<dyn FnMut(&mut [u8]) -> Result<usize, Failure>>;
 
 /// The parts of one response, in order. It ends after a failure.
-pub(super) struct Parts {
+pub(super) struct ResponseParts {
     /// `None` after the last part.
-    source: Option<Source>,
-    effect: Effect,
+    source: Option<ResponseSource>,
+    effect: SideEffect,
     /// The next part, and what has arrived after it.
     bytes: Vec<u8>,
-    place: Place,
-    scan: Scan,
+    position: PartPosition,
+    scan: JsonScan,
 }
 
-/// What is known about the start of [`Parts::bytes`].
+/// What is known about the start of [`ResponseParts::bytes`].
 #[derive(Default)]
-struct Scan {
+struct JsonScan {
     /// The number of bytes looked at.
     at: usize,
     depth: usize,
@@ -50,35 +50,35 @@ struct Scan {
     heading: (usize, usize),
 }
 
-impl Parts {
-    pub(super) fn new(source: Source, effect: Effect) -> Parts {
-        let (place, scan) = (Place::default(), Scan::default());
-        Parts { source: Some(source), effect, bytes: Vec::new(), place, scan }
+impl ResponseParts {
+    pub(super) fn new(source: ResponseSource, effect: SideEffect) -> ResponseParts {
+        let (position, scan) = (PartPosition::default(), JsonScan::default());
+        ResponseParts { source: Some(source), effect, bytes: Vec::new(), position, scan }
     }
 
     /// Reads the body of a response whose status was already checked.
-    pub(super) fn of_success(answer: Answer, effect: Effect) -> Parts {
-        Parts::new(Box::new(answer.into_source()), effect)
+    pub(super) fn of_success(response: ServerResponse, effect: SideEffect) -> ResponseParts {
+        ResponseParts::new(Box::new(response.into_source()), effect)
     }
 
-    /// Ends the part at the comma at [`Scan::at`].
-    fn cut(&mut self, end: End) -> Received {
-        let Scan { at, results, heading: (from, to), .. } = std::mem::take(&mut self.scan);
-        let is_continued = end == End::InRows;
+    /// Ends the part at the comma at [`JsonScan::at`].
+    fn cut(&mut self, end: PartEnd) -> ResponseBody {
+        let JsonScan { at, results, heading: (from, to), .. } = std::mem::take(&mut self.scan);
+        let is_continued = end == PartEnd::InRows;
         let heading = if is_continued { &self.bytes[from..to] } else { &[] };
         let next = [b"{\"results\":[", heading, &self.bytes[at + 1..]].concat();
         let mut bytes = std::mem::replace(&mut self.bytes, next);
         bytes.truncate(at);
         bytes.extend_from_slice(if is_continued { b"]}]}" } else { b"]}" });
-        let first = self.place.first + results;
-        let place =
-            std::mem::replace(&mut self.place, Place { first, is_continued, ..Place::default() });
-        Received::of_part(bytes, self.effect, Place { end, ..place })
+        let first = self.position.first + results;
+        let position =
+            std::mem::replace(&mut self.position, PartPosition { first, is_continued, ..PartPosition::default() });
+        ResponseBody::of_part(bytes, self.effect, PartPosition { end, ..position })
     }
 }
 
-impl Iterator for Parts {
-    type Item = Result<Received, Failure>;
+impl Iterator for ResponseParts {
+    type Item = Result<ResponseBody, Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut source = self.source.take()?;
@@ -91,18 +91,18 @@ impl Iterator for Parts {
             match source(&mut buffer) {
                 Ok(0) => {
                     let bytes = std::mem::take(&mut self.bytes);
-                    return Some(Ok(Received::of_part(bytes, self.effect, self.place)));
+                    return Some(Ok(ResponseBody::of_part(bytes, self.effect, self.position)));
                 }
                 Ok(count) => self.bytes.extend_from_slice(&buffer[..count]),
-                Err(failure) => return Some(Err(self.place.explain(failure))),
+                Err(failure) => return Some(Err(self.position.explain(failure))),
             }
         }
     }
 }
 
-impl Scan {
+impl JsonScan {
     /// Goes on through `bytes`, and stops at the first comma at which the part may end.
-    fn find_cut(&mut self, bytes: &[u8]) -> Option<End> {
+    fn find_cut(&mut self, bytes: &[u8]) -> Option<PartEnd> {
         while let Some(&byte) = bytes.get(self.at) {
             if self.is_in_string {
                 self.is_in_string = self.is_escaped || byte != b'"';
@@ -110,8 +110,8 @@ impl Scan {
             } else if matches!(byte, b',' | b'"' | b'[' | b']' | b'{' | b'}') {
                 let is_full = self.at >= PART_BYTES;
                 match (byte, self.depth, self.sign) {
-                    (b',', BETWEEN_ROWS, b']') if is_full => return Some(End::InRows),
-                    (b',', BETWEEN_RESULTS, b'}') if is_full => return Some(End::BetweenResults),
+                    (b',', BETWEEN_ROWS, b']') if is_full => return Some(PartEnd::InRows),
+                    (b',', BETWEEN_RESULTS, b'}') if is_full => return Some(PartEnd::BetweenResults),
                     _ => self.note_sign(byte),
                 }
             }

@@ -7,7 +7,7 @@ use std::slice::ChunksExact;
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::connection::{self, Answer, Effect, leaves_open};
+use super::connection::{self, ServerResponse, SideEffect, leaves_outcome_unknown};
 use super::failure::{Failure, Status};
 
 /// Prefixes of top-level errors that mean the node is temporarily unavailable.
@@ -25,32 +25,32 @@ pub(super) const INCOMPLETE: &str = "; the output is incomplete";
 
 /// The buffered response body, or one part of it, from which [`Results`] borrow.
 #[derive(Debug)]
-pub(super) struct Received {
+pub(super) struct ResponseBody {
     bytes: Vec<u8>,
-    effect: Effect,
-    place: Place,
+    effect: SideEffect,
+    position: PartPosition,
 }
 
 /// Where a part lies in its response. The default is a whole response.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct PartPosition {
     /// The statement of the part's first result, counted from 0.
     pub(super) first: usize,
     /// Whether that result began in an earlier part.
     pub(super) is_continued: bool,
-    pub(super) end: End,
+    pub(super) end: PartEnd,
 }
 
 /// Where a part ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum PartEnd {
     #[default]
     WithResponse,
     BetweenResults,
     InRows,
 }
 
-impl Place {
+impl PartPosition {
     fn is_later(self) -> bool {
         self.first > 0 || self.is_continued
     }
@@ -64,39 +64,39 @@ impl Place {
     }
 }
 
-impl Received {
+impl ResponseBody {
     /// Checks the status and reads the body.
-    pub(super) fn of(answer: Answer, effect: Effect) -> Result<Received, Failure> {
-        Received::of_success(answer.successful()?, effect)
+    pub(super) fn of(response: ServerResponse, effect: SideEffect) -> Result<ResponseBody, Failure> {
+        ResponseBody::of_success(response.successful()?, effect)
     }
 
     /// Reads the body of a response whose status was already checked.
-    pub(super) fn of_success(answer: Answer, effect: Effect) -> Result<Received, Failure> {
-        Ok(Received::of_part(answer.bytes()?, effect, Place::default()))
+    pub(super) fn of_success(response: ServerResponse, effect: SideEffect) -> Result<ResponseBody, Failure> {
+        Ok(ResponseBody::of_part(response.bytes()?, effect, PartPosition::default()))
     }
 
-    pub(super) fn of_part(bytes: Vec<u8>, effect: Effect, place: Place) -> Received {
-        Received { bytes, effect, place }
+    pub(super) fn of_part(bytes: Vec<u8>, effect: SideEffect, position: PartPosition) -> ResponseBody {
+        ResponseBody { bytes, effect, position }
     }
 
     /// Parses the results. Maps a top-level error to its exit status.
     pub(super) fn results(&self) -> Result<Results<'_>, Failure> {
         let said = Results::read(&self.bytes).map_err(|error| {
-            if error.is_eof() && self.place.is_later() {
-                self.place.explain(connection::cut_short(self.effect, &"it ends within a result"))
+            if error.is_eof() && self.position.is_later() {
+                self.position.explain(connection::cut_short(self.effect, &"it ends within a result"))
             } else {
-                self.odd(&Failure::not_of_this_api().text)
+                self.malformed(&Failure::not_of_this_api().text)
             }
         })?;
-        said.map(|results| results.at(self.place)).map_err(|failure| {
+        said.map(|results| results.at(self.position)).map_err(|failure| {
             let begins = |with: &&str| failure.text.starts_with(with);
-            let may_be_done = self.effect == Effect::Some && leaves_open(&failure.text);
+            let may_be_done = self.effect == SideEffect::Some && leaves_outcome_unknown(&failure.text);
             let status = match failure.status {
                 Status::Refused if may_be_done => Status::Unknown,
                 Status::Refused if NOT_READY.iter().any(begins) => Status::NotReady,
                 other => other,
             };
-            self.place.explain(Failure { status, ..failure })
+            self.position.explain(Failure { status, ..failure })
         })
     }
 
@@ -104,21 +104,21 @@ impl Received {
     /// the write was queued.
     pub(super) fn results_of(&self, statements: usize) -> Result<Results<'_>, Failure> {
         let results = self.results()?;
-        let found = self.place.first + results.results.len();
-        let is_ended = matches!(results.results.last(), Some(Outcome::Failed(_)));
-        let is_due = self.place.end == End::WithResponse && results.sequence_number.is_none();
+        let found = self.position.first + results.results.len();
+        let is_ended = matches!(results.results.last(), Some(StatementReply::Failed(_)));
+        let is_due = self.position.end == PartEnd::WithResponse && results.sequence_number.is_none();
         if found < statements && !is_ended && is_due {
             let text = format!("the answer has {found} results for {statements} statements");
-            return Err(self.odd(&text));
+            return Err(self.malformed(&text));
         }
         Ok(results)
     }
 
     /// Returns the failure for a malformed response. A write may still have been applied.
-    fn odd(&self, text: &str) -> Failure {
-        self.place.explain(match self.effect {
-            Effect::Some => connection::unknown(text),
-            Effect::None => Failure::refused(text),
+    fn malformed(&self, text: &str) -> Failure {
+        self.position.explain(match self.effect {
+            SideEffect::Some => connection::unknown(text),
+            SideEffect::None => Failure::refused(text),
         })
     }
 }
@@ -127,17 +127,17 @@ impl Received {
 #[derive(Debug, Default)]
 pub(super) struct Results<'a> {
     /// One for each statement, in order.
-    pub(super) results: Vec<Outcome<'a>>,
+    pub(super) results: Vec<StatementReply<'a>>,
     /// Set for a queued write.
     pub(super) sequence_number: Option<i64>,
-    pub(super) place: Place,
+    pub(super) position: PartPosition,
 }
 
 /// The result of one statement.
 #[derive(Debug)]
-pub(super) enum Outcome<'a> {
+pub(super) enum StatementReply<'a> {
     Rows(Rows<'a>),
-    Done(Done),
+    WriteCounts(WriteCounts),
     Failed(String),
 }
 
@@ -153,7 +153,7 @@ pub(super) struct Rows<'a> {
     /// Whether an earlier part had rows of this result.
     pub(super) is_continued: bool,
     /// Whether the result goes on in the next part.
-    pub(super) goes_on: bool,
+    pub(super) has_more: bool,
     pub(super) seconds: Option<f64>,
 }
 
@@ -166,7 +166,7 @@ pub(super) struct Values<'a> {
 
 /// The effect of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Done {
+pub(super) struct WriteCounts {
     pub(super) last_insert_id: Option<i64>,
     pub(super) rows_affected: Option<i64>,
     pub(super) seconds: Option<f64>,
@@ -191,52 +191,52 @@ impl<'a> Results<'a> {
             return Err(Error::custom("there are no results"));
         }
         let listed = listed.unwrap_or_default();
-        let results = listed.iter().map(Outcome::read).collect::<Result<_, _>>()?;
-        Ok(Ok(Results { results, sequence_number, place: Place::default() }))
+        let results = listed.iter().map(StatementReply::read).collect::<Result<_, _>>()?;
+        Ok(Ok(Results { results, sequence_number, position: PartPosition::default() }))
     }
 
     /// Marks the results that a cut has divided.
-    fn at(mut self, place: Place) -> Self {
-        if place.is_continued {
+    fn at(mut self, position: PartPosition) -> Self {
+        if position.is_continued {
             match self.results.first_mut() {
-                Some(Outcome::Rows(rows)) => rows.is_continued = true,
-                Some(Outcome::Failed(why)) => why.push_str(INCOMPLETE),
-                Some(Outcome::Done(_)) | None => {}
+                Some(StatementReply::Rows(rows)) => rows.is_continued = true,
+                Some(StatementReply::Failed(why)) => why.push_str(INCOMPLETE),
+                Some(StatementReply::WriteCounts(_)) | None => {}
             }
         }
-        if let Some(Outcome::Rows(rows)) = self.results.last_mut() {
-            rows.goes_on = place.end == End::InRows;
+        if let Some(StatementReply::Rows(rows)) = self.results.last_mut() {
+            rows.has_more = position.end == PartEnd::InRows;
         }
-        Results { place, ..self }
+        Results { position, ..self }
     }
 
     /// The results, each with its statement, counted from 0.
-    pub(super) fn numbered(&self) -> impl Iterator<Item = (usize, &Outcome<'a>)> {
-        (self.place.first..).zip(&self.results)
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (usize, &StatementReply<'a>)> {
+        (self.position.first..).zip(&self.results)
     }
 
     /// The results that have rows.
     pub(super) fn rows(&self) -> impl Iterator<Item = &Rows<'a>> {
         self.results.iter().filter_map(|it| match it {
-            Outcome::Rows(rows) => Some(rows),
-            Outcome::Done(_) | Outcome::Failed(_) => None,
+            StatementReply::Rows(rows) => Some(rows),
+            StatementReply::WriteCounts(_) | StatementReply::Failed(_) => None,
         })
     }
 
     /// The first statement that failed, counted from 0, and why.
     pub(super) fn failure(&self) -> Option<(usize, &str)> {
-        self.numbered().find_map(|(place, outcome)| match outcome {
-            Outcome::Failed(why) => Some((place, why.as_str())),
-            Outcome::Rows(_) | Outcome::Done(_) => None,
+        self.numbered().find_map(|(position, outcome)| match outcome {
+            StatementReply::Failed(why) => Some((position, why.as_str())),
+            StatementReply::Rows(_) | StatementReply::WriteCounts(_) => None,
         })
     }
 }
 
-impl<'a> Outcome<'a> {
-    fn read(fields: &BTreeMap<String, &'a RawValue>) -> serde_json::Result<Outcome<'a>> {
+impl<'a> StatementReply<'a> {
+    fn read(fields: &BTreeMap<String, &'a RawValue>) -> serde_json::Result<StatementReply<'a>> {
         let seconds = read(fields, "time")?;
         if let Some(text) = read(fields, "error")? {
-            return Ok(Outcome::Failed(text));
+            return Ok(StatementReply::Failed(text));
         }
         if let Some(columns) = read(fields, "columns")? {
             let types = read(fields, "types")?.unwrap_or_default();
@@ -246,14 +246,14 @@ impl<'a> Outcome<'a> {
             }
             let is_lossless = read(fields, "lossless")?.unwrap_or_default();
             let rows = Rows { columns, types, values, is_lossless, seconds, ..Rows::default() };
-            return Ok(Outcome::Rows(rows));
+            return Ok(StatementReply::Rows(rows));
         }
         if read::<Values<'_>>(fields, "values")?.is_some_and(|values| !values.is_empty()) {
             return Err(Error::custom("rows without columns"));
         }
         let last_insert_id = read(fields, "last_insert_id")?;
         let rows_affected = read(fields, "rows_affected")?;
-        Ok(Outcome::Done(Done { last_insert_id, rows_affected, seconds }))
+        Ok(StatementReply::WriteCounts(WriteCounts { last_insert_id, rows_affected, seconds }))
     }
 }
 
@@ -319,11 +319,11 @@ mod tests {
             [1.50],[null]],"time":0.5},{},{"last_insert_id":2,"rows_affected":1},{"error":"no"}],"sequence_number":7}"#;
         let all = Results::parse(text).unwrap();
         assert_eq!(all.sequence_number, Some(7));
-        let Outcome::Rows(rows) = &all.results[0] else { panic!("{all:?}") };
+        let StatementReply::Rows(rows) = &all.results[0] else { panic!("{all:?}") };
         let cells: Vec<_> = rows.values.iter().map(|row| row[0].get()).collect();
         assert_eq!(cells, ["9007199254740993", "1.50", "null"]);
-        assert!(matches!(all.results[1], Outcome::Done(done) if done == Done::default()));
-        assert!(matches!(&all.results[3], Outcome::Failed(text) if text == "no"));
+        assert!(matches!(all.results[1], StatementReply::WriteCounts(done) if done == WriteCounts::default()));
+        assert!(matches!(&all.results[3], StatementReply::Failed(text) if text == "no"));
         assert_eq!(Results::parse(br#"{"results":[],"error":"e"}"#).unwrap_err().text, "e");
         assert!(Results::parse(b"<html>").is_err());
         let uneven = br#"{"results":[{"columns":["a"],"values":[[1,2]]}]}"#;
@@ -334,12 +334,12 @@ mod tests {
     fn errors_beside_the_results_have_a_status() {
         let status = |error: &str, effect| {
             let bytes = format!("{{\"results\":[],\"error\":\"{error}\"}}").into_bytes();
-            Received::of_part(bytes, effect, Place::default()).results().unwrap_err().status
+            ResponseBody::of_part(bytes, effect, PartPosition::default()).results().unwrap_err().status
         };
-        assert_eq!(status("stale read", Effect::None), Status::NotReady);
-        assert_eq!(status("disallowed pragma", Effect::Some), Status::Refused);
+        assert_eq!(status("stale read", SideEffect::None), Status::NotReady);
+        assert_eq!(status("disallowed pragma", SideEffect::Some), Status::Refused);
         let lost = "leadership lost while committing log";
-        assert_eq!(status(lost, Effect::Some), Status::Unknown);
-        assert_eq!(status(lost, Effect::None), Status::Refused);
+        assert_eq!(status(lost, SideEffect::Some), Status::Unknown);
+        assert_eq!(status(lost, SideEffect::None), Status::Refused);
     }
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::connection::Effect;
+use super::connection::SideEffect;
 use super::failure::{Failure, Status};
-use super::interrupt::Unfinished;
-use super::local::Local;
-use super::point_in_time::Origin;
-use super::restore::{Source, Vouching, upload};
-use super::results::Received;
+use super::interrupt::TempPath;
+use super::local::LocalDatabase;
+use super::point_in_time::ArchiveOptions;
+use super::restore::{RestoreInput, Confirmations, upload};
+use super::results::ResponseBody;
 use super::session::{self, Session};
 use super::terminal::warn;
 use super::{diff, inspect};
@@ -49,12 +49,12 @@ More: quorlite help rescue";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(super) struct Revert {
+pub(super) struct RevertCommand {
     /// The entry, as quorlite history lists it
     #[arg(value_parser = clap::value_parser!(u64).range(1..u64::MAX))]
     entry: u64,
     #[command(flatten)]
-    origin: Origin,
+    origin: ArchiveOptions,
     /// Take back only this request of the entry, if it has several
     #[arg(long, value_name = "NUMBER", conflicts_with = "whole_entry")]
     request: Option<usize>,
@@ -62,7 +62,7 @@ pub(super) struct Revert {
     #[arg(long)]
     whole_entry: bool,
     #[command(flatten)]
-    vouching: Vouching,
+    vouching: Confirmations,
     /// Keep the present value of a column that the entry changed and a later write changed again
     #[arg(long)]
     keep_columns: bool,
@@ -86,7 +86,7 @@ pub(super) struct Revert {
     json: bool,
 }
 
-impl Revert {
+impl RevertCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut report = json!({ "entry": self.entry, "reverted": false, "conflicts": [] });
         let done = self.revert(session, &mut report).map_err(|why| self.failure(why, &mut report));
@@ -102,40 +102,40 @@ impl Revert {
         done
     }
 
-    fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Why> {
+    fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), RevertFailure> {
         let (entry, terminal) = (self.entry, session.terminal);
-        let asks = !self.dry_run && !self.yes && session::has_listener()?;
+        let asks = !self.dry_run && !self.yes && session::is_interactive()?;
         let request = self.request;
         let revert = revert::Revert { entry, request, choices: self.choices() };
         // After a takeover, this must be the timeline that has the entry itself.
         let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
         let checked = await_archive(&revert, &mut archive, 0, session)?;
-        let mut site =
-            Site { origin: &self.origin, session, files: Vec::new(), scratch: Vec::new() };
-        let mut planned = revert.plan(&archive, &mut site)?;
+        let mut files =
+            LocalRevertFiles { origin: &self.origin, session, files: Vec::new(), scratch: Vec::new() };
+        let mut planned = revert.plan(&archive, &mut files)?;
         let (preview, lines) = (&planned.plan.preview, planned.requests.lines());
         (report["requests"], report["changes"]) = (planned.requests.to_json(), diff::json(preview));
         if planned.requests.is_shared() && !self.whole_entry {
-            return Err(Why::Shared(lines));
+            return Err(RevertFailure::Shared(lines));
         }
-        let output = &mut site.session.output;
+        let output = &mut files.session.output;
         if !self.json {
             write!(output, "entry {entry}:\n{lines}reverting it:\n")
                 .and_then(|()| diff::write(preview, output))
                 .and_then(|()| output.flush())
                 .map_err(Failure::from)?;
         }
-        let script = revert.rehearse(&mut planned, &archive, &mut site)?.map_err(Refusal::Mend)?;
-        tell_statements(&planned.plan, report);
+        let script = revert.rehearse(&mut planned, &archive, &mut files)?.map_err(Refusal::Mend)?;
+        report_later_statements(&planned.plan, report);
         let doubtful = planned.plan.doubtful_statements();
-        if site.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
+        if files.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
             warn(OLD_LEADER);
         }
         if self.dry_run {
             terminal.remark(format_args!("entry {entry} can be reverted; nothing was changed"));
             return Ok(());
         }
-        let Site { session, scratch: _scratch, .. } = site;
+        let LocalRevertFiles { session, scratch: _scratch, .. } = files;
         let node = session.client.node().to_owned();
         if asks {
             session::confirm(&format!("This reverts entry {entry} on {node}, as shown above."))?;
@@ -143,11 +143,11 @@ impl Revert {
         // The rehearsal and the question may have taken long.
         await_archive(&revert, &mut archive, checked, session)?;
         revert.confirm(&mut planned, &archive, |last| history_page(last, session))?;
-        let sent = upload::send(session, "db/load", &Source::of(&script)?).map_err(|it| {
+        let sent = upload::send(session, "db/load", &RestoreInput::of(&script)?).map_err(|it| {
             let own = format!("quorlite revert {entry} --dry-run");
             Failure::new(it.status, it.text.replace("quorlite restore --dry-run", &own))
         })?;
-        let received = Received::of_success(sent.answer, Effect::Some)?;
+        let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
             return Err(Refusal::Mend(MendError::since_preview(why)).into());
         }
@@ -155,7 +155,7 @@ impl Revert {
         let page = |last| history_page(last, session);
         revert.review(&mut planned, &mut archive, page, |why| why.to_string())?;
         if planned.plan.doubtful_statements() != doubtful {
-            tell_statements(&planned.plan, report);
+            report_later_statements(&planned.plan, report);
         }
         let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
         terminal.remark(format_args!("reverted {part}entry {entry} on {node}"));
@@ -173,30 +173,30 @@ impl Revert {
         }
     }
 
-    fn failure(&self, why: Why, report: &mut Value) -> Failure {
-        if let Why::Refused(Refusal::Mend(MendError::Conflicts { count, first, .. })) = &why {
+    fn failure(&self, why: RevertFailure, report: &mut Value) -> Failure {
+        if let RevertFailure::Refused(Refusal::Mend(MendError::Conflicts { count, first, .. })) = &why {
             let listed =
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
         }
-        if let Why::Refused(Refusal::Mend(MendError::Hidden(statements))) = &why {
+        if let RevertFailure::Refused(Refusal::Mend(MendError::Hidden(statements))) = &why {
             report["doubtful_statements"] = json!(statements);
         }
         let entry = self.entry;
         match why {
-            Why::Failed(failure) => failure,
-            Why::Refused(Refusal::Mend(MendError::File(error))) => unusable(error),
-            Why::Refused(Refusal::NoEntry { .. } | Refusal::NoRequest(_)) => {
+            RevertFailure::Failed(failure) => failure,
+            RevertFailure::Refused(Refusal::Mend(MendError::File(error))) => unusable(error),
+            RevertFailure::Refused(Refusal::NoEntry { .. } | Refusal::NoRequest(_)) => {
                 Failure::usage(why.to_string())
             }
-            Why::Refused(Refusal::Behind { .. }) => {
+            RevertFailure::Refused(Refusal::Behind { .. }) => {
                 let way = "See quorlite status auto_backups.log on the leader, and try again";
                 Failure::not_ready(format!("{why}; nothing was changed. {way}"))
             }
-            Why::Refused(Refusal::Overtaken(_) | Refusal::Unchecked(..)) => {
+            RevertFailure::Refused(Refusal::Overtaken(_) | Refusal::Unchecked(..)) => {
                 Failure::new(Status::Unknown, why.to_string())
             }
-            Why::Refused(_) | Why::Shared(_) => {
+            RevertFailure::Refused(_) | RevertFailure::Shared(_) => {
                 Failure::refused(format!("nothing was changed; cannot revert entry {entry}: {why}"))
             }
         }
@@ -204,7 +204,7 @@ impl Revert {
 }
 
 /// Says what becomes of the later statements that the preview cannot show.
-fn tell_statements(plan: &Plan, report: &mut Value) {
+fn report_later_statements(plan: &Plan, report: &mut Value) {
     let kept = "these later statements set values of the entry again, and those values stay. \
         --reset-columns sets them back too. To use it after the revert, first revert the revert's \
         own entry, which quorlite history --grep revert lists";
@@ -223,7 +223,7 @@ fn tell_statements(plan: &Plan, report: &mut Value) {
 
 /// Why a revert has ended early.
 #[derive(Debug, thiserror::Error)]
-enum Why {
+enum RevertFailure {
     #[error(transparent)]
     Failed(#[from] Failure),
     #[error(transparent)]
@@ -235,48 +235,48 @@ enum Why {
     Shared(String),
 }
 
-impl From<ArchiveError> for Why {
+impl From<ArchiveError> for RevertFailure {
     fn from(error: ArchiveError) -> Self {
         Self::Failed(error.into())
     }
 }
 
 /// Gets the files of a revert on this machine, and removes them when it is dropped.
-struct Site<'s> {
-    origin: &'s Origin,
+struct LocalRevertFiles<'s> {
+    origin: &'s ArchiveOptions,
     session: &'s mut Session,
-    files: Vec<Local>,
-    scratch: Vec<Unfinished>,
+    files: Vec<LocalDatabase>,
+    scratch: Vec<TempPath>,
 }
 
-impl Site<'_> {
-    fn keep(&mut self, file: Local) -> PathBuf {
+impl LocalRevertFiles<'_> {
+    fn keep(&mut self, file: LocalDatabase) -> PathBuf {
         self.files.push_mut(file).path.clone()
     }
 }
 
-impl revert::Site for Site<'_> {
-    type Error = Why;
+impl revert::Site for LocalRevertFiles<'_> {
+    type Error = RevertFailure;
 
-    fn page(&mut self, last: u64) -> Result<Page, Why> {
+    fn page(&mut self, last: u64) -> Result<Page, RevertFailure> {
         history_page(last, self.session)
     }
 
-    fn state(&mut self, entry: u64) -> Result<PathBuf, Why> {
+    fn state(&mut self, entry: u64) -> Result<PathBuf, RevertFailure> {
         let (state, _) = self.origin.find(Moment::Before(entry + 1), self.session)?;
         if self.files.is_empty() {
             state.require_cluster(self.session)?;
         }
-        Ok(self.keep(Local::past(&state)?))
+        Ok(self.keep(LocalDatabase::past(&state)?))
     }
 
-    fn live(&mut self) -> Result<PathBuf, Why> {
-        let live = Local::live(self.session)?;
-        self.scratch.extend(rehearse::files(&live.path)[1..].iter().map(|it| Unfinished::new(it)));
+    fn live(&mut self) -> Result<PathBuf, RevertFailure> {
+        let live = LocalDatabase::live(self.session)?;
+        self.scratch.extend(rehearse::files(&live.path)[1..].iter().map(|it| TempPath::new(it)));
         Ok(self.keep(live))
     }
 
-    fn scratch(&mut self) -> Result<PathBuf, Why> {
+    fn scratch(&mut self) -> Result<PathBuf, RevertFailure> {
         let (_, file) = inspect::make_scratch(&inspect::scratch_folder())?;
         Ok(self.scratch.push_mut(file).path().to_owned())
     }
@@ -297,9 +297,9 @@ fn await_archive(
     archive: &mut Archive,
     checked: u64,
     session: &mut Session,
-) -> Result<u64, Why> {
+) -> Result<u64, RevertFailure> {
     let (deadline, _waiting) =
-        (os::now() + WAIT_MAX, session.terminal.waiting("waiting for the archive"));
+        (os::now() + WAIT_MAX, session.terminal.spinner("waiting for the archive"));
     loop {
         match revert.reach(archive, checked, |last| history_page(last, session))? {
             Err(Refusal::Behind { .. }) if os::now() < deadline => std::thread::sleep(ASK_EVERY),
@@ -308,7 +308,7 @@ fn await_archive(
     }
 }
 
-fn history_page(last: u64, session: &mut Session) -> Result<Page, Why> {
+fn history_page(last: u64, session: &mut Session) -> Result<Page, RevertFailure> {
     let index = if last == u64::MAX { 0 } else { last };
     let mut page = session.client.fetch(&format!("db/history?leader&index={index}"))?;
     let changes = page.get_mut("changes").and_then(Value::as_array_mut).map(std::mem::take);

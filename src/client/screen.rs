@@ -37,7 +37,7 @@ impl<W: Write> Screen<W> {
     }
 
     fn show(&mut self, text: &str) -> io::Result<()> {
-        let mut text = escaped(text.into(), is_order);
+        let mut text = escaped(text.into(), is_control_code);
         for (mark, sequence) in [(PLAIN, "\x1b[0m"), (RED, "\x1b[31m"), (CYAN, "\x1b[36m")] {
             if text.contains(mark) {
                 text = text.replace(mark, sequence).into();
@@ -76,7 +76,7 @@ impl<W: Write> Write for Screen<W> {
 
 /// Escapes a message for any destination, because logs are also read on terminals.
 pub(super) fn message(what: impl fmt::Display) -> String {
-    escaped(what.to_string().into(), is_order).into_owned()
+    escaped(what.to_string().into(), is_control_code).into_owned()
 }
 
 /// Escapes the characters that match `is_one`.
@@ -109,7 +109,7 @@ pub(super) fn unescaped<'t>(text: &'t str, meanings: &[(char, char)]) -> Cow<'t,
 }
 
 /// Whether this is a control character other than newline and tab.
-pub(super) fn is_order(letter: char) -> bool {
+pub(super) fn is_control_code(letter: char) -> bool {
     letter.is_control() && !matches!(letter, '\n' | '\t')
 }
 

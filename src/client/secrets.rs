@@ -17,8 +17,8 @@ use rustix::fs::{FileType, Mode, fstat};
 
 use super::connection::{first_line, prompt};
 use super::failure::{Failure, Status};
-use super::interrupt::Unfinished;
-use super::sidecar::stamp;
+use super::interrupt::TempPath;
+use super::sidecar::format_time;
 use super::terminal::{Terminal, warn};
 use crate::auth::{Scheme, hash};
 use crate::storage::{copies, durable};
@@ -53,7 +53,7 @@ impl Keygen {
     pub(super) fn text(&self, terminal: Terminal) -> Result<Vec<u8>, Failure> {
         let key = encrypt::generate(self.post_quantum);
         let created =
-            stamp(Timestamp::UNIX_EPOCH.checked_add(os::wall_clock()).unwrap_or_default());
+            format_time(Timestamp::UNIX_EPOCH.checked_add(os::wall_clock()).unwrap_or_default());
         let text = format!("# created: {created}\n# public key: {}\n{}\n", key.public, key.secret);
         if self.output == Path::new("-") {
             warn_of_readers();
@@ -80,11 +80,11 @@ fn advise(terminal: Terminal) {
 
 fn save(path: &Path, text: &str) -> io::Result<()> {
     let create = || File::options().write(true).create_new(true).mode(0o600).open(path);
-    let (unfinished, mut file) = Unfinished::made(path, create)?;
+    let (temp_path, mut file) = TempPath::create(path, create)?;
     file.write_all(text.as_bytes())?;
     durable::sync_open(&file, path)?;
     copies::sync_folder_of(path)?;
-    unfinished.forget();
+    temp_path.forget();
     Ok(())
 }
 
@@ -98,7 +98,7 @@ fn warn_of_readers() {
 
 /// How a password is hashed.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Kind {
+enum HashAlgorithm {
     Argon2id,
     Bcrypt,
 }
@@ -108,7 +108,7 @@ pub(super) struct HashPassword {
     /// argon2id, or bcrypt, which more programs can read
     #[arg(long, value_enum, default_value = "argon2id", value_name = "KIND")]
     #[arg(hide_possible_values = true)]
-    kind: Kind,
+    kind: HashAlgorithm,
 }
 
 impl HashPassword {
@@ -119,8 +119,8 @@ impl HashPassword {
             return Err(Failure::usage("an empty password lets everybody in: give one"));
         }
         let scheme = match self.kind {
-            Kind::Argon2id => Scheme::Argon2id,
-            Kind::Bcrypt => Scheme::Bcrypt,
+            HashAlgorithm::Argon2id => Scheme::Argon2id,
+            HashAlgorithm::Bcrypt => Scheme::Bcrypt,
         };
         let hashed = hash(&password, scheme).map_err(|why| Failure::usage(why.to_string()))?;
         Ok(format!("{hashed}\n").into_bytes())

@@ -30,7 +30,7 @@ impl Session {
 }
 
 /// Whether a person types the input. Fails if that person could not see the question.
-pub(in crate::client) fn has_listener() -> Result<bool, Failure> {
+pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
     if io::stdin().is_terminal() && !io::stderr().is_terminal() {
         let text = "nobody can be asked whether to go on, as standard error is no terminal; --yes \
                     goes on without asking";

@@ -60,7 +60,7 @@ fn read(path: &Path) -> Option<Vec<u8>> {
 }
 
 /// Formats a time as RFC 3339, in whole seconds.
-pub(super) fn stamp(at: Timestamp) -> String {
+pub(super) fn format_time(at: Timestamp) -> String {
     format!("{at:.0}")
 }
 
@@ -84,10 +84,10 @@ impl Sidecar {
     /// # Errors
     /// `Status::BadFile` if the backup has changed, which a structural check might miss.
     /// `Status::LocalFile` if it is unreadable.
-    pub(super) fn proven(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
+    pub(super) fn read_verified(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
         let Some(sidecar) = Sidecar::read(backup) else { return Ok(None) };
         let found = backup.metadata().and_then(|found| {
-            Ok(sidecar.fits(found.len()) && sidecar.describes(backup, terminal)?)
+            Ok(sidecar.has_size(found.len()) && sidecar.matches_hash(backup, terminal)?)
         });
         let unreadable = |error| Failure::unreadable(backup.display(), &error);
         if found.map_err(unreadable)? {
@@ -163,12 +163,12 @@ impl Sidecar {
     }
 
     /// Whether `bytes` is the recorded size.
-    pub(super) fn fits(&self, bytes: u64) -> bool {
+    pub(super) fn has_size(&self, bytes: u64) -> bool {
         self.0["bytes"] == json!(bytes)
     }
 
     /// Hashes the whole backup and compares it with the recorded hash.
-    pub(super) fn describes(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
+    pub(super) fn matches_hash(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
         let progress = terminal.progress("reading", self.0["bytes"].as_u64());
         let (mut file, mut hash) = (File::open(backup)?, Sha256::new());
         let mut buffer = vec![0; 256 << 10];
@@ -199,11 +199,11 @@ mod tests {
         std::fs::write(path_of(&path), sidecar.text()).unwrap();
         assert_eq!(Sidecar::read(&path).unwrap(), sidecar);
         assert!(is_replaceable(&path));
-        assert!(sidecar.fits(3) && !sidecar.fits(4));
-        assert!(sidecar.describes(&path, QUIET).unwrap());
+        assert!(sidecar.has_size(3) && !sidecar.has_size(4));
+        assert!(sidecar.matches_hash(&path, QUIET).unwrap());
         assert!(!sidecar.is_verified() && sidecar.sequence() == Some(7));
         std::fs::write(&path, b"abd").unwrap();
-        assert!(!sidecar.describes(&path, QUIET).unwrap());
+        assert!(!sidecar.matches_hash(&path, QUIET).unwrap());
         for others in ["[1]", "{}", "{ // mine\n}", "{\"sequence\": 1}", "nonsense"] {
             std::fs::write(path_of(&path), others).unwrap();
             assert!(Sidecar::read(&path).is_none() && !is_replaceable(&path), "{others}");
@@ -227,13 +227,13 @@ mod tests {
         let bytes = path.metadata().unwrap().len();
         let sidecar = Sidecar::new(json!({"bytes": bytes, "sha256": "00", "sequence": 1}));
         std::fs::write(path_of(&path), sidecar.text()).unwrap();
-        assert!(sidecar.describes(&path, QUIET).is_err());
-        assert_eq!(Sidecar::proven(&path, QUIET).unwrap_err().status, Status::LocalFile);
+        assert!(sidecar.matches_hash(&path, QUIET).is_err());
+        assert_eq!(Sidecar::read_verified(&path, QUIET).unwrap_err().status, Status::LocalFile);
     }
 
     #[test]
     fn stamps_have_seconds() {
         let at = Timestamp::from_nanosecond(1_700_000_005_923_456_789).unwrap();
-        assert_eq!(stamp(at), "2023-11-14T22:13:25Z");
+        assert_eq!(format_time(at), "2023-11-14T22:13:25Z");
     }
 }

@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The text of a file or of standard input.
 pub(super) struct SqlText<R> {
     source: Utf8<R>,
-    state: Context,
+    state: LineEndState,
     chunk: Vec<u8>,
     /// The read position in `chunk`.
     at: usize,
@@ -28,7 +28,7 @@ pub(super) struct SqlText<R> {
 
 /// The lexer state until the line ending is detected, and then that line ending.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Context {
+enum LineEndState {
     Plain,
     /// After a minus, which may begin a comment.
     Minus,
@@ -48,7 +48,7 @@ enum Context {
 impl<R: Read> SqlText<R> {
     pub(super) fn new(source: R) -> SqlText<R> {
         let source = Utf8::new(source);
-        SqlText { source, state: Context::Plain, chunk: Vec::new(), at: 0, start: Vec::new() }
+        SqlText { source, state: LineEndState::Plain, chunk: Vec::new(), at: 0, start: Vec::new() }
     }
 
     /// Reads the next chunk, which is empty at the end of input.
@@ -59,8 +59,8 @@ impl<R: Read> SqlText<R> {
             let length = self.source.read(&mut self.chunk)?;
             self.chunk.truncate(length);
             if length == 0 {
-                if self.state == Context::Return {
-                    (self.chunk, self.state) = (vec![b'\r'], Context::EndInNewline);
+                if self.state == LineEndState::Return {
+                    (self.chunk, self.state) = (vec![b'\r'], LineEndState::EndInNewline);
                 }
                 return Ok(());
             }
@@ -75,7 +75,7 @@ impl<R: Read> SqlText<R> {
                     "there is a NUL in the text, where SQLite would stop reading: take it out";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
-            if self.state != Context::EndInNewline {
+            if self.state != LineEndState::EndInNewline {
                 self.detect_line_ends();
             }
             if !self.chunk.is_empty() {
@@ -91,13 +91,13 @@ impl<R: Read> SqlText<R> {
             let before = self.state;
             self.state = before.after(byte);
             match (before, self.state) {
-                (Context::Return, Context::EndInNewline) => looked.push(b'\r'),
-                (Context::Return, _) => looked.push(b'\n'),
+                (LineEndState::Return, LineEndState::EndInNewline) => looked.push(b'\r'),
+                (LineEndState::Return, _) => looked.push(b'\n'),
                 _ => {}
             }
             match self.state {
-                Context::Return => {}
-                Context::EndInReturn if byte == b'\r' => looked.push(b'\n'),
+                LineEndState::Return => {}
+                LineEndState::EndInReturn if byte == b'\r' => looked.push(b'\n'),
                 _ => looked.push(byte),
             }
         }
@@ -105,24 +105,24 @@ impl<R: Read> SqlText<R> {
     }
 }
 
-impl Context {
-    fn after(self, byte: u8) -> Context {
+impl LineEndState {
+    fn after(self, byte: u8) -> LineEndState {
         match (self, byte) {
-            (Context::EndInNewline | Context::EndInReturn, _) => self,
-            (Context::Return, b'\n') => Context::EndInNewline,
-            (Context::Return, _) => Context::EndInReturn,
-            (Context::Quoted(quote), _) if byte == quote => Context::Plain,
-            (Context::Quoted(_), _) => self,
-            (_, b'\n') => Context::EndInNewline,
-            (_, b'\r') => Context::Return,
-            (Context::Comment, _) | (Context::Minus, b'-') => Context::Comment,
-            (Context::Star, b'/') => Context::Plain,
-            (Context::Block | Context::Star, b'*') => Context::Star,
-            (Context::Block | Context::Star, _) | (Context::Slash, b'*') => Context::Block,
-            (_, b'-') => Context::Minus,
-            (_, b'/') => Context::Slash,
-            (_, b'\'' | b'"' | b'`') => Context::Quoted(byte),
-            (Context::Plain | Context::Minus | Context::Slash, _) => Context::Plain,
+            (LineEndState::EndInNewline | LineEndState::EndInReturn, _) => self,
+            (LineEndState::Return, b'\n') => LineEndState::EndInNewline,
+            (LineEndState::Return, _) => LineEndState::EndInReturn,
+            (LineEndState::Quoted(quote), _) if byte == quote => LineEndState::Plain,
+            (LineEndState::Quoted(_), _) => self,
+            (_, b'\n') => LineEndState::EndInNewline,
+            (_, b'\r') => LineEndState::Return,
+            (LineEndState::Comment, _) | (LineEndState::Minus, b'-') => LineEndState::Comment,
+            (LineEndState::Star, b'/') => LineEndState::Plain,
+            (LineEndState::Block | LineEndState::Star, b'*') => LineEndState::Star,
+            (LineEndState::Block | LineEndState::Star, _) | (LineEndState::Slash, b'*') => LineEndState::Block,
+            (_, b'-') => LineEndState::Minus,
+            (_, b'/') => LineEndState::Slash,
+            (_, b'\'' | b'"' | b'`') => LineEndState::Quoted(byte),
+            (LineEndState::Plain | LineEndState::Minus | LineEndState::Slash, _) => LineEndState::Plain,
         }
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn warn(what: impl fmt::Display) {
 }
 
 /// Prints an error with the name of the program, even with `--quiet`.
-pub(super) fn complain(what: impl fmt::Display) {
+pub(super) fn print_error(what: impl fmt::Display) {
     warn(format_args!("quorlite: {what}"));
 }
 
@@ -53,10 +53,10 @@ impl Terminal {
     }
 
     /// Returns a progress bar, or a counter if `bytes` is unknown. It appears after a second.
-    pub(super) fn progress(self, what: &'static str, bytes: Option<u64>) -> Progress {
+    pub(super) fn progress(self, what: &'static str, bytes: Option<u64>) -> ProgressMeter {
         let is_shown = io::stderr().is_terminal() && !self.is_quiet;
         if !is_shown {
-            return Progress(None);
+            return ProgressMeter(None);
         }
         let bar = ProgressBar::with_draw_target(bytes, ProgressDrawTarget::hidden());
         let form = match bytes {
@@ -66,13 +66,13 @@ impl Terminal {
         let style = ProgressStyle::with_template(form).expect("the template is right");
         bar.set_style(style.progress_chars("##-").tick_chars(SPINNER));
         bar.set_message(what);
-        Progress(Some(bar))
+        ProgressMeter(Some(bar))
     }
 
     /// Shows a spinner with the elapsed time, under the same conditions as `progress`.
-    pub(super) fn waiting(self, what: &'static str) -> Waiting {
+    pub(super) fn spinner(self, what: &'static str) -> Spinner {
         let progress = self.progress(what, None);
-        let Some(bar) = progress.0.clone() else { return Waiting { _drawing: None, bar: None } };
+        let Some(bar) = progress.0.clone() else { return Spinner { _drawing: None, bar: None } };
         let style = ProgressStyle::with_template("{msg} {spinner} {elapsed}");
         bar.set_style(style.expect("the template is right").tick_chars(SPINNER));
         let drawing = Worker::spawn("waiting", Duration::MAX, move |sleeper| {
@@ -81,20 +81,20 @@ impl Terminal {
             }
         });
         // If the thread cannot start, continue without a spinner.
-        Waiting { _drawing: drawing.ok(), bar: Some(bar) }
+        Spinner { _drawing: drawing.ok(), bar: Some(bar) }
     }
 }
 
 /// A spinner that is cleared on drop.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct Spinner {
     _drawing: Option<Worker>,
     bar: Option<ProgressBar>,
 }
 
-impl Waiting {
+impl Spinner {
     /// Replaces the text beside the spinner.
-    pub(super) fn say(&self, text: String) {
+    pub(super) fn set_message(&self, text: String) {
         if let Some(bar) = &self.bar {
             bar.set_message(text);
         }
@@ -103,9 +103,9 @@ impl Waiting {
 
 /// A progress bar that is cleared on drop.
 #[derive(Debug)]
-pub(super) struct Progress(Option<ProgressBar>);
+pub(super) struct ProgressMeter(Option<ProgressBar>);
 
-impl Progress {
+impl ProgressMeter {
     pub(super) fn add(&self, bytes: u64) {
         let Some(bar) = &self.0 else { return };
         if bar.is_hidden() && bar.elapsed() > PROGRESS_AFTER {
@@ -115,7 +115,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressMeter {
     fn drop(&mut self) {
         if let Some(bar) = &self.0 {
             bar.finish_and_clear();

@@ -10,18 +10,18 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 
-use super::download::{self, BUFFER_BYTES, Broken, Copied, START_BYTES, Sink};
-use super::fetch::Request;
-use super::retention::Backups;
-use super::source::Form;
-use super::target::Place;
-use crate::client::connection::{Answer, Opened};
+use super::download::{self, BUFFER_BYTES, DownloadError, Downloaded, START_BYTES, ChunkSink};
+use super::fetch::BackupRequest;
+use super::retention::BackupFolder;
+use super::source::BackupSpec;
+use super::destination::FileDestination;
+use crate::client::connection::{ServerResponse, OpenedBody};
 use crate::client::failure::{Failure, Status};
 use crate::db::delta::{self, Patched};
 use crate::streams;
 
 /// The old backup that a delta builds on.
-pub(super) struct Base {
+pub(super) struct DeltaBase {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -29,7 +29,7 @@ pub(super) struct Base {
 
 /// Why a backup has no base, and is transferred whole.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NoBase {
+pub(super) enum NoDeltaBase {
     #[error(transparent)]
     Folder(#[from] Failure),
     #[error("there is no old copy {0}")]
@@ -40,38 +40,38 @@ pub(super) enum NoBase {
     NotPlain(PathBuf),
 }
 
-impl Base {
+impl DeltaBase {
     /// Opens the target, or the newest backup of a pattern.
-    pub(super) fn find(place: &Place, form: &Form) -> Result<Base, NoBase> {
-        let path = if place.pattern.has_fields() {
-            Backups::read(place)?.newest_path()
+    pub(super) fn find(destination: &FileDestination, spec: &BackupSpec) -> Result<DeltaBase, NoDeltaBase> {
+        let path = if destination.pattern.has_fields() {
+            BackupFolder::read(destination)?.newest_path()
         } else {
-            Some(place.target(Timestamp::UNIX_EPOCH)).filter(|path| path.exists())
+            Some(destination.target(Timestamp::UNIX_EPOCH)).filter(|path| path.exists())
         };
-        let path = path.ok_or_else(|| NoBase::Missing(place.shown()))?;
-        let unreadable = |error| NoBase::Unreadable(path.clone(), error);
+        let path = path.ok_or_else(|| NoDeltaBase::Missing(destination.shown()))?;
+        let unreadable = |error| NoDeltaBase::Unreadable(path.clone(), error);
         let file = File::open(&path).map_err(unreadable)?;
         let bytes = file.metadata().map_err(unreadable)?.len();
         let start = streams::start(&file, START_BYTES as u64).map_err(unreadable)?;
-        if !form.may_begin_with(&start) {
-            return Err(NoBase::NotPlain(path));
+        if !spec.may_begin_with(&start) {
+            return Err(NoDeltaBase::NotPlain(path));
         }
-        Ok(Base { path, file, bytes })
+        Ok(DeltaBase { path, file, bytes })
     }
 
     /// Opens the body of the request.
-    pub(super) fn checksums(&self) -> io::Result<Opened> {
+    pub(super) fn checksums(&self) -> io::Result<OpenedBody> {
         let sums = delta::checksums(self.rewound()?, self.bytes);
         Ok((Box::new(sums), Some(delta::checksums_bytes(self.bytes))))
     }
 
     /// Says why a whole transfer must follow this response, if it must.
-    pub(super) fn obstacle(&self, answer: &Result<Answer, Failure>) -> Option<String> {
-        match answer {
-            Ok(answer) if answer.lacks_route() => Some("the server has no deltas".to_owned()),
+    pub(super) fn fallback_reason(&self, response: &Result<ServerResponse, Failure>) -> Option<String> {
+        match response {
+            Ok(response) if response.lacks_route() => Some("the server has no deltas".to_owned()),
             // A proxy may limit the size of a request.
-            Ok(answer) if answer.status == 413 => {
-                Some(format!("the server answered the checksums with {}", answer.line()))
+            Ok(response) if response.status == 413 => {
+                Some(format!("the server answered the checksums with {}", response.status_line()))
             }
             Err(failure) if failure.status == Status::LocalFile => {
                 Some(format!("{}: {failure}", self.path.display()))
@@ -86,7 +86,7 @@ impl Base {
     }
 }
 
-impl Request<'_> {
+impl BackupRequest<'_> {
     /// Makes the next request ask for the whole database.
     pub(super) fn give_up_delta(&mut self, why: impl Display) {
         self.base = None;
@@ -96,36 +96,36 @@ impl Request<'_> {
     /// Passes the new backup to `write` in chunks. On error the written bytes are no valid backup.
     pub(super) fn patch(
         &self,
-        base: &Base,
-        answer: &mut Answer,
-        place: &Place,
-        write: Sink<'_>,
-    ) -> Result<Copied, Broken> {
+        base: &DeltaBase,
+        response: &mut ServerResponse,
+        destination: &FileDestination,
+        write: ChunkSink<'_>,
+    ) -> Result<Downloaded, DownloadError> {
         let name = base.path.display();
         let broken = |error: io::Error| match error.kind() {
             ErrorKind::InvalidData => {
-                Broken::Misfit(format!("the delta does not fit {name} ({error})"))
+                DownloadError::DeltaMismatch(format!("the delta does not fit {name} ({error})"))
             }
-            _ => Broken::Cut(0, error.to_string()),
+            _ => DownloadError::Truncated(0, error.to_string()),
         };
         let old = base.rewound().map_err(broken)?;
-        let mut new = Patched::new(old, answer.reader()).map_err(broken)?;
+        let mut new = Patched::new(old, response.reader()).map_err(broken)?;
         let bytes = new.length();
-        self.check_room(place, bytes).map_err(Broken::Failed)?;
+        self.check_disk_space(destination, bytes).map_err(DownloadError::Failed)?;
         let progress = self.terminal.progress("copying", Some(bytes));
         let (mut buffer, mut start) = (vec![0; BUFFER_BYTES], Vec::new());
         let sha256 = loop {
             let count = download::fill(&mut new, &mut buffer).map_err(broken)?;
             start.extend_from_slice(&buffer[..count.min(START_BYTES - start.len())]);
-            write(&buffer[..count]).map_err(Broken::Failed)?;
+            write(&buffer[..count]).map_err(DownloadError::Failed)?;
             progress.add(count as u64);
             if let Some(sha256) = new.sha256() {
                 break sha256;
             }
         };
         drop(progress);
-        if !self.form.may_begin_with(&start) || self.form.length_fault(&start, bytes).is_some() {
-            return Err(Broken::Misfit("the delta gives no complete SQLite file".to_owned()));
+        if !self.spec.may_begin_with(&start) || self.spec.length_error(&start, bytes).is_some() {
+            return Err(DownloadError::DeltaMismatch("the delta gives no complete SQLite file".to_owned()));
         }
         if new.delta_bytes() >= bytes {
             self.terminal.remark(format_args!(
@@ -133,6 +133,6 @@ impl Request<'_> {
             ));
         }
         let transferred = Some(delta::checksums_bytes(base.bytes) + new.delta_bytes());
-        Ok(Copied { bytes, sha256, transferred })
+        Ok(Downloaded { bytes, sha256, transferred })
     }
 }

@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
-use super::source::Form;
-use crate::client::connection::Answer;
+use super::source::BackupSpec;
+use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
 use crate::streams;
@@ -27,10 +27,10 @@ const END_BYTES: usize = 16;
 const DIGEST_HEADERS: [&str; 3] = ["repr-digest", "content-digest", "digest"];
 
 /// Takes the next piece of a backup.
-pub(super) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>;
+pub(super) type ChunkSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>;
 
 /// The size and hash of a complete download.
-pub(super) struct Copied {
+pub(super) struct Downloaded {
     pub(super) bytes: u64,
     pub(super) sha256: [u8; 32],
     /// The bytes of the checksums and the delta, if a delta made the backup.
@@ -38,43 +38,43 @@ pub(super) struct Copied {
 }
 
 /// Why a download failed.
-pub(super) enum Broken {
+pub(super) enum DownloadError {
     /// The transfer broke off after this many bytes were written. A retry may succeed.
-    Cut(u64, String),
+    Truncated(u64, String),
     /// A delta did not give the backup. A whole transfer may succeed.
-    Misfit(String),
+    DeltaMismatch(String),
     Failed(Failure),
 }
 
 /// Passes the body to `write` in chunks. On error the written bytes are not a valid backup.
 pub(super) fn copy(
-    answer: &mut Answer,
-    form: &Form,
+    response: &mut ServerResponse,
+    spec: &BackupSpec,
     terminal: Terminal,
-    write: Sink<'_>,
-) -> Result<Copied, Broken> {
-    let bad = |text: &str| Err(Broken::Failed(Failure::bad_file(text)));
-    let announced = answer.length();
-    if announced.is_none() && answer.header("transfer-encoding").is_none() {
+    write: ChunkSink<'_>,
+) -> Result<Downloaded, DownloadError> {
+    let bad = |text: &str| Err(DownloadError::Failed(Failure::bad_file(text)));
+    let announced = response.length();
+    if announced.is_none() && response.header("transfer-encoding").is_none() {
         return bad("the server does not say where the copy ends, so it may be incomplete");
     }
-    let headers = DIGEST_HEADERS.iter().filter_map(|name| answer.header(name));
+    let headers = DIGEST_HEADERS.iter().filter_map(|name| response.header(name));
     let digests: Vec<String> = headers.flat_map(digests_in).collect();
     let progress = terminal.progress("copying", announced);
-    let mut reader = answer.reader();
+    let mut reader = response.reader();
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut hash = Sha256::new();
     let mut bytes = 0;
     let (mut start, mut end) = (Vec::new(), Vec::new());
     loop {
         let count = fill(&mut reader, &mut buffer)
-            .map_err(|error| Broken::Cut(bytes, error.to_string()))?;
+            .map_err(|error| DownloadError::Truncated(bytes, error.to_string()))?;
         let piece = &buffer[..count];
         if bytes == 0 {
             start.extend_from_slice(&piece[..count.min(START_BYTES)]);
             let is_cut = count == 0 && announced.is_some_and(|announced| announced > 0);
-            if !is_cut && !form.may_begin_with(&start) {
-                return bad(&format!("the server did not send {}", form.noun()));
+            if !is_cut && !spec.may_begin_with(&start) {
+                return bad(&format!("the server did not send {}", spec.noun()));
             }
         }
         if count == 0 {
@@ -83,23 +83,23 @@ pub(super) fn copy(
         end.extend_from_slice(&piece[count.saturating_sub(END_BYTES)..]);
         end.drain(..end.len().saturating_sub(END_BYTES));
         hash.update(piece);
-        write(piece).map_err(Broken::Failed)?;
+        write(piece).map_err(DownloadError::Failed)?;
         bytes += count as u64;
         progress.add(count as u64);
     }
     if let Some(announced) = announced.filter(|&announced| announced != bytes) {
-        return Err(Broken::Cut(bytes, format!("{bytes} of {announced} bytes came")));
+        return Err(DownloadError::Truncated(bytes, format!("{bytes} of {announced} bytes came")));
     }
-    if !form.may_end_with(&end) {
+    if !spec.may_end_with(&end) {
         return bad("the copy is cut short: SQL text of a server ends with COMMIT;");
     }
-    if let Some(fault) = form.length_fault(&start, bytes) {
+    if let Some(fault) = spec.length_error(&start, bytes) {
         return bad(&format!("the copy is bad: {fault}"));
     }
     let sha256: [u8; 32] = hash.finalize().into();
     let found = STANDARD.encode(sha256);
     match digests.iter().find(|announced| **announced != found) {
-        None => Ok(Copied { bytes, sha256, transferred: None }),
+        None => Ok(Downloaded { bytes, sha256, transferred: None }),
         Some(announced) => bad(&format!(
             "the copy is not what the server announced: its SHA-256 is {found}, not {announced}"
         )),

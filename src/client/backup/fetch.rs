@@ -10,16 +10,16 @@ use indicatif::DecimalBytes;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::delta::Base;
-use super::download::{self, Broken, Copied};
-use super::options::Options;
-use super::seal::Sealer;
-use super::source::{Form, cluster_in};
-use super::target::{Part, Place};
-use crate::client::connection::{Answer, Body, Call, Client, Effect, Patience};
+use super::delta::DeltaBase;
+use super::download::{self, DownloadError, Downloaded};
+use super::options::SharedBackupOptions;
+use super::encryptor::BackupEncryptor;
+use super::source::{BackupSpec, cluster_in};
+use super::destination::{PartFile, FileDestination};
+use crate::client::connection::{ServerResponse, CallBody, ClientCall, Client, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
-use crate::client::{decrypt, private};
+use crate::client::{decrypt, private_folder};
 use crate::encrypt::Recipients;
 use crate::os;
 
@@ -33,17 +33,17 @@ const PAUSES: u32 = 15;
 
 /// Response timeouts. A node responds at once unless it must vacuum first, which takes a minute for
 /// a few gigabytes on a small machine.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
-const VACUUM_MAX: Duration = Duration::from_secs(3600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const VACUUM_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The Raft index of the backup. Only quorlited sends it.
 const INDEX_HEADER: &str = "x-quorlite-raft-index";
 
 /// Bytes written between two checks of free disk space.
-const ROOM_CHECK_BYTES: u64 = 16 << 20;
+const SPACE_CHECK_BYTES: u64 = 16 << 20;
 
 /// Metadata of a backup response.
-pub(super) struct Head {
+pub(super) struct BackupHeaders {
     pub(super) index: Option<u64>,
     pub(super) term: Option<u64>,
     pub(super) etag: Option<String>,
@@ -51,7 +51,7 @@ pub(super) struct Head {
     pub(super) taken_at: Timestamp,
 }
 
-impl Head {
+impl BackupHeaders {
     /// Returns the cluster id in the ETag, if any.
     pub(super) fn cluster(&self) -> Option<&str> {
         self.etag.as_deref().and_then(cluster_in)
@@ -59,32 +59,32 @@ impl Head {
 }
 
 /// A backup request and the client that sends it.
-pub(super) struct Request<'a> {
+pub(super) struct BackupRequest<'a> {
     pub(super) client: &'a mut Client,
     pub(super) terminal: Terminal,
-    pub(super) options: &'a Options,
-    pub(super) form: &'a Form,
+    pub(super) options: &'a SharedBackupOptions,
+    pub(super) spec: &'a BackupSpec,
     pub(super) recipients: Option<&'a Recipients>,
     /// The old backup, while the request asks for a delta.
-    pub(super) base: Option<Base>,
+    pub(super) base: Option<DeltaBase>,
 }
 
-impl Request<'_> {
+impl BackupRequest<'_> {
     /// Checks that the requested tables exist. A dump silently omits missing tables, and a streamed
     /// dump is not verified afterwards. Skipped if the server refuses the query.
     pub(super) fn check_tables(&mut self) -> Result<(), Failure> {
         // This read level sees the same data as the backup.
         let target =
             if self.options.needs_no_leader() { "db/query?level=none" } else { "db/query" };
-        for name in &self.form.tables {
+        for name in &self.spec.tables {
             let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?";
             let body = json!([[sql, name]]).to_string();
-            let answer = self.client.post(target, body.as_bytes(), Effect::None)?;
-            if answer.status != 200 {
+            let response = self.client.post(target, body.as_bytes(), SideEffect::None)?;
+            if response.status != 200 {
                 return Ok(());
             }
-            let answer: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();
-            let result = &answer["results"][0];
+            let response: Value = serde_json::from_slice(&response.bytes()?).unwrap_or_default();
+            let result = &response["results"][0];
             if result["columns"].is_array() && !result["values"].is_array() {
                 return Err(no_such_table(name));
             }
@@ -92,43 +92,43 @@ impl Request<'_> {
         Ok(())
     }
 
-    pub(super) fn ask(&mut self, known: Option<&str>) -> Result<Answer, Failure> {
+    pub(super) fn ask(&mut self, known: Option<&str>) -> Result<ServerResponse, Failure> {
         let headers: Vec<_> =
             known.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
-        let answer_max = if self.form.vacuum { VACUUM_MAX } else { ANSWER_MAX };
-        let mut target = self.form.request(self.options.from.as_ref(), self.options.max_age);
+        let answer_max = if self.spec.vacuum { VACUUM_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let mut target = self.spec.request(self.options.from.as_ref(), self.options.max_age);
         if self.options.incomplete {
             target += if target.contains('?') { "&incomplete" } else { "?incomplete" };
         }
-        let call = Call::get(&target).with(&headers).waiting(Patience::Moving(answer_max));
-        let answer = match &self.base {
+        let call = ClientCall::get(&target).with_headers(&headers).with_timeout(TimeoutPolicy::Transfer(answer_max));
+        let response = match &self.base {
             None => self.client.send(call),
-            Some(base) => self.client.send(Call {
+            Some(base) => self.client.send(ClientCall {
                 method: "POST",
                 target: &target.replacen("db/backup", "db/delta", 1),
-                body: Body::Stream(&mut || base.checksums()),
+                body: CallBody::Stream(&mut || base.checksums()),
                 ..call
             }),
         };
-        if let Some(why) = self.base.as_ref().and_then(|base| base.obstacle(&answer)) {
+        if let Some(why) = self.base.as_ref().and_then(|base| base.fallback_reason(&response)) {
             self.give_up_delta(why);
             return self.ask(known);
         }
-        let answer = answer?.successful()?;
+        let response = response?.successful()?;
         let is_bounded = self.options.max_age.is_some();
-        match answer.status {
-            200 | 304 if is_bounded && answer.header(INDEX_HEADER).is_none() => {
+        match response.status {
+            200 | 304 if is_bounded && response.header(INDEX_HEADER).is_none() => {
                 let text = "the server has no bound on backup age (--max-age): it is no quorlited";
                 Err(Failure::refused(text))
             }
-            200 => Ok(answer),
-            304 if known.is_some() => Ok(answer),
+            200 => Ok(response),
+            304 if known.is_some() => Ok(response),
             other => Err(Failure::bad_file(format!("the server answered {other} and no copy"))),
         }
     }
 
     /// Repeats the request, allowing time for a leader election.
-    fn ask_again(&mut self, known: Option<&str>) -> Result<Answer, Failure> {
+    fn ask_again(&mut self, known: Option<&str>) -> Result<ServerResponse, Failure> {
         for _ in 1..PAUSES {
             thread::sleep(PAUSE);
             match self.ask(known) {
@@ -142,38 +142,38 @@ impl Request<'_> {
     /// Downloads into `part`. Returns `None` if the ETag `known` is still current.
     pub(super) fn download(
         &mut self,
-        part: &mut Part,
-        place: &Place,
+        part: &mut PartFile,
+        destination: &FileDestination,
         known: Option<&str>,
-    ) -> Result<Option<(Head, Copied)>, Failure> {
+    ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
         let mut attempt = 1;
         loop {
             let taken_at = now();
-            let mut answer = if attempt == 1 { self.ask(known)? } else { self.ask_again(known)? };
-            if answer.status == 304 {
+            let mut response = if attempt == 1 { self.ask(known)? } else { self.ask_again(known)? };
+            if response.status == 304 {
                 return Ok(None);
             }
-            self.check_target(part, &place.target(taken_at))?;
-            let head = self.head(&answer, taken_at);
-            match self.fill(part, &mut answer, place) {
-                Ok(copied) => return Ok(Some((head, copied))),
-                Err(Broken::Cut(_, why)) if attempt < ATTEMPTS => {
+            self.check_target(part, &destination.target(taken_at))?;
+            let head = self.head(&response, taken_at);
+            match self.fill(part, &mut response, destination) {
+                Ok(downloaded) => return Ok(Some((head, downloaded))),
+                Err(DownloadError::Truncated(_, why)) if attempt < ATTEMPTS => {
                     let text = format!("the server ended the copy early ({why}); once more");
                     self.terminal.remark(text);
                 }
-                Err(Broken::Cut(_, why)) => return Err(cut(&why)),
-                Err(Broken::Misfit(why)) => {
+                Err(DownloadError::Truncated(_, why)) => return Err(truncated(&why)),
+                Err(DownloadError::DeltaMismatch(why)) => {
                     self.give_up_delta(why);
                     continue;
                 }
-                Err(Broken::Failed(failure)) => return Err(failure),
+                Err(DownloadError::Failed(failure)) => return Err(failure),
             }
             attempt += 1;
         }
     }
 
     /// Fails if the backup must not get the name `target`.
-    pub(super) fn check_target(&self, part: &Part, target: &Path) -> Result<(), Failure> {
+    pub(super) fn check_target(&self, part: &PartFile, target: &Path) -> Result<(), Failure> {
         if self.recipients.is_none() && decrypt::is_encrypted(target) {
             return Err(Failure::usage(format!(
                 "{} is encrypted, and a clear copy would replace it: use backup --recipient KEY, \
@@ -181,55 +181,55 @@ impl Request<'_> {
                 target.display()
             )));
         }
-        part.check_target(target, self.form)
+        part.check_target(target, self.spec)
     }
 
-    fn fill(&self, part: &mut Part, answer: &mut Answer, place: &Place) -> Result<Copied, Broken> {
+    fn fill(&self, part: &mut PartFile, response: &mut ServerResponse, destination: &FileDestination) -> Result<Downloaded, DownloadError> {
         let path = part.path().to_owned();
         let failed = |error| Failure::unwritable(&path, &error);
-        part.sealer = None;
-        let Part { file, sealer, .. } = part;
+        part.encryptor = None;
+        let PartFile { file, encryptor, .. } = part;
         let emptied = file.set_len(0).and_then(|()| file.rewind());
-        emptied.map_err(|error| Broken::Failed(failed(error)))?;
-        let room = |bytes: u64| self.check_room(place, bytes);
-        room(answer.length().unwrap_or(0)).map_err(Broken::Failed)?;
+        emptied.map_err(|error| DownloadError::Failed(failed(error)))?;
+        let check_space = |bytes: u64| self.check_disk_space(destination, bytes);
+        check_space(response.length().unwrap_or(0)).map_err(DownloadError::Failed)?;
         if let Some(recipients) = self.recipients {
             let clear =
-                (!self.options.no_verify).then(|| private::make_file(answer.length().unwrap_or(0)));
-            let clear = clear.transpose().map_err(Broken::Failed)?;
-            let output = file.try_clone().map_err(|error| Broken::Failed(failed(error)))?;
-            let started = Sealer::start(recipients, output, Some(&path), clear);
-            *sealer = Some(started.map_err(Broken::Failed)?);
+                (!self.options.no_verify).then(|| private_folder::make_file(response.length().unwrap_or(0)));
+            let clear = clear.transpose().map_err(DownloadError::Failed)?;
+            let output = file.try_clone().map_err(|error| DownloadError::Failed(failed(error)))?;
+            let started = BackupEncryptor::start(recipients, output, Some(&path), clear);
+            *encryptor = Some(started.map_err(DownloadError::Failed)?);
         }
         let mut unchecked = 0;
         let mut write = |piece: &[u8]| {
             unchecked += piece.len() as u64;
-            if unchecked > ROOM_CHECK_BYTES {
-                room(0)?;
+            if unchecked > SPACE_CHECK_BYTES {
+                check_space(0)?;
                 unchecked = 0;
             }
-            match sealer {
-                Some(sealer) => sealer.write(piece),
+            match encryptor {
+                Some(encryptor) => encryptor.write(piece),
                 None => file.write_all(piece).map_err(failed),
             }
         };
-        let copied = match &self.base {
-            Some(base) => self.patch(base, answer, place, &mut write),
-            None => download::copy(answer, self.form, self.terminal, &mut write),
+        let downloaded = match &self.base {
+            Some(base) => self.patch(base, response, destination, &mut write),
+            None => download::copy(response, self.spec, self.terminal, &mut write),
         }?;
-        sealer.as_mut().map_or(Ok(()), Sealer::end).map_err(Broken::Failed)?;
-        Ok(copied)
+        encryptor.as_mut().map_or(Ok(()), BackupEncryptor::end).map_err(DownloadError::Failed)?;
+        Ok(downloaded)
     }
 
     /// Checks that `bytes` fit on the disk and leave `--min-free` free.
-    pub(super) fn check_room(&self, place: &Place, bytes: u64) -> Result<(), Failure> {
-        let folder = place.folder();
-        let what = || format!("cannot tell the free space of the disk of {}", place.shown());
+    pub(super) fn check_disk_space(&self, destination: &FileDestination, bytes: u64) -> Result<(), Failure> {
+        let folder = destination.folder();
+        let what = || format!("cannot tell the free space of the disk of {}", destination.shown());
         let free = os::free_bytes(folder).map_err(|error| Failure::local(what(), &error))?;
         if free >= bytes.saturating_add(self.free_min()) {
             return Ok(());
         }
-        Err(Failure::local_file(no_room(place.shown(), free, bytes, self.free_min())))
+        Err(Failure::local_file(no_space_message(destination.shown(), free, bytes, self.free_min())))
     }
 
     /// Bytes that must stay free on the disk.
@@ -237,13 +237,13 @@ impl Request<'_> {
         self.options.min_free.unwrap_or(0)
     }
 
-    fn head(&self, answer: &Answer, taken_at: Timestamp) -> Head {
-        let number = |name: &str| answer.header(name).and_then(|text| text.parse().ok());
-        let node = answer.header("x-rqlite-served-by").unwrap_or(self.client.node());
-        Head {
+    fn head(&self, response: &ServerResponse, taken_at: Timestamp) -> BackupHeaders {
+        let number = |name: &str| response.header(name).and_then(|text| text.parse().ok());
+        let node = response.header("x-rqlite-served-by").unwrap_or(self.client.node());
+        BackupHeaders {
             index: number(INDEX_HEADER),
             term: number("x-quorlite-raft-term"),
-            etag: answer.header("etag").map(str::to_owned),
+            etag: response.header("etag").map(str::to_owned),
             node: node.to_owned(),
             taken_at,
         }
@@ -254,7 +254,7 @@ pub(super) fn no_such_table(name: &str) -> Failure {
     Failure::refused(format!("no such table: {name}"))
 }
 
-pub(super) fn cut(why: &str) -> Failure {
+pub(super) fn truncated(why: &str) -> Failure {
     Failure::unreachable(format!("the server ended the copy early: {why}"))
 }
 
@@ -265,12 +265,12 @@ fn now() -> Timestamp {
 }
 
 /// Describes a lack of space. `bytes` is 0 if the size of the rest of the backup is unknown.
-fn no_room(place: impl Display, free: u64, bytes: u64, kept: u64) -> String {
+fn no_space_message(destination: impl Display, free: u64, bytes: u64, kept: u64) -> String {
     let mut facts = vec![format!("{} free", DecimalBytes(free))];
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));
     facts.extend((kept > 0).then(|| format!("{} must stay free", DecimalBytes(kept))));
     let purpose = if kept == 0 { " for the copy" } else { "" };
-    format!("the disk of {place} has no room{purpose}: {}", facts.join(", "))
+    format!("the disk of {destination} has no room{purpose}: {}", facts.join(", "))
 }
 
 #[cfg(test)]
@@ -280,9 +280,9 @@ mod tests {
     #[test]
     fn an_unknown_size_is_not_shown() {
         assert_eq!(
-            no_room("f", 1, 0, 3),
+            no_space_message("f", 1, 0, 3),
             "the disk of f has no room: 1 B free, 3 B must stay free"
         );
-        assert!(no_room("f", 1, 2, 0).ends_with("no room for the copy: 1 B free, 2 B needed"));
+        assert!(no_space_message("f", 1, 2, 0).ends_with("no room for the copy: 1 B free, 2 B needed"));
     }
 }

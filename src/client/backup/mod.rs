@@ -20,21 +20,21 @@
 //! | pattern     | file name patterns                                      |
 //! | retention   | lists existing backups, and selects and prunes old ones |
 
-mod aside;
-mod claim;
+mod preserve;
+mod temp_names;
 mod delta;
 mod download;
 mod fetch;
-mod names;
+mod pattern;
 mod options;
 mod publish;
 mod report;
 mod retention;
 mod run;
-mod seal;
+mod encryptor;
 mod source;
-mod target;
+mod destination;
 
-pub(super) use aside::{Kept, Reason};
-pub(super) use options::{Backup, Dump, to_file};
+pub(super) use preserve::{PreservedFile, PreserveReason};
+pub(super) use options::{BackupCommand, DumpCommand, to_file};
 pub(super) use source::cluster_in;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::run;
-use super::source::{Form, Format, Origin};
-use super::target::{Output, Place, stream_at};
+use super::source::{BackupSpec, BackupFileFormat, SourceNode};
+use super::destination::{BackupOutput, FileDestination, stream_at};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::values::{BadValue, read_duration, read_size};
@@ -14,7 +14,7 @@ use crate::encrypt::Recipients;
 
 /// Options shared by backup and dump.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct Options {
+pub(super) struct SharedBackupOptions {
     /// Compress the copy with gzip
     #[arg(long)]
     compress: bool,
@@ -24,7 +24,7 @@ pub(super) struct Options {
     /// The node that makes the copy: the leader, any (the node you connect to), or the node at URL.
     /// By default the request is forwarded to the leader
     #[arg(long, value_name = "leader|any|URL")]
-    pub(super) from: Option<Origin>,
+    pub(super) from: Option<SourceNode>,
     /// With --from any or a URL: the node refuses when its copy may be staler than this
     #[arg(long, value_name = "DURATION", value_parser = read_age)]
     pub(super) max_age: Option<Duration>,
@@ -97,7 +97,7 @@ Example: quorlite dump users orders -o shop.sql";
 /// Copies the live database into a file and verifies the copy.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BACKUP_HELP)]
-pub(in crate::client) struct Backup {
+pub(in crate::client) struct BackupCommand {
     /// The file; %Y %m %d %H %M %S in its name are the time (UTC), %% is a %; - is standard output
     #[arg(value_name = "FILE", conflicts_with = "output")]
     file: Option<PathBuf>,
@@ -106,7 +106,7 @@ pub(in crate::client) struct Backup {
     output: Option<PathBuf>,
     /// The format of the copy
     #[arg(long, value_enum, default_value = "binary")]
-    fmt: Format,
+    fmt: BackupFileFormat,
     /// Rebuild the copy without free pages, which takes longer
     #[arg(long)]
     vacuum: bool,
@@ -117,13 +117,13 @@ pub(in crate::client) struct Backup {
     #[arg(long, value_name = "TABLE,...", value_delimiter = ',')]
     tables: Vec<String>,
     #[command(flatten)]
-    options: Options,
+    options: SharedBackupOptions,
 }
 
 /// Writes the database as SQL text.
 #[derive(Debug, clap::Args)]
 #[command(after_help = DUMP_HELP)]
-pub(in crate::client) struct Dump {
+pub(in crate::client) struct DumpCommand {
     /// Only these tables, with their indexes and triggers
     #[arg(value_name = "TABLE")]
     tables: Vec<String>,
@@ -131,7 +131,7 @@ pub(in crate::client) struct Dump {
     #[arg(short, long, value_name = "FILE|-", default_value = "-", hide_default_value = true)]
     output: PathBuf,
     #[command(flatten)]
-    options: Options,
+    options: SharedBackupOptions,
 }
 
 /// Backs up to `path` with the checks of `backup -o`, but prints no summary. With `sql_of`, dumps
@@ -141,20 +141,20 @@ pub(in crate::client) fn to_file(
     sql_of: Option<Vec<String>>,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let format = if sql_of.is_some() { Format::Sql } else { Format::Binary };
+    let format = if sql_of.is_some() { BackupFileFormat::Sql } else { BackupFileFormat::Binary };
     let tables = sql_of.unwrap_or_default();
-    let form = Form { format, vacuum: false, compress: false, tables };
-    let options = Options { is_silent: true, ..Options::default() };
-    run::run(&options, &form, &Output::File(Place::literal(path)?), session)
+    let spec = BackupSpec { format, vacuum: false, compress: false, tables };
+    let options = SharedBackupOptions { is_silent: true, ..SharedBackupOptions::default() };
+    run::run(&options, &spec, &BackupOutput::File(FileDestination::literal(path)?), session)
 }
 
-impl Backup {
+impl BackupCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let Some(output) = self.file.as_ref().or(self.output.as_ref()) else {
             let text = "say where the copy goes: -o FILE, or -o - for standard output";
             return Err(Failure::usage(text));
         };
-        if self.delta && (self.fmt == Format::Sql || stream_at(output).is_some()) {
+        if self.delta && (self.fmt == BackupFileFormat::Sql || stream_at(output).is_some()) {
             let text = "--delta builds on an old database file: use -o FILE, and no --fmt sql";
             return Err(Failure::usage(text));
         }
@@ -164,27 +164,27 @@ impl Backup {
             return Err(Failure::usage(text));
         }
         let (compress, tables) = (self.options.compress, self.tables.clone());
-        let form = Form { format: self.fmt, vacuum: self.vacuum, compress, tables };
-        Options { is_delta: self.delta, ..self.options.clone() }.run(&form, output, session)
+        let spec = BackupSpec { format: self.fmt, vacuum: self.vacuum, compress, tables };
+        SharedBackupOptions { is_delta: self.delta, ..self.options.clone() }.run(&spec, output, session)
     }
 }
 
-impl Dump {
+impl DumpCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (compress, tables) = (self.options.compress, self.tables.clone());
-        let form = Form { format: Format::Sql, vacuum: false, compress, tables };
-        self.options.run(&form, &self.output, session)
+        let spec = BackupSpec { format: BackupFileFormat::Sql, vacuum: false, compress, tables };
+        self.options.run(&spec, &self.output, session)
     }
 }
 
-impl Options {
+impl SharedBackupOptions {
     /// Whether the backup is to come from a node in any role.
     pub(super) fn needs_no_leader(&self) -> bool {
-        matches!(self.from, Some(Origin::Any | Origin::Node(..)))
+        matches!(self.from, Some(SourceNode::Any | SourceNode::Node(..)))
     }
 
-    fn run(&self, form: &Form, output: &Path, session: &mut Session) -> Result<(), Failure> {
-        if let Some(fault) = form.fault() {
+    fn run(&self, spec: &BackupSpec, output: &Path, session: &mut Session) -> Result<(), Failure> {
+        if let Some(fault) = spec.usage_error() {
             return Err(Failure::usage(fault));
         }
         if self.max_age.is_some() && !self.needs_no_leader() {
@@ -192,10 +192,10 @@ impl Options {
             return Err(Failure::usage(text));
         }
         let output = match stream_at(output) {
-            Some(stream) => self.stream(form, stream)?,
+            Some(stream) => self.stream(spec, stream)?,
             None => self.file(output)?,
         };
-        run::run(self, form, &output, session)
+        run::run(self, spec, &output, session)
     }
 
     /// Reads the keys and tries them, so that a bad one fails before anything is written.
@@ -208,9 +208,9 @@ impl Options {
         Ok(Some(recipients))
     }
 
-    fn stream(&self, form: &Form, output: Output) -> Result<Output, Failure> {
-        let is_terminal = matches!(output, Output::Stdout) && io::stdout().is_terminal();
-        let is_text = form.format == Format::Sql && !form.compress && self.recipients.is_empty();
+    fn stream(&self, spec: &BackupSpec, output: BackupOutput) -> Result<BackupOutput, Failure> {
+        let is_terminal = matches!(output, BackupOutput::Stdout) && io::stdout().is_terminal();
+        let is_text = spec.format == BackupFileFormat::Sql && !spec.compress && self.recipients.is_empty();
         if !is_text && is_terminal {
             let text = "a copy is no text for a terminal: -o FILE, or send it elsewhere";
             return Err(Failure::usage(text));
@@ -226,13 +226,13 @@ impl Options {
         Err(Failure::usage(text))
     }
 
-    fn file(&self, path: &Path) -> Result<Output, Failure> {
-        let place = Place::of(path)?;
-        if self.keep.is_some() && !place.pattern.has_fields() {
+    fn file(&self, path: &Path) -> Result<BackupOutput, Failure> {
+        let destination = FileDestination::of(path)?;
+        if self.keep.is_some() && !destination.pattern.has_fields() {
             let text = "--keep needs a pattern, such as -o app-%Y%m%d.db: a fixed name is reused";
             return Err(Failure::usage(text));
         }
-        Ok(Output::File(place))
+        Ok(BackupOutput::File(destination))
     }
 }
 

@@ -19,9 +19,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use super::aside::{Kept, Old};
-use super::claim::MODE;
-use super::target::{Folder, Part, Place};
+use super::preserve::{PreservedFile, ExistingFile};
+use super::temp_names::MODE;
+use super::destination::{FolderLock, PartFile, FileDestination};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
@@ -32,7 +32,7 @@ const NEW_SIDECAR: &str = ".json.part";
 pub(super) const OLD_SIDECAR: &str = ".json.old";
 
 /// The paths involved in publishing.
-struct Steps<'a> {
+struct PublishPaths<'a> {
     part: &'a Path,
     target: &'a Path,
     new_sidecar: &'a Path,
@@ -41,14 +41,14 @@ struct Steps<'a> {
     old_sidecar: &'a Path,
 }
 
-impl Part {
+impl PartFile {
     /// Durably renames the backup and its sidecar into place. If a step fails after the backup was
     /// replaced, the error says so. Returns the new path of the old file if it was preserved.
     pub(super) fn publish(
         mut self,
-        place: &Place,
-        _folder: &Folder,
-        old: &Old,
+        destination: &FileDestination,
+        _folder: &FolderLock,
+        old: &ExistingFile,
         target: &Path,
         sidecar: &Sidecar,
     ) -> Result<Option<PathBuf>, Failure> {
@@ -64,9 +64,9 @@ impl Part {
             return Err(Failure::local_file(format!("{} is no regular file", target.display())));
         }
         let what = || format!("set the permissions of {}", self.path().display());
-        let given = self.give_access(found.as_ref(), place.folder());
+        let given = self.give_access(found.as_ref(), destination.folder());
         let given = given.map_err(|error| failed(&what(), error))?;
-        let names = place.unfinished(NEW_SIDECAR);
+        let names = destination.temp_names(NEW_SIDECAR);
         names.clear();
         let (description, mut file) =
             names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
@@ -77,27 +77,27 @@ impl Part {
             .and_then(|()| durable::sync_open(&file, description.path()))
             .map_err(|error| failed("finish the copy", error))?;
         let part = self.path().to_owned();
-        let steps = Steps {
+        let steps = PublishPaths {
             part: &part,
             target,
             new_sidecar: description.path(),
             sidecar: &sidecar::path_of(target),
-            old_sidecar: &place.unfinished(OLD_SIDECAR).free(),
+            old_sidecar: &destination.temp_names(OLD_SIDECAR).free(),
         };
-        let is_placed = self.unfinished.publish(target, || {
+        let is_placed = self.temp_path.publish(target, || {
             if found.is_none() { steps.place_first() } else { steps.replace(old) }
         });
-        let (kept, is_described) =
+        let (preserved, is_described) =
             is_placed.map_err(|error| failed(&format!("replace {}", target.display()), error))?;
-        if let Some(kept) = &kept {
-            warn(kept.sentence());
+        if let Some(preserved) = &preserved {
+            warn(preserved.warning());
         }
         is_described.map_err(|error| {
             let what = format!("{} is replaced, but not described", target.display());
             Failure::local(what, &error)
         })?;
         description.forget();
-        Ok(kept.map(|kept| kept.path))
+        Ok(preserved.map(|preserved| preserved.path))
     }
 
     /// Sets who may read the new backup, and returns its metadata. It follows the old file only if
@@ -121,18 +121,18 @@ fn set_access(file: &File, mode: u32, group: u32) -> io::Result<()> {
 }
 
 /// The preserved old file, if any, and the result of placing the sidecar.
-type Outcome = (Option<Kept>, io::Result<()>);
+type PublishOutcome = (Option<PreservedFile>, io::Result<()>);
 
-impl Steps<'_> {
-    fn place_first(&self) -> io::Result<Outcome> {
+impl PublishPaths<'_> {
+    fn place_first(&self) -> io::Result<PublishOutcome> {
         fs::rename(self.new_sidecar, self.sidecar)?;
         fs::rename(self.part, self.target).inspect_err(|_| drop(fs::remove_file(self.sidecar)))?;
         Ok((None, copies::sync_folder_of(self.target)))
     }
 
     /// Replaces the old backup. On error the old backup is unchanged.
-    fn replace(&self, old: &Old) -> io::Result<Outcome> {
-        let kept = old.keep()?;
+    fn replace(&self, old: &ExistingFile) -> io::Result<PublishOutcome> {
+        let preserved = old.preserve()?;
         let replaced = fs::rename(self.sidecar, self.old_sidecar)
             .or_else(|why| if why.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(why) })
             .and_then(|()| copies::sync_folder_of(self.target))
@@ -140,8 +140,8 @@ impl Steps<'_> {
         if let Err(error) = replaced {
             // Best effort: the next run recovers a hidden sidecar.
             fs::rename(self.old_sidecar, self.sidecar).ok();
-            if let Some(kept) = kept {
-                kept.take_back();
+            if let Some(preserved) = preserved {
+                preserved.undo();
             }
             return Err(error);
         }
@@ -149,25 +149,25 @@ impl Steps<'_> {
         let named = copies::sync_folder_of(self.target);
         let is_described = named.and_then(|()| copies::rename(self.new_sidecar, self.sidecar));
         fs::remove_file(self.old_sidecar).ok();
-        Ok((kept, is_described))
+        Ok((preserved, is_described))
     }
 }
 
-impl Place {
+impl FileDestination {
     /// Restores hidden sidecars and removes stale ones. The caller must exclude other runs.
     pub(super) fn recover_sidecars(&self, terminal: Terminal) {
         for kind in [NEW_SIDECAR, OLD_SIDECAR] {
-            let names = self.unfinished(kind);
-            let Some(hidden) = names.left() else { continue };
-            let _folder = Folder::lock(self.folder());
+            let names = self.temp_names(kind);
+            let Some(hidden) = names.leftover() else { continue };
+            let _folder = FolderLock::lock(self.folder());
             if let Some(sidecar) = Sidecar::read_at(hidden)
-                && let Some(name) = sidecar.name().filter(|name| self.pattern.has(name.as_ref()))
+                && let Some(name) = sidecar.name().filter(|name| self.pattern.matches(name.as_ref()))
             {
                 let backup = self.beside(name);
                 let described = sidecar::path_of(&backup);
                 let is_missing = fs::symlink_metadata(&described).is_err();
-                let fits = fs::metadata(&backup).is_ok_and(|found| sidecar.fits(found.len()));
-                if is_missing && fits && sidecar.describes(&backup, terminal).unwrap_or(false) {
+                let fits = fs::metadata(&backup).is_ok_and(|found| sidecar.has_size(found.len()));
+                if is_missing && fits && sidecar.matches_hash(&backup, terminal).unwrap_or(false) {
                     // If this fails the backup is never pruned, which only costs disk space.
                     fs::rename(hidden, described).ok();
                 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use indicatif::DecimalBytes;
 use serde_json::{Value, json};
 
-use super::download::Copied;
-use super::fetch::{Head, Request};
-use super::retention::Pruning;
+use super::download::Downloaded;
+use super::fetch::{BackupHeaders, BackupRequest};
+use super::retention::PrunedFiles;
 use crate::client::failure::Failure;
-use crate::client::sidecar::{Sidecar, stamp};
+use crate::client::sidecar::{Sidecar, format_time};
 use crate::client::terminal::warn;
 use crate::client::values::name_of;
 use crate::db::load;
@@ -19,10 +19,10 @@ use crate::duration::Span;
 use crate::hex;
 
 /// A finished backup.
-pub(super) struct Done {
+pub(super) struct FinishedBackup {
     pub(super) target: PathBuf,
-    pub(super) head: Head,
-    pub(super) copied: Copied,
+    pub(super) head: BackupHeaders,
+    pub(super) downloaded: Downloaded,
     pub(super) sequence: u64,
     /// Time from the start of the command until publishing.
     pub(super) took: Duration,
@@ -30,7 +30,7 @@ pub(super) struct Done {
     pub(super) index_damage: Option<String>,
 }
 
-impl Done {
+impl FinishedBackup {
     pub(super) fn warn_of_indexes(&self) {
         if let Some(how) = &self.index_damage {
             let (target, why) = (self.target.display(), load::broken_live(how));
@@ -39,22 +39,22 @@ impl Done {
     }
 }
 
-impl Request<'_> {
-    pub(super) fn describe(&self, done: &Done) -> Sidecar {
-        let Done { target, head, copied, sequence, took, index_damage } = done;
+impl BackupRequest<'_> {
+    pub(super) fn describe(&self, done: &FinishedBackup) -> Sidecar {
+        let FinishedBackup { target, head, downloaded, sequence, took, index_damage } = done;
         let mut object = json!({
             "name": target.file_name().map(|name| name.to_string_lossy()),
-            "bytes": copied.bytes,
-            "sha256": hex::encode(&copied.sha256),
+            "bytes": downloaded.bytes,
+            "sha256": hex::encode(&downloaded.sha256),
             "raft_index": head.index,
             "raft_term": head.term,
             "etag": head.etag,
-            "taken_at": stamp(head.taken_at),
+            "taken_at": format_time(head.taken_at),
             "verified": !self.options.no_verify && index_damage.is_none(),
-            "fmt": name_of(&self.form.format),
-            "vacuum": self.form.vacuum,
-            "compressed": self.form.compress,
-            "tables": self.form.tables,
+            "fmt": name_of(&self.spec.format),
+            "vacuum": self.spec.vacuum,
+            "compressed": self.spec.compress,
+            "tables": self.spec.tables,
             "sequence": sequence,
             "node": head.node,
             "duration_seconds": (took.as_secs_f64() * 1000.0).round() / 1000.0,
@@ -82,27 +82,27 @@ impl Request<'_> {
         Ok(output.flush()?)
     }
 
-    pub(super) fn report(&self, done: &Done, sidecar: &Sidecar, pruning: &Pruning) {
+    pub(super) fn report(&self, done: &FinishedBackup, sidecar: &Sidecar, pruning: &PrunedFiles) {
         let index = sidecar.raft_index().map(|index| format!("raft index {index}, "));
         let delta =
-            done.copied.transferred.map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
+            done.downloaded.transferred.map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
         let took = Duration::from_millis(u64::try_from(done.took.as_millis()).unwrap_or(u64::MAX));
         self.terminal.remark(format!(
             "{}: {}, {}{}{}{}, {}{}",
             done.target.display(),
-            DecimalBytes(done.copied.bytes),
+            DecimalBytes(done.downloaded.bytes),
             delta.unwrap_or_default(),
             index.unwrap_or_default(),
             if self.recipients.is_some() { "encrypted, " } else { "" },
             if sidecar.is_verified() { "verified" } else { "not verified" },
             Span::from(took),
-            in_words(pruning),
+            pruning_summary(pruning),
         ));
     }
 }
 
 /// Formats the result of pruning for the end of the summary line.
-pub(super) fn in_words(Pruning { removed, others }: &Pruning) -> String {
+pub(super) fn pruning_summary(PrunedFiles { removed, others }: &PrunedFiles) -> String {
     let names = removed.iter().filter_map(|path| path.file_name());
     let names: Vec<_> = names.map(|name| name.to_string_lossy()).collect();
     let removed =

@@ -12,21 +12,21 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use super::source::cluster_in;
-use super::target::{Folder, Place};
+use super::destination::{FolderLock, FileDestination};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::storage::copies;
 
 /// The files that match the pattern.
-pub(super) struct Backups<'a> {
-    place: &'a Place,
-    backups: Vec<Backup>,
+pub(super) struct BackupFolder<'a> {
+    destination: &'a FileDestination,
+    backups: Vec<BackupInFolder>,
     /// Sidecars whose backups have gone.
     orphans: Vec<PathBuf>,
 }
 
-struct Backup {
+struct BackupInFolder {
     path: PathBuf,
     bytes: u64,
     modified: SystemTime,
@@ -35,20 +35,20 @@ struct Backup {
 
 /// The result of pruning.
 #[derive(Default)]
-pub(super) struct Pruning {
+pub(super) struct PrunedFiles {
     pub(super) removed: Vec<PathBuf>,
     /// How many stay because they are not this cluster's.
     pub(super) others: usize,
 }
 
-impl Pruning {
+impl PrunedFiles {
     /// Converts the paths lossily to UTF-8 for JSON.
     pub(super) fn removed_as_text(&self) -> Vec<Cow<'_, str>> {
         self.removed.iter().map(|path| path.to_string_lossy()).collect()
     }
 }
 
-impl Backup {
+impl BackupInFolder {
     /// Whether this is a backup of `cluster`, which is `None` if the server is not quorlited.
     fn is_of(&self, cluster: Option<&str>) -> bool {
         self.sidecar.etag().and_then(cluster_in) == cluster
@@ -56,34 +56,34 @@ impl Backup {
 
     /// Whether the file matches its sidecar. Reads the whole file. False if it is unreadable.
     fn is_described(&self, terminal: Terminal) -> bool {
-        self.sidecar.fits(self.bytes)
-            && self.sidecar.describes(&self.path, terminal).unwrap_or(false)
+        self.sidecar.has_size(self.bytes)
+            && self.sidecar.matches_hash(&self.path, terminal).unwrap_or(false)
     }
 }
 
-impl<'a> Backups<'a> {
+impl<'a> BackupFolder<'a> {
     /// Lists the folder.
-    pub(super) fn read(place: &'a Place) -> Result<Backups<'a>, Failure> {
-        let mut found = Backups { place, backups: Vec::new(), orphans: Vec::new() };
+    pub(super) fn read(destination: &'a FileDestination) -> Result<BackupFolder<'a>, Failure> {
+        let mut found = BackupFolder { destination, backups: Vec::new(), orphans: Vec::new() };
         let take = |entry: io::Result<fs::DirEntry>| found.take(&entry?.file_name());
-        let read = fs::read_dir(place.folder()).and_then(|mut all| all.try_for_each(take));
-        read.map(|()| found).map_err(|error| Failure::unreadable(place.folder().display(), &error))
+        let read = fs::read_dir(destination.folder()).and_then(|mut all| all.try_for_each(take));
+        read.map(|()| found).map_err(|error| Failure::unreadable(destination.folder().display(), &error))
     }
 
     fn take(&mut self, name: &OsStr) -> io::Result<()> {
-        let path = self.place.beside(name);
-        if self.place.pattern.has(name) {
+        let path = self.destination.beside(name);
+        if self.destination.pattern.matches(name) {
             // The file may have been removed since the listing.
             let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(()) };
             if metadata.is_file()
                 && let Some(sidecar) = Sidecar::read(&path)
             {
                 let (bytes, modified) = (metadata.len(), metadata.modified()?);
-                self.backups.push(Backup { path, bytes, modified, sidecar });
+                self.backups.push(BackupInFolder { path, bytes, modified, sidecar });
             }
         } else if let Some(of) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
             let of = PathBuf::from(of);
-            let is_ours = of.file_name().is_some_and(|name| self.place.pattern.has(name));
+            let is_ours = of.file_name().is_some_and(|name| self.destination.pattern.matches(name));
             if is_ours && !of.exists() && Sidecar::read(&of).is_some() {
                 self.orphans.push(path);
             }
@@ -101,7 +101,7 @@ impl<'a> Backups<'a> {
         self.newest().map(|backup| backup.path.clone())
     }
 
-    fn newest(&self) -> Option<&Backup> {
+    fn newest(&self) -> Option<&BackupInFolder> {
         self.backups.iter().max_by_key(|backup| (backup.sidecar.sequence(), backup.modified))
     }
 
@@ -115,7 +115,7 @@ impl<'a> Backups<'a> {
         let is_whole = if verify {
             newest.sidecar.is_verified() && newest.is_described(terminal)
         } else {
-            newest.sidecar.fits(newest.bytes)
+            newest.sidecar.has_size(newest.bytes)
         };
         is_whole.then(|| (newest.path.clone(), newest.sidecar.clone()))
     }
@@ -126,15 +126,15 @@ impl<'a> Backups<'a> {
         keep: usize,
         cluster: Option<&str>,
         terminal: Terminal,
-        pruning: &mut Pruning,
+        pruning: &mut PrunedFiles,
     ) -> Result<(), Failure> {
-        let fitting = self.backups.iter().filter(|backup| backup.sidecar.fits(backup.bytes));
+        let fitting = self.backups.iter().filter(|backup| backup.sidecar.has_size(backup.bytes));
         let (own, others): (Vec<_>, Vec<_>) = fitting.partition(|backup| backup.is_of(cluster));
         pruning.others = others.len();
         let mut old = surplus(own, keep);
         // Hash the files before taking the lock.
         old.retain(|backup| backup.is_described(terminal));
-        let _folder = Folder::lock(self.place.folder());
+        let _folder = FolderLock::lock(self.destination.folder());
         let remove = |path: &Path| {
             copies::remove(path)
                 .map_err(|error| Failure::local("cannot remove an old backup", &error))
@@ -157,7 +157,7 @@ impl<'a> Backups<'a> {
 }
 
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
-fn surplus(mut found: Vec<&Backup>, keep: usize) -> Vec<&Backup> {
+fn surplus(mut found: Vec<&BackupInFolder>, keep: usize) -> Vec<&BackupInFolder> {
     // The name breaks ties.
     crate::sorting::by_key(&mut found, |it| (it.sidecar.sequence(), it.modified, it.path.clone()));
     let newest_verified = found.iter().rposition(|backup| backup.sidecar.is_verified());
@@ -173,14 +173,14 @@ mod tests {
 
     use super::*;
 
-    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> Backup {
+    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> BackupInFolder {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let sidecar =
             Sidecar::new(serde_json::json!({ "sequence": sequence, "verified": is_verified }));
-        Backup { path: name.into(), bytes: 0, modified, sidecar }
+        BackupInFolder { path: name.into(), bytes: 0, modified, sidecar }
     }
 
-    fn removed(found: &[Backup], keep: usize) -> Vec<&OsStr> {
+    fn removed(found: &[BackupInFolder], keep: usize) -> Vec<&OsStr> {
         surplus(found.iter().collect(), keep).iter().map(|it| it.path.as_os_str()).collect()
     }
 

@@ -9,22 +9,22 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use super::aside::Old;
-use super::delta::Base;
-use super::download::{self, Broken, Sink};
-use super::fetch::{ATTEMPTS, Request, cut, no_such_table};
-use super::options::Options;
-use super::report::{Done, in_words};
-use super::retention::{Backups, Pruning};
-use super::seal::{self, Sealer};
-use super::source::{Form, Format, cluster_in};
-use super::target::{Folder, Output, Part, Place, open_pipe};
+use super::preserve::ExistingFile;
+use super::delta::DeltaBase;
+use super::download::{self, DownloadError, ChunkSink};
+use super::fetch::{ATTEMPTS, BackupRequest, truncated, no_such_table};
+use super::options::SharedBackupOptions;
+use super::report::{FinishedBackup, pruning_summary};
+use super::retention::{BackupFolder, PrunedFiles};
+use super::encryptor::{self, BackupEncryptor};
+use super::source::{BackupSpec, BackupFileFormat, cluster_in};
+use super::destination::{FolderLock, BackupOutput, PartFile, FileDestination, open_pipe};
 use crate::client::failure::{Failure, Status};
-use crate::client::inspect::{self, Found};
+use crate::client::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::client::terminal::{Terminal, warn};
-use crate::client::{decrypt, private};
+use crate::client::{decrypt, private_folder};
 use crate::db::upload::Kind;
 use crate::encrypt::Recipients;
 use crate::os;
@@ -32,9 +32,9 @@ use crate::storage::{copies, durable};
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
 pub(super) fn run(
-    options: &Options,
-    form: &Form,
-    to: &Output,
+    options: &SharedBackupOptions,
+    spec: &BackupSpec,
+    to: &BackupOutput,
     session: &mut Session,
 ) -> Result<(), Failure> {
     let Session { client, terminal, output, .. } = session;
@@ -43,125 +43,125 @@ pub(super) fn run(
         options.from.as_ref().map_or(Ok(None), |from| from.client(client.settings()))?;
     let (client, recipients) = (named.as_mut().unwrap_or(client), recipients.as_ref());
     let mut request =
-        Request { client, terminal: *terminal, options, form, recipients, base: None };
+        BackupRequest { client, terminal: *terminal, options, spec, recipients, base: None };
     match to {
-        Output::Stdout if recipients.is_some() => {
-            request.pour(io::stdout().as_fd().try_clone_to_owned()?.into())
+        BackupOutput::Stdout if recipients.is_some() => {
+            request.write_to_pipe(io::stdout().as_fd().try_clone_to_owned()?.into())
         }
-        Output::Stdout => {
+        BackupOutput::Stdout => {
             request.stream(&mut |piece| Ok(output.write_all(piece)?))?;
             Ok(output.flush()?)
         }
-        Output::Pipe(path) => request.pour(open_pipe(path)?).map_err(|mut failure| {
+        BackupOutput::Pipe(path) => request.write_to_pipe(open_pipe(path)?).map_err(|mut failure| {
             if failure.text.is_empty() {
                 failure.text = format!("the reader of {} ended before the copy", path.display());
             }
             failure
         }),
-        Output::File(place) => request.keep(place, output),
+        BackupOutput::File(destination) => request.write_to_file(destination, output),
     }
 }
 
-impl Request<'_> {
+impl BackupRequest<'_> {
     /// Streams the backup into `output`, encrypted if there are recipients.
-    fn pour(&mut self, mut output: File) -> Result<(), Failure> {
+    fn write_to_pipe(&mut self, mut output: File) -> Result<(), Failure> {
         let Some(recipients) = self.recipients else {
             return self.stream(&mut |piece| Ok(output.write_all(piece)?));
         };
-        let mut sealer = Sealer::start(recipients, output, None, None)?;
-        self.stream(&mut |piece| sealer.write(piece))?;
-        sealer.end()?;
-        sealer.wait().map(drop)
+        let mut encryptor = BackupEncryptor::start(recipients, output, None, None)?;
+        self.stream(&mut |piece| encryptor.write(piece))?;
+        encryptor.end()?;
+        encryptor.wait().map(drop)
     }
 
     /// Writes the backup as it arrives. Retries only if nothing was written yet.
-    fn stream(&mut self, write: Sink<'_>) -> Result<(), Failure> {
+    fn stream(&mut self, write: ChunkSink<'_>) -> Result<(), Failure> {
         self.check_tables()?;
         // A progress bar would mix with the output on a terminal.
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
         for attempt in 1.. {
-            let mut answer = self.ask(None)?;
-            match download::copy(&mut answer, self.form, terminal, write) {
+            let mut response = self.ask(None)?;
+            match download::copy(&mut response, self.spec, terminal, write) {
                 Ok(_) => break,
-                Err(Broken::Cut(0, _)) if attempt < ATTEMPTS => {}
-                Err(Broken::Cut(_, why) | Broken::Misfit(why)) => return Err(cut(&why)),
-                Err(Broken::Failed(failure)) => return Err(failure),
+                Err(DownloadError::Truncated(0, _)) if attempt < ATTEMPTS => {}
+                Err(DownloadError::Truncated(_, why) | DownloadError::DeltaMismatch(why)) => return Err(truncated(&why)),
+                Err(DownloadError::Failed(failure)) => return Err(failure),
             }
         }
         Ok(())
     }
 
     /// Writes the backup to a file.
-    fn keep(&mut self, place: &Place, output: &mut impl Write) -> Result<(), Failure> {
+    fn write_to_file(&mut self, destination: &FileDestination, output: &mut impl Write) -> Result<(), Failure> {
         let began = Instant::now();
         if self.recipients.is_some() && !self.options.no_verify {
-            seal::prepare_check(place.folder())?;
+            encryptor::prepare_check(destination.folder())?;
         }
-        let mut part = place.begin()?;
-        place.recover_sidecars(self.terminal);
-        let known = self.reusable_backup(place)?;
+        let mut part = destination.begin()?;
+        destination.recover_sidecars(self.terminal);
+        let known = self.reusable_backup(destination)?;
         let etag = known.as_ref().and_then(|(_, sidecar)| sidecar.etag());
         if self.options.is_delta {
-            match Base::find(place, self.form) {
+            match DeltaBase::find(destination, self.spec) {
                 Ok(base) => self.base = Some(base),
                 Err(why) => self.give_up_delta(why),
             }
         }
-        let Some((head, mut copied)) = self.download(&mut part, place, etag)? else {
+        let Some((head, mut downloaded)) = self.download(&mut part, destination, etag)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
-            return self.unchanged(place, &path, &sidecar, output);
+            return self.unchanged(destination, &path, &sidecar, output);
         };
-        let target = place.target(head.taken_at);
+        let target = destination.target(head.taken_at);
         // Hash the old file before taking the lock.
-        let (mut old, index_damage) = self.examine(&part, place, &target, head.cluster())?;
-        if let Some(mut sealer) = part.sealer.take() {
-            copied = sealer.wait()?;
+        let (mut old, index_damage) = self.examine(&part, destination, &target, head.cluster())?;
+        if let Some(mut encryptor) = part.encryptor.take() {
+            downloaded = encryptor.wait()?;
             // The clear copy may be on the same disk.
-            drop(sealer);
-            self.check_room(place, 0)?;
+            drop(encryptor);
+            self.check_disk_space(destination, 0)?;
         }
-        let folder = Folder::lock(place.folder());
+        let folder = FolderLock::lock(destination.folder());
         if old.has_changed() {
-            old = Old::examine(&target, head.cluster(), self.terminal);
+            old = ExistingFile::examine(&target, head.cluster(), self.terminal);
         }
-        let backups = Backups::read(place)?;
+        let backups = BackupFolder::read(destination)?;
         let sequence = backups.next_sequence();
-        let done = Done { target, head, copied, sequence, took: began.elapsed(), index_damage };
+        let done = FinishedBackup { target, head, downloaded, sequence, took: began.elapsed(), index_damage };
         let sidecar = self.describe(&done);
         self.check_target(&part, &done.target)?;
-        let kept = part.publish(place, &folder, &old, &done.target, &sidecar)?;
+        let preserved = part.publish(destination, &folder, &old, &done.target, &sidecar)?;
         drop(folder);
         done.warn_of_indexes();
         self.warn_if_no_longer_encrypted(&backups, &done.target);
-        let (pruning, pruned) = self.prune(place, done.head.cluster());
-        if !copies::can_sync(place.folder()) {
-            let folder = place.folder().display();
+        let (pruning, pruned) = self.prune(destination, done.head.cluster());
+        if !copies::can_sync(destination.folder()) {
+            let folder = destination.folder().display();
             self.terminal.remark(format_args!("{folder}: {}", copies::NOT_SYNCED));
         }
         if !self.options.is_silent {
             self.report(&done, &sidecar, &pruning);
         }
-        let kept = kept.as_ref().map(|path| path.to_string_lossy());
-        let mut more = json!({ "removed": pruning.removed_as_text(), "kept_aside": kept });
+        let preserved = preserved.as_ref().map(|path| path.to_string_lossy());
+        let mut more = json!({ "removed": pruning.removed_as_text(), "kept_aside": preserved });
         if self.options.is_delta {
-            more["delta_bytes"] = json!(done.copied.transferred);
+            more["delta_bytes"] = json!(done.downloaded.transferred);
         }
         let printed = self.print(&done.target, &sidecar, more, output);
-        printed.and(pruned).map_err(|failure| but("written", &done.target, &failure))
+        printed.and(pruned).map_err(|failure| failure_after_backup("written", &done.target, &failure))
     }
 
     /// The existing backup that `--if-changed` keeps if the database has not changed since.
-    fn reusable_backup(&self, place: &Place) -> Result<Option<(PathBuf, Sidecar)>, Failure> {
+    fn reusable_backup(&self, destination: &FileDestination) -> Result<Option<(PathBuf, Sidecar)>, Failure> {
         if !self.options.if_changed {
             return Ok(None);
         }
-        let newest = Backups::read(place)?.newest_whole(!self.options.no_verify, self.terminal);
+        let newest = BackupFolder::read(destination)?.newest_whole(!self.options.no_verify, self.terminal);
         let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
         Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
     }
 
-    fn warn_if_no_longer_encrypted(&self, earlier: &Backups<'_>, new: &Path) {
+    fn warn_if_no_longer_encrypted(&self, earlier: &BackupFolder<'_>, new: &Path) {
         if self.recipients.is_none()
             && let Some(last) = earlier.newest_path()
             && decrypt::is_encrypted(&last)
@@ -173,34 +173,34 @@ impl Request<'_> {
 
     fn unchanged(
         &self,
-        place: &Place,
+        destination: &FileDestination,
         path: &Path,
         sidecar: &Sidecar,
         output: &mut impl Write,
     ) -> Result<(), Failure> {
-        let (pruning, pruned) = self.prune(place, sidecar.etag().and_then(cluster_in));
+        let (pruning, pruned) = self.prune(destination, sidecar.etag().and_then(cluster_in));
         let index = sidecar.raft_index().map(|index| format!(" (raft index {index})"));
         let index = index.unwrap_or_default();
-        let removal = in_words(&pruning);
+        let removal = pruning_summary(&pruning);
         self.terminal.remark(format!("unchanged: {}{index}{removal}", path.display()));
         let removed = pruning.removed_as_text();
         let more = json!({ "unchanged": true, "removed": removed, "kept_aside": null });
         self.print(path, sidecar, more, output)?;
-        pruned.map_err(|failure| but("unchanged", path, &failure))?;
+        pruned.map_err(|failure| failure_after_backup("unchanged", path, &failure))?;
         if self.options.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
     }
 
     /// Verifies the new file and looks at the old one. Also returns what `verify` does.
     fn examine(
         &self,
-        part: &Part,
-        place: &Place,
+        part: &PartFile,
+        destination: &FileDestination,
         target: &Path,
         cluster: Option<&str>,
-    ) -> Result<(Old, Option<String>), Failure> {
-        let verify = || if self.options.no_verify { Ok(None) } else { self.verify(part, place) };
+    ) -> Result<(ExistingFile, Option<String>), Failure> {
+        let verify = || if self.options.no_verify { Ok(None) } else { self.verify(part, destination) };
         if self.base.is_none() {
-            return verify().map(|damage| (Old::examine(target, cluster, self.terminal), damage));
+            return verify().map(|damage| (ExistingFile::examine(target, cluster, self.terminal), damage));
         }
         // After a delta, these steps and the sync take most of the time. So they run side by side.
         let failed = |error| Failure::local("cannot finish the copy", &error);
@@ -209,7 +209,7 @@ impl Request<'_> {
             os::spawn("sync", move || durable::sync_open(&file, &path)).map_err(failed)?;
         let (target, cluster) = (target.to_owned(), cluster.map(str::to_owned));
         let examine =
-            move || Old::examine(&target, cluster.as_deref(), Terminal { is_quiet: true });
+            move || ExistingFile::examine(&target, cluster.as_deref(), Terminal { is_quiet: true });
         let looking = os::spawn("old-copy", examine).map_err(failed)?;
         let damage = verify()?;
         syncing.join().expect("a sync returns its errors").map_err(failed)?;
@@ -218,47 +218,47 @@ impl Request<'_> {
 
     /// Checks a database, or runs every statement of a dump. Returns how indexes are broken, if any
     /// are. Such a backup is worth keeping, because it has all rows.
-    fn verify(&self, part: &Part, place: &Place) -> Result<Option<String>, Failure> {
+    fn verify(&self, part: &PartFile, destination: &FileDestination) -> Result<Option<String>, Failure> {
         let scratch;
-        let found = if let Some(clear) = part.sealer.as_ref().and_then(Sealer::clear_path) {
-            self.check_privately(clear, place)
+        let found = if let Some(clear) = part.encryptor.as_ref().and_then(BackupEncryptor::clear_path) {
+            self.check_privately(clear, destination)
         } else if part.remote.is_some() {
-            inspect::check_leaving(part.path(), &inspect::scratch_folder(), 0, self.terminal)
+            inspect::examine_with_reserve(part.path(), &inspect::scratch_folder(), 0, self.terminal)
         } else {
-            scratch = place.make_scratch()?;
-            inspect::check_leaving(part.path(), scratch.path(), self.free_min(), self.terminal)
+            scratch = destination.make_scratch()?;
+            inspect::examine_with_reserve(part.path(), scratch.path(), self.free_min(), self.terminal)
         };
         let found = found.map_err(|failure| match failure.status {
             Status::BadFile => Failure::bad_file(format!("the copy is bad: {failure}")),
             _ => failure,
         })?;
-        let is_text = self.form.format == Format::Sql;
-        if (found.kind == Kind::Script) != is_text || found.is_packed != self.form.compress {
+        let is_text = self.spec.format == BackupFileFormat::Sql;
+        if (found.kind == Kind::Script) != is_text || found.is_packed != self.spec.compress {
             return Err(Failure::bad_file("the server sent a copy of another kind"));
         }
-        if self.form.format == Format::Delete && found.form.is_wal {
+        if self.spec.format == BackupFileFormat::Delete && found.form.is_wal {
             let text = "the server sent a database in WAL mode: it does not know --fmt delete";
             return Err(Failure::bad_file(text));
         }
-        if self.form.tables.is_empty() {
+        if self.spec.tables.is_empty() {
             return Ok(found.index_damage);
         }
         let elements = found.elements()?;
         let is_there = |name: &String| {
             elements.iter().any(|element| element.kind == "table" && element.name == *name)
         };
-        match self.form.tables.iter().find(|name| !is_there(name)) {
+        match self.spec.tables.iter().find(|name| !is_there(name)) {
             Some(name) => Err(no_such_table(name)),
             None => Ok(found.index_damage),
         }
     }
 
     /// Checks the clear copy of an encrypted backup, outside the destination folder.
-    fn check_privately(&self, clear: &Path, place: &Place) -> Result<Found, Failure> {
-        let folder = private::enter()?;
+    fn check_privately(&self, clear: &Path, destination: &FileDestination) -> Result<VerifiedFile, Failure> {
+        let folder = private_folder::enter()?;
         let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        let free_min = if disk(&folder) == disk(place.folder()) { self.free_min() } else { 0 };
-        inspect::check_leaving(clear, &folder, free_min, self.terminal).map_err(|mut failure| {
+        let free_min = if disk(&folder) == disk(destination.folder()) { self.free_min() } else { 0 };
+        inspect::examine_with_reserve(clear, &folder, free_min, self.terminal).map_err(|mut failure| {
             if failure.status == Status::LocalFile {
                 failure.text += "; set TMPDIR to a folder with room";
             }
@@ -267,16 +267,16 @@ impl Request<'_> {
     }
 
     /// Applies `--keep` to this cluster's backups. Some may be removed even if it fails.
-    fn prune(&self, place: &Place, cluster: Option<&str>) -> (Pruning, Result<(), Failure>) {
-        let mut pruning = Pruning::default();
-        let prune = |keep| Backups::read(place)?.prune(keep, cluster, self.terminal, &mut pruning);
+    fn prune(&self, destination: &FileDestination, cluster: Option<&str>) -> (PrunedFiles, Result<(), Failure>) {
+        let mut pruning = PrunedFiles::default();
+        let prune = |keep| BackupFolder::read(destination)?.prune(keep, cluster, self.terminal, &mut pruning);
         let pruned = self.options.keep.map_or(Ok(()), prune);
         (pruning, pruned)
     }
 }
 
 /// Wraps an error that occurred after the backup itself succeeded.
-fn but(what: &str, path: &Path, failure: &Failure) -> Failure {
+fn failure_after_backup(what: &str, path: &Path, failure: &Failure) -> Failure {
     // An empty text means that stdout was closed. Stderr may still be read.
     let why = if failure.text.is_empty() { "nobody reads the output" } else { &failure.text };
     Failure::new(failure.status, format!("{} is {what}, but {why}", path.display()))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::client::connection::{BadAddress, Client, Scheme, Settings, read_url, with_query};
+use crate::client::connection::{BadAddress, Client, Scheme, ConnectionSettings, read_url, with_query};
 use crate::client::failure::Failure;
 use crate::client::values::name_of;
 use crate::db::load::LoadError;
@@ -13,7 +13,7 @@ use crate::db::upload;
 
 /// The format of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(in crate::client) enum Format {
+pub(in crate::client) enum BackupFileFormat {
     /// The database file as it is, in WAL mode
     #[default]
     Binary,
@@ -32,7 +32,7 @@ const TEXT_ENCODING: &[u8] = b"PRAGMA encoding=";
 
 /// The node that takes a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum SourceNode {
     /// The leader itself, by a redirect.
     Leader,
     /// The current node, in any role.
@@ -43,43 +43,43 @@ pub(super) enum Origin {
 
 /// The requested format and contents of a backup.
 #[derive(Clone, Debug)]
-pub(super) struct Form {
-    pub(super) format: Format,
+pub(super) struct BackupSpec {
+    pub(super) format: BackupFileFormat,
     pub(super) vacuum: bool,
     pub(super) compress: bool,
     /// The tables to dump. Empty means all.
     pub(super) tables: Vec<String>,
 }
 
-impl FromStr for Origin {
+impl FromStr for SourceNode {
     type Err = BadAddress;
 
-    fn from_str(text: &str) -> Result<Origin, BadAddress> {
+    fn from_str(text: &str) -> Result<SourceNode, BadAddress> {
         match text {
-            "leader" => Ok(Origin::Leader),
-            "any" => Ok(Origin::Any),
-            _ => read_url(text).map(|(scheme, node)| Origin::Node(scheme, node)),
+            "leader" => Ok(SourceNode::Leader),
+            "any" => Ok(SourceNode::Any),
+            _ => read_url(text).map(|(scheme, node)| SourceNode::Node(scheme, node)),
         }
     }
 }
 
-impl Origin {
+impl SourceNode {
     /// Returns a client for a named node, or `None` to use the session's client.
-    pub(super) fn client(&self, settings: &Settings) -> Result<Option<Client>, Failure> {
-        let Origin::Node(scheme, node) = self else { return Ok(None) };
+    pub(super) fn client(&self, settings: &ConnectionSettings) -> Result<Option<Client>, Failure> {
+        let SourceNode::Node(scheme, node) = self else { return Ok(None) };
         let scheme = scheme.unwrap_or(settings.scheme);
         let nodes = vec![node.clone()];
-        Client::new(Settings { scheme, nodes, ..settings.clone() }).map(Some)
+        Client::new(ConnectionSettings { scheme, nodes, ..settings.clone() }).map(Some)
     }
 }
 
-impl Form {
+impl BackupSpec {
     /// Returns an error message if the options are invalid or conflict.
-    pub(super) fn fault(&self) -> Option<&'static str> {
-        let is_text = self.format == Format::Sql;
+    pub(super) fn usage_error(&self) -> Option<&'static str> {
+        let is_text = self.format == BackupFileFormat::Sql;
         let is_unnamed = self.tables.iter().any(String::is_empty);
         let has_comma = self.tables.iter().any(|name| name.contains(','));
-        if self.vacuum && self.format != Format::Binary {
+        if self.vacuum && self.format != BackupFileFormat::Binary {
             Some("--vacuum goes with --fmt binary only")
         } else if !self.tables.is_empty() && !is_text {
             Some("--tables goes with --fmt sql only: a file holds all tables")
@@ -93,9 +93,9 @@ impl Form {
     }
 
     /// Path and query of the request.
-    pub(super) fn request(&self, from: Option<&Origin>, age_max: Option<Duration>) -> String {
+    pub(super) fn request(&self, from: Option<&SourceNode>, age_max: Option<Duration>) -> String {
         let mut words = Vec::new();
-        if self.format != Format::Binary {
+        if self.format != BackupFileFormat::Binary {
             words.push(format!("fmt={}", name_of(&self.format)));
         }
         words.extend(self.vacuum.then(|| "vacuum".to_owned()));
@@ -106,8 +106,8 @@ impl Form {
             words.push(format!("tables={}", names.join(",")));
         }
         match from {
-            Some(Origin::Leader) => words.push("redirect".to_owned()),
-            Some(Origin::Any | Origin::Node(..)) => words.push("noleader".to_owned()),
+            Some(SourceNode::Leader) => words.push("redirect".to_owned()),
+            Some(SourceNode::Any | SourceNode::Node(..)) => words.push("noleader".to_owned()),
             None => {}
         }
         if let Some(age_max) = age_max {
@@ -122,8 +122,8 @@ impl Form {
             return "a gzip file";
         }
         match self.format {
-            Format::Sql => "SQL text",
-            Format::Binary | Format::Delete => "a SQLite database",
+            BackupFileFormat::Sql => "SQL text",
+            BackupFileFormat::Binary | BackupFileFormat::Delete => "a SQLite database",
         }
     }
 
@@ -135,20 +135,20 @@ impl Form {
             return is_packed;
         }
         match self.format {
-            Format::Sql => is_dump(start),
-            Format::Binary | Format::Delete => is_file && !is_packed,
+            BackupFileFormat::Sql => is_dump(start),
+            BackupFileFormat::Binary | BackupFileFormat::Delete => is_file && !is_packed,
         }
     }
 
     /// Whether a whole backup of this kind may end with these bytes.
     pub(super) fn may_end_with(&self, end: &[u8]) -> bool {
-        let is_text = !self.compress && self.format == Format::Sql;
+        let is_text = !self.compress && self.format == BackupFileFormat::Sql;
         !is_text || end.trim_ascii_end().ends_with(TEXT_END)
     }
 
     /// Returns an error if `bytes` contradicts the database header in `start`.
-    pub(super) fn length_fault(&self, start: &[u8], bytes: u64) -> Option<LoadError> {
-        let is_database = !self.compress && self.format != Format::Sql;
+    pub(super) fn length_error(&self, start: &[u8], bytes: u64) -> Option<LoadError> {
+        let is_database = !self.compress && self.format != BackupFileFormat::Sql;
         if is_database { upload::judge_length(start, bytes) } else { None }
     }
 }
@@ -189,13 +189,13 @@ mod tests {
 
     #[test]
     fn sources_are_read() {
-        assert_eq!("leader".parse(), Ok(Origin::Leader));
-        assert_eq!("any".parse(), Ok(Origin::Any));
+        assert_eq!("leader".parse(), Ok(SourceNode::Leader));
+        assert_eq!("any".parse(), Ok(SourceNode::Any));
         let there = Some(Scheme::Https);
-        assert_eq!("https://[::1]:2/".parse(), Ok(Origin::Node(there, "[::1]:2".to_owned())));
-        assert_eq!("//a".parse(), Ok(Origin::Node(None, "a:4001".to_owned())));
+        assert_eq!("https://[::1]:2/".parse(), Ok(SourceNode::Node(there, "[::1]:2".to_owned())));
+        assert_eq!("//a".parse(), Ok(SourceNode::Node(None, "a:4001".to_owned())));
         for text in ["", "follower", "a:1", "ftp://a:1", "http://", "http://u:p@a:1", "//a:b"] {
-            assert!(text.parse::<Origin>().is_err(), "{text}");
+            assert!(text.parse::<SourceNode>().is_err(), "{text}");
         }
     }
 
@@ -210,18 +210,18 @@ mod tests {
 
     #[test]
     fn requests_say_everything() {
-        let mut form =
-            Form { format: Format::Binary, vacuum: false, compress: false, tables: Vec::new() };
-        assert_eq!(form.request(None, None), "db/backup");
-        form.format = Format::Sql;
-        form.compress = true;
-        form.tables = vec!["a b".to_owned(), "c".to_owned()];
-        let request = form.request(Some(&Origin::Any), Some(Duration::from_secs(2)));
+        let mut spec =
+            BackupSpec { format: BackupFileFormat::Binary, vacuum: false, compress: false, tables: Vec::new() };
+        assert_eq!(spec.request(None, None), "db/backup");
+        spec.format = BackupFileFormat::Sql;
+        spec.compress = true;
+        spec.tables = vec!["a b".to_owned(), "c".to_owned()];
+        let request = spec.request(Some(&SourceNode::Any), Some(Duration::from_secs(2)));
         let expected = "db/backup?fmt=sql&compress&tables=a%20b,c&noleader";
         assert_eq!(request, format!("{expected}&freshness=2000000000ns&freshness_strict"));
-        assert_eq!(form.fault(), None);
-        form.vacuum = true;
-        assert!(form.fault().is_some());
+        assert_eq!(spec.usage_error(), None);
+        spec.vacuum = true;
+        assert!(spec.usage_error().is_some());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::http;
-use super::url::Url;
+use super::url::BenchUrl;
 
 /// A request that ends a session.
 pub(super) const CLOSE: &[u8] = br#"[{"type":"close"}]"#;
@@ -18,13 +18,13 @@ pub(super) fn statement(sql: &str, arguments: &[Value]) -> Value {
 }
 
 /// One statement in a session of its own.
-pub(super) fn single(url: &Url, statement: &Value) -> Vec<u8> {
+pub(super) fn single(url: &BenchUrl, statement: &Value) -> Vec<u8> {
     let requests = json!([execute(statement), {"type": "close"}]);
     request(url, b"null", requests.to_string().as_bytes())
 }
 
 /// A whole transaction in one request, which stops at the first error.
-pub(super) fn batch(url: &Url, statements: impl Iterator<Item = Value>) -> Vec<u8> {
+pub(super) fn batch(url: &BenchUrl, statements: impl Iterator<Item = Value>) -> Vec<u8> {
     let ok = |step: usize| json!({"type": "ok", "step": step});
     let mut steps = vec![json!({"stmt": {"sql": "BEGIN IMMEDIATE"}})];
     for statement in statements.chain([json!({"sql": "COMMIT"})]) {
@@ -44,7 +44,7 @@ pub(super) fn transaction([read, write]: [Value; 2]) -> Vec<u8> {
 }
 
 /// The HTTP request for the JSON of a baton and of the field `requests`.
-pub(super) fn request(url: &Url, baton: &[u8], requests: &[u8]) -> Vec<u8> {
+pub(super) fn request(url: &BenchUrl, baton: &[u8], requests: &[u8]) -> Vec<u8> {
     let body = [br#"{"baton":"#, baton, br#","requests":"#, requests, b"}"].concat();
     http::request(url, "POST", "/v3/pipeline", &body)
 }

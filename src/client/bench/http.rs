@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::url::Url;
+use super::url::BenchUrl;
 use crate::streams;
 
 /// Applies to each address of a server.
@@ -22,11 +22,11 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 /// A larger size of a chunk is taken for noise.
 const CHUNK_BYTES_MAX: u64 = (1 << 60) - 1;
 
-const UNFRAMED: Broken = Broken::Malformed("the reply's chunks are not framed");
+const UNFRAMED: BenchHttpError = BenchHttpError::Malformed("the reply's chunks are not framed");
 
 /// Why an exchange failed. The connection cannot be reused.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum BenchHttpError {
     /// Connecting, sending or receiving failed.
     #[error("{}", in_words(.0))]
     Io(#[from] io::Error),
@@ -39,7 +39,7 @@ pub(super) enum Broken {
 }
 
 /// A keep-alive connection. Discard it after any error.
-pub(super) struct Connection {
+pub(super) struct BenchConnection {
     pub(super) stream: TcpStream,
     buffer: Vec<u8>,
     /// `buffer[start..end]` is received but not yet parsed.
@@ -49,34 +49,34 @@ pub(super) struct Connection {
 
 /// The parsed head of a reply.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct ReplyHead {
     pub(super) status: u16,
     /// Whether the server ends the connection after this reply.
     pub(super) closes: bool,
-    body: Body,
+    body: BodyFraming,
 }
 
 /// Where a body ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Body {
+enum BodyFraming {
     Bytes(u64),
     UntilClosed,
     Chunks,
 }
 
 /// A part of a reply and its length, or `None` if it is incomplete.
-type Parsed<T> = Result<Option<(T, usize)>, Broken>;
+type ParseResult<T> = Result<Option<(T, usize)>, BenchHttpError>;
 
 /// Takes the next piece of a body.
-type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Broken>;
+type BodySink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), BenchHttpError>;
 
 /// The bytes of a request.
-pub(super) fn request(url: &Url, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
+pub(super) fn request(url: &BenchUrl, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
     [&head(url, method, target, body.len() as u64), body].concat()
 }
 
 /// The bytes of a request up to its body of `length` bytes.
-pub(super) fn head(url: &Url, method: &str, target: &str, length: u64) -> Vec<u8> {
+pub(super) fn head(url: &BenchUrl, method: &str, target: &str, length: u64) -> Vec<u8> {
     let mut text = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n", url.authority);
     if let Some(authorization) = &url.authorization {
         text.push_str(&format!("Authorization: {authorization}\r\n"));
@@ -88,31 +88,31 @@ pub(super) fn head(url: &Url, method: &str, target: &str, length: u64) -> Vec<u8
     text.into_bytes()
 }
 
-impl Connection {
+impl BenchConnection {
     /// Connects to the first address that answers; a read or write that takes longer than
     /// `timeout` fails.
     pub(super) fn open(
         addresses: &[SocketAddr],
         timeout: Duration,
         buffer_bytes: usize,
-    ) -> io::Result<Connection> {
+    ) -> io::Result<BenchConnection> {
         let connect = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT);
         let none = Err(io::ErrorKind::AddrNotAvailable.into());
         let stream = addresses.iter().fold(none, |last, next| last.or_else(|_| connect(next)))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
-        Ok(Connection { stream, buffer: vec![0; buffer_bytes], start: 0, end: 0 })
+        Ok(BenchConnection { stream, buffer: vec![0; buffer_bytes], start: 0, end: 0 })
     }
 
     /// Sends a request and receives the whole reply, whose body replaces what is in `body`.
-    pub(super) fn exchange(&mut self, request: &[u8], body: &mut Vec<u8>) -> Result<Head, Broken> {
+    pub(super) fn exchange(&mut self, request: &[u8], body: &mut Vec<u8>) -> Result<ReplyHead, BenchHttpError> {
         self.stream.write_all(request)?;
         let head = self.receive_head()?;
         body.clear();
         self.receive_body(&head, &mut |bytes| {
             if body.len() + bytes.len() > BODY_BYTES_MAX {
-                return Err(Broken::Malformed("the reply is too large"));
+                return Err(BenchHttpError::Malformed("the reply is too large"));
             }
             body.extend_from_slice(bytes);
             Ok(())
@@ -121,7 +121,7 @@ impl Connection {
     }
 
     /// Receives a reply up to its body; interim replies are skipped.
-    pub(super) fn receive_head(&mut self) -> Result<Head, Broken> {
+    pub(super) fn receive_head(&mut self) -> Result<ReplyHead, BenchHttpError> {
         loop {
             let head = self.receive(parse_head)?;
             if head.status >= 200 {
@@ -131,28 +131,28 @@ impl Connection {
     }
 
     /// Receives until `parse` has enough.
-    fn receive<T>(&mut self, parse: fn(&[u8]) -> Parsed<T>) -> Result<T, Broken> {
+    fn receive<T>(&mut self, parse: fn(&[u8]) -> ParseResult<T>) -> Result<T, BenchHttpError> {
         loop {
             if let Some((part, length)) = parse(&self.buffer[self.start..self.end])? {
                 self.start += length;
                 return Ok(part);
             }
             if self.end - self.start == self.buffer.len() {
-                return Err(Broken::Malformed("the head of the reply is too large"));
+                return Err(BenchHttpError::Malformed("the head of the reply is too large"));
             }
             self.fill()?;
         }
     }
 
     /// Receives the body that belongs to `head`, giving each piece to `take`.
-    pub(super) fn receive_body(&mut self, head: &Head, take: Sink<'_>) -> Result<(), Broken> {
+    pub(super) fn receive_body(&mut self, head: &ReplyHead, take: BodySink<'_>) -> Result<(), BenchHttpError> {
         match head.body {
-            Body::Bytes(count) => self.pass_on(count, take)?,
-            Body::UntilClosed => match self.pass_on(u64::MAX, take) {
-                Err(Broken::CutShort) => {}
+            BodyFraming::Bytes(count) => self.pass_on(count, take)?,
+            BodyFraming::UntilClosed => match self.pass_on(u64::MAX, take) {
+                Err(BenchHttpError::CutShort) => {}
                 passed => passed?,
             },
-            Body::Chunks => {
+            BodyFraming::Chunks => {
                 while let count @ 1.. = self.receive(parse_chunk_size)? {
                     self.pass_on(count, take)?;
                     if !self.receive(is_empty_line)? {
@@ -164,12 +164,12 @@ impl Connection {
             }
         }
         if self.start != self.end {
-            return Err(Broken::Malformed("bytes follow the reply"));
+            return Err(BenchHttpError::Malformed("bytes follow the reply"));
         }
         Ok(())
     }
 
-    fn pass_on(&mut self, mut left: u64, take: Sink<'_>) -> Result<(), Broken> {
+    fn pass_on(&mut self, mut left: u64, take: BodySink<'_>) -> Result<(), BenchHttpError> {
         while left > 0 {
             if self.start == self.end {
                 self.fill()?;
@@ -183,48 +183,48 @@ impl Connection {
     }
 
     /// Moves what is not yet parsed to the front, and reads once.
-    fn fill(&mut self) -> Result<(), Broken> {
+    fn fill(&mut self) -> Result<(), BenchHttpError> {
         self.buffer.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
         let count = streams::read(&mut self.stream, &mut self.buffer[self.end..])?;
         self.end += count;
-        if count == 0 { Err(Broken::CutShort) } else { Ok(()) }
+        if count == 0 { Err(BenchHttpError::CutShort) } else { Ok(()) }
     }
 }
 
-fn parse_head(bytes: &[u8]) -> Parsed<Head> {
+fn parse_head(bytes: &[u8]) -> ParseResult<ReplyHead> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
-    let parsed = response.parse(bytes).map_err(|_| Broken::Malformed("the reply is not HTTP"))?;
+    let parsed = response.parse(bytes).map_err(|_| BenchHttpError::Malformed("the reply is not HTTP"))?;
     let httparse::Status::Complete(length) = parsed else { return Ok(None) };
     let status = response.code.unwrap_or(0);
     let mut closes = response.version == Some(0);
-    let mut body = Body::UntilClosed;
+    let mut body = BodyFraming::UntilClosed;
     for header in response.headers.iter() {
-        if header.name.eq_ignore_ascii_case("content-length") && body == Body::UntilClosed {
-            body = Body::Bytes(parse_length(header.value)?);
+        if header.name.eq_ignore_ascii_case("content-length") && body == BodyFraming::UntilClosed {
+            body = BodyFraming::Bytes(parse_length(header.value)?);
         } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
             if !header.value.eq_ignore_ascii_case(b"chunked") {
-                return Err(Broken::Malformed("the reply has an unknown transfer encoding"));
+                return Err(BenchHttpError::Malformed("the reply has an unknown transfer encoding"));
             }
-            body = Body::Chunks;
+            body = BodyFraming::Chunks;
         } else if header.name.eq_ignore_ascii_case("connection") {
             closes |= header.value.eq_ignore_ascii_case(b"close");
         }
     }
     if status < 200 || matches!(status, 204 | 304) {
-        body = Body::Bytes(0);
+        body = BodyFraming::Bytes(0);
     }
-    closes |= body == Body::UntilClosed;
-    Ok(Some((Head { status, closes, body }, length)))
+    closes |= body == BodyFraming::UntilClosed;
+    Ok(Some((ReplyHead { status, closes, body }, length)))
 }
 
-fn parse_length(value: &[u8]) -> Result<u64, Broken> {
+fn parse_length(value: &[u8]) -> Result<u64, BenchHttpError> {
     let text = std::str::from_utf8(value).unwrap_or_default();
-    text.parse().map_err(|_| Broken::Malformed("the reply's Content-Length is no number"))
+    text.parse().map_err(|_| BenchHttpError::Malformed("the reply's Content-Length is no number"))
 }
 
-fn parse_chunk_size(bytes: &[u8]) -> Parsed<u64> {
+fn parse_chunk_size(bytes: &[u8]) -> ParseResult<u64> {
     let parsed = httparse::parse_chunk_size(bytes).or(Err(UNFRAMED))?;
     let httparse::Status::Complete((length, size)) = parsed else { return Ok(None) };
     // httparse takes a line without digits for the size 0.
@@ -232,7 +232,7 @@ fn parse_chunk_size(bytes: &[u8]) -> Parsed<u64> {
     if is_size { Ok(Some((size, length))) } else { Err(UNFRAMED) }
 }
 
-fn is_empty_line(bytes: &[u8]) -> Parsed<bool> {
+fn is_empty_line(bytes: &[u8]) -> ParseResult<bool> {
     Ok(memchr::memchr(b'\n', bytes).map(|at| (matches!(bytes[..at], [] | [b'\r']), at + 1)))
 }
 
@@ -252,10 +252,10 @@ mod tests {
     use super::*;
 
     /// Receives `reply`, sent in pieces of `step` bytes on a real connection that then ends.
-    fn receive(reply: &[u8], step: usize) -> Result<(Head, Vec<u8>), Broken> {
+    fn receive(reply: &[u8], step: usize) -> Result<(ReplyHead, Vec<u8>), BenchHttpError> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let mut connection = Connection::open(&[address], CONNECT_TIMEOUT, 256).unwrap();
+        let mut connection = BenchConnection::open(&[address], CONNECT_TIMEOUT, 256).unwrap();
         let (mut server, _) = listener.accept().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -309,7 +309,7 @@ mod tests {
         ] {
             for end in 1..reply.len() {
                 let result = receive(&reply.as_bytes()[..end], 1000);
-                assert!(matches!(result, Err(Broken::CutShort)), "{end} bytes of {reply:?}");
+                assert!(matches!(result, Err(BenchHttpError::CutShort)), "{end} bytes of {reply:?}");
             }
         }
     }
@@ -327,9 +327,9 @@ mod tests {
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1111111111111111\r\n",
         ] {
             let result = receive(reply.as_bytes(), 1000);
-            assert!(matches!(result, Err(Broken::Malformed(_))), "{reply:?}");
+            assert!(matches!(result, Err(BenchHttpError::Malformed(_))), "{reply:?}");
         }
         let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(300));
-        assert!(matches!(receive(endless.as_bytes(), 1000), Err(Broken::Malformed(_))), "head");
+        assert!(matches!(receive(endless.as_bytes(), 1000), Err(BenchHttpError::Malformed(_))), "head");
     }
 }

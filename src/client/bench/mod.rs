@@ -16,7 +16,7 @@
 //! | http      | a minimal HTTP client               |
 //! | url       | the server's address                |
 
-mod copies;
+mod transfers;
 mod hrana;
 mod http;
 mod report;
@@ -32,12 +32,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use self::report::Line;
-use self::rounds::Requests;
-use self::server::Server;
+use self::report::ReportLine;
+use self::rounds::RequestSource;
+use self::server::BenchServer;
 use self::shop::{CUSTOMERS_MAX, Shop};
-use self::url::Url;
-use self::workload::{Kind, Need, Workload};
+use self::url::BenchUrl;
+use self::workload::{WorkloadKind, Dataset, Workload};
 use super::failure::Failure;
 use super::session::Session;
 use super::values::{BadValue, read_size};
@@ -84,7 +84,7 @@ Example: quorlite bench --workload insert,point --clients 1,16";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(super) struct Arguments {
+pub(super) struct BenchCommand {
     /// The server, as `http://user:password@host:port`; only the host is required [default: the
     /// connection's]
     url: Option<String>,
@@ -113,14 +113,14 @@ pub(super) struct Arguments {
 /// More connections would measure the client rather than the server.
 const CLIENTS_MAX: i64 = 4096;
 
-impl Arguments {
+impl BenchCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let workloads = workload::select(self.workload.as_deref())?;
         let url = match &self.url {
-            Some(text) => Url::parse(text)?,
-            None => Url::of(session.client.settings())?,
+            Some(text) => BenchUrl::parse(text)?,
+            None => BenchUrl::of(session.client.settings())?,
         };
-        let server = Server::find(url)?;
+        let server = BenchServer::find(url)?;
         let mut lines = Vec::new();
         let is_shown = !session.terminal.is_quiet && io::stderr().is_terminal();
         // Replaces the progress line, as best it can. An empty text removes it.
@@ -143,34 +143,34 @@ impl Arguments {
             report::write_tables(output, &lines)?;
         }
         measured.and(cleaned)?;
-        let failed: Vec<_> = lines.iter().filter_map(Line::failed).collect();
+        let failed: Vec<_> = lines.iter().filter_map(ReportLine::failed).collect();
         let Some(first) = failed.first() else { return Ok(()) };
         Err(Failure::new(*first, format!("nothing succeeded in {} of the lines", failed.len())))
     }
 }
 
 fn measure_all(
-    server: &Server,
-    settings: &Arguments,
+    server: &BenchServer,
+    settings: &BenchCommand,
     workloads: &[&Workload],
     show: &dyn Fn(&str),
-    lines: &mut Vec<Line>,
+    lines: &mut Vec<ReportLine>,
 ) -> Result<(), Failure> {
     let (mut ready, mut foreign_keys) = (None, None);
     for workload in workloads {
-        let is_copy = matches!(workload.kind, Kind::Backup(_) | Kind::Load);
+        let is_copy = matches!(workload.kind, WorkloadKind::Backup(_) | WorkloadKind::Load);
         let clients = if is_copy { &[1] } else { settings.clients.as_slice() };
         for clients in clients.iter().copied().map(usize::from) {
-            let need = workload.need();
-            if need == Need::Empty || ready != Some(need) {
+            let dataset = workload.dataset();
+            if dataset == Dataset::Empty || ready != Some(dataset) {
                 show(&format!("{}: preparing", workload.name));
-                foreign_keys = if need == Need::Shop {
+                foreign_keys = if dataset == Dataset::Shop {
                     Some(server.open_shop(Shop { customers: settings.customers })?)
                 } else {
-                    server.prepare(need, settings.size)?;
+                    server.prepare(dataset, settings.size)?;
                     None
                 };
-                ready = Some(need);
+                ready = Some(dataset);
             }
             show(&format!("{}, {clients} clients", workload.name));
             lines.push(measure(server, settings, workload, clients, lines.len(), foreign_keys)?);
@@ -180,35 +180,35 @@ fn measure_all(
 }
 
 /// Drops the tables of the selected workloads, and no others.
-fn clean_up(server: &Server, workloads: &[&Workload]) -> Result<(), Failure> {
-    let needs = || workloads.iter().map(|workload| workload.need());
-    let table = if needs().any(|need| need != Need::Shop) { server.clean_up() } else { Ok(()) };
-    let shop = if needs().any(|need| need == Need::Shop) { server.close_shop() } else { Ok(()) };
+fn clean_up(server: &BenchServer, workloads: &[&Workload]) -> Result<(), Failure> {
+    let datasets = || workloads.iter().map(|workload| workload.dataset());
+    let table = if datasets().any(|dataset| dataset != Dataset::Shop) { server.clean_up() } else { Ok(()) };
+    let shop = if datasets().any(|dataset| dataset == Dataset::Shop) { server.close_shop() } else { Ok(()) };
     table.and(shop)
 }
 
 /// Measures one line. Its `number` keeps it from asking for the rows that earlier ones have cached.
 fn measure(
-    server: &Server,
-    settings: &Arguments,
+    server: &BenchServer,
+    settings: &BenchCommand,
     workload: &Workload,
     clients: usize,
     number: usize,
     foreign_keys: Option<bool>,
-) -> Result<Line, Failure> {
+) -> Result<ReportLine, Failure> {
     let shop = Shop { customers: settings.customers };
     let figures = match workload.kind {
-        Kind::Backup(parameters) => copies::measure_backup(server, parameters)?,
-        Kind::Load => copies::measure_load(server)?,
+        WorkloadKind::Backup(parameters) => transfers::measure_backup(server, parameters)?,
+        WorkloadKind::Load => transfers::measure_load(server)?,
         kind => {
             let requests = match kind {
-                Kind::Shop(action) => Requests::Made(&move |client, count| {
+                WorkloadKind::Shop(action) => RequestSource::Made(&move |client, count| {
                     shop.request(&server.url, action, [number, client, count])
                 }),
-                _ => Requests::Prebuilt(&workload.requests(&server.url)),
+                _ => RequestSource::Prebuilt(&workload.requests(&server.url)),
             };
-            let plan = rounds::Plan { server, requests, kind, clients, time: settings.seconds };
-            return Ok(Line::Requests {
+            let plan = rounds::RoundPlan { server, requests, kind, clients, time: settings.seconds };
+            return Ok(ReportLine::Requests {
                 workload: workload.name,
                 clients,
                 rows_per_request: workload.rows_per_request(),
@@ -217,7 +217,7 @@ fn measure(
             });
         }
     };
-    Ok(Line::Copies { workload: workload.name, figures })
+    Ok(ReportLine::Transfers { workload: workload.name, figures })
 }
 
 fn read_seconds(text: &str) -> Result<Duration, BadValue> {

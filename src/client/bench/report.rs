@@ -4,13 +4,13 @@ use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::sample::Errors;
+use super::sample::ErrorCounts;
 use super::workload::LOAD;
-use super::{copies, rounds};
+use super::{transfers, rounds};
 use crate::client::failure::{Failure, Status};
 
 /// One line of the tables.
-pub(super) enum Line {
+pub(super) enum ReportLine {
     /// One workload at one client count.
     Requests {
         workload: &'static str,
@@ -18,32 +18,32 @@ pub(super) enum Line {
         rows_per_request: u64,
         /// Whether the server enforces foreign keys, if the workload has any.
         foreign_keys: Option<bool>,
-        figures: rounds::Figures,
+        figures: rounds::RequestStats,
     },
     /// A backup or load workload.
-    Copies { workload: &'static str, figures: copies::Figures },
+    Transfers { workload: &'static str, figures: transfers::TransferStats },
 }
 
-impl Line {
-    fn errors(&self) -> &Errors {
+impl ReportLine {
+    fn errors(&self) -> &ErrorCounts {
         match self {
-            Line::Requests { figures, .. } => &figures.total.errors,
-            Line::Copies { figures, .. } => &figures.errors,
+            ReportLine::Requests { figures, .. } => &figures.total.errors,
+            ReportLine::Transfers { figures, .. } => &figures.errors,
         }
     }
 
     fn name(&self) -> String {
         match self {
-            Line::Requests { workload, clients, .. } => format!("{workload}, {clients} clients"),
-            Line::Copies { workload, .. } => (*workload).to_owned(),
+            ReportLine::Requests { workload, clients, .. } => format!("{workload}, {clients} clients"),
+            ReportLine::Transfers { workload, .. } => (*workload).to_owned(),
         }
     }
 
     /// Returns the exit status if no request succeeded.
     pub(super) fn failed(&self) -> Option<Status> {
         let (is_failed, is_load) = match self {
-            Line::Requests { figures, .. } => (figures.total.latencies.count() == 0, false),
-            Line::Copies { workload, figures } => (figures.bytes == 0, *workload == LOAD),
+            ReportLine::Requests { figures, .. } => (figures.total.latencies.count() == 0, false),
+            ReportLine::Transfers { workload, figures } => (figures.bytes == 0, *workload == LOAD),
         };
         let errors = self.errors();
         is_failed.then_some(match errors.broken {
@@ -57,11 +57,11 @@ impl Line {
 }
 
 /// Writes a table of requests, one of transfers, and an example of each line's errors.
-pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(), Failure> {
+pub(super) fn write_tables(output: &mut dyn Write, lines: &[ReportLine]) -> Result<(), Failure> {
     let (mut requests, mut copied) = (Vec::new(), Vec::new());
     for line in lines {
         match line {
-            Line::Requests { workload, clients, figures, .. } => requests.push(vec![
+            ReportLine::Requests { workload, clients, figures, .. } => requests.push(vec![
                 (*workload).to_owned(),
                 clients.to_string(),
                 format!("{:.0}", figures.per_second),
@@ -69,7 +69,7 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
                 format!("{:.0}", figures.p99),
                 figures.total.errors.count().to_string(),
             ]),
-            Line::Copies { workload, figures } => copied.push(vec![
+            ReportLine::Transfers { workload, figures } => copied.push(vec![
                 (*workload).to_owned(),
                 format!("{:.1}", figures.bytes as f64 / 1e6),
                 format!("{:.1}", figures.wait_milliseconds),
@@ -95,16 +95,16 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
             writeln!(output, "{}: first error: {first}", line.name())?;
         }
     }
-    if lines.iter().any(|line| matches!(line, Line::Requests { foreign_keys: Some(false), .. })) {
+    if lines.iter().any(|line| matches!(line, ReportLine::Requests { foreign_keys: Some(false), .. })) {
         writeln!(output, "shop: the server does not enforce foreign keys; start it with -fk")?;
     }
     Ok(())
 }
 
-pub(super) fn to_json(line: &Line) -> Value {
+pub(super) fn to_json(line: &ReportLine) -> Value {
     let errors = line.errors();
     let mut fields = match line {
-        Line::Requests { workload, clients, rows_per_request, figures, .. } => json!({
+        ReportLine::Requests { workload, clients, rows_per_request, figures, .. } => json!({
             "workload": workload,
             "clients": clients,
             "rows_per_request": rows_per_request,
@@ -114,7 +114,7 @@ pub(super) fn to_json(line: &Line) -> Value {
             "p99_us": tenth(figures.p99),
             "errors": errors,
         }),
-        Line::Copies { workload, figures } => json!({
+        ReportLine::Transfers { workload, figures } => json!({
             "workload": workload,
             "bytes": figures.bytes,
             "wait_ms": tenth(figures.wait_milliseconds),
@@ -123,7 +123,7 @@ pub(super) fn to_json(line: &Line) -> Value {
             "errors": errors,
         }),
     };
-    if let Line::Requests { foreign_keys: Some(is_enforced), .. } = line {
+    if let ReportLine::Requests { foreign_keys: Some(is_enforced), .. } = line {
         fields["foreign_keys"] = json!(is_enforced);
     }
     fields
@@ -159,28 +159,28 @@ fn write_columns(
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample::Sample;
+    use super::super::sample::RoundSample;
     use super::*;
 
     #[test]
     fn tables_show_figures_and_an_example_of_the_errors() {
-        let errors = Errors {
+        let errors = ErrorCounts {
             status: 2,
             first: Some("503 leader not found".to_owned()),
-            ..Errors::default()
+            ..ErrorCounts::default()
         };
-        let total = Sample { errors, ..Sample::default() };
+        let total = RoundSample { errors, ..RoundSample::default() };
         let figures =
-            rounds::Figures { per_second: 12_345.6, rounds: vec![], p50: 7.4, p99: 70.6, total };
+            rounds::RequestStats { per_second: 12_345.6, rounds: vec![], p50: 7.4, p99: 70.6, total };
         let lines = [
-            Line::Requests {
+            ReportLine::Requests {
                 workload: "insert",
                 clients: 16,
                 rows_per_request: 1,
                 foreign_keys: None,
                 figures,
             },
-            Line::Copies { workload: "load", figures: copies::Figures::default() },
+            ReportLine::Transfers { workload: "load", figures: transfers::TransferStats::default() },
         ];
         let mut text = Vec::new();
         write_tables(&mut text, &lines).unwrap();

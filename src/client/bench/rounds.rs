@@ -9,10 +9,10 @@ use std::thread::{self, Builder};
 use std::time::{Duration, Instant};
 
 use super::hrana;
-use super::http::{Broken, Connection};
-use super::sample::{Sample, median};
-use super::server::{Server, describe, has_error};
-use super::workload::Kind;
+use super::http::{BenchHttpError, BenchConnection};
+use super::sample::{RoundSample, median};
+use super::server::{BenchServer, describe, has_error};
+use super::workload::WorkloadKind;
 use crate::client::failure::Failure;
 
 /// Rounds per result line, which shows their median.
@@ -34,7 +34,7 @@ const STACK_BYTES: usize = 256 << 10;
 const SINGLE_RESULT_BYTES: usize = 256;
 
 /// Where the clients get their requests.
-pub(super) enum Requests<'a> {
+pub(super) enum RequestSource<'a> {
     /// Sent in rotation.
     Prebuilt(&'a [Vec<u8>]),
     /// Made from the client's number and the count of its requests so far.
@@ -42,17 +42,17 @@ pub(super) enum Requests<'a> {
 }
 
 /// What to measure.
-pub(super) struct Plan<'a> {
-    pub(super) server: &'a Server,
-    pub(super) requests: Requests<'a>,
-    pub(super) kind: Kind,
+pub(super) struct RoundPlan<'a> {
+    pub(super) server: &'a BenchServer,
+    pub(super) requests: RequestSource<'a>,
+    pub(super) kind: WorkloadKind,
     pub(super) clients: usize,
     /// The total duration of all rounds.
     pub(super) time: Duration,
 }
 
 /// The medians and errors of all rounds.
-pub(super) struct Figures {
+pub(super) struct RequestStats {
     /// Successful replies per second.
     pub(super) per_second: f64,
     /// The rate of each round.
@@ -61,11 +61,11 @@ pub(super) struct Figures {
     pub(super) p50: f64,
     pub(super) p99: f64,
     /// Latencies and errors of all rounds combined.
-    pub(super) total: Sample,
+    pub(super) total: RoundSample,
 }
 
 /// Runs the clients and measures them. Fails if a thread cannot be started.
-pub(super) fn measure(plan: &Plan<'_>) -> Result<Figures, Failure> {
+pub(super) fn measure(plan: &RoundPlan<'_>) -> Result<RequestStats, Failure> {
     let round = &AtomicUsize::new(0);
     let measured = thread::scope(|scope| {
         let mut clients = Vec::new();
@@ -76,7 +76,7 @@ pub(super) fn measure(plan: &Plan<'_>) -> Result<Figures, Failure> {
         });
         let lengths = if started.is_ok() { keep_time(plan.time, round) } else { Vec::new() };
         round.store(ROUNDS + 1, Ordering::Relaxed);
-        let mut samples = vec![Sample::default(); ROUNDS + 2];
+        let mut samples = vec![RoundSample::default(); ROUNDS + 2];
         for client in clients {
             let seen = client.join().expect("a client has nothing to panic about");
             for (sum, sample) in samples.iter_mut().zip(&seen) {
@@ -103,8 +103,8 @@ fn keep_time(time: Duration, round: &AtomicUsize) -> Vec<Duration> {
     lengths.collect()
 }
 
-fn figures(samples: &[Sample], lengths: &[Duration]) -> Figures {
-    let mut total = Sample::default();
+fn figures(samples: &[RoundSample], lengths: &[Duration]) -> RequestStats {
+    let mut total = RoundSample::default();
     for sample in samples {
         total.add(sample);
     }
@@ -118,19 +118,19 @@ fn figures(samples: &[Sample], lengths: &[Duration]) -> Figures {
     let percentile =
         |percent| median(good().map(|sample| sample.latencies.percentile(percent)).collect());
     let per_second = median(rounds.clone());
-    Figures { per_second, p50: percentile(50), p99: percentile(99), rounds, total }
+    RequestStats { per_second, p50: percentile(50), p99: percentile(99), rounds, total }
 }
 
 /// Runs one client. Returns samples for the warm-up, each round, and the time after.
-fn run_client(plan: &Plan<'_>, number: usize, round: &AtomicUsize) -> Vec<Sample> {
-    let mut samples = vec![Sample::default(); ROUNDS + 2];
-    let mut client = Client { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
+fn run_client(plan: &RoundPlan<'_>, number: usize, round: &AtomicUsize) -> Vec<RoundSample> {
+    let mut samples = vec![RoundSample::default(); ROUNDS + 2];
+    let mut client = BenchClient { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
     // The requests of a transaction count as one.
-    let send = if plan.kind == Kind::HranaTransaction { Client::transact } else { Client::attempt };
+    let send = if plan.kind == WorkloadKind::HranaTransaction { BenchClient::transact } else { BenchClient::attempt };
     for count in 0.. {
         let request: &[u8] = &match plan.requests {
-            Requests::Prebuilt(all) => Cow::from(&all[(number + count) % all.len()]),
-            Requests::Made(make) => Cow::from(make(number, count)),
+            RequestSource::Prebuilt(all) => Cow::from(&all[(number + count) % all.len()]),
+            RequestSource::Made(make) => Cow::from(make(number, count)),
         };
         let begun = Instant::now();
         let outcome = send(&mut client, request);
@@ -144,18 +144,18 @@ fn run_client(plan: &Plan<'_>, number: usize, round: &AtomicUsize) -> Vec<Sample
     samples
 }
 
-struct Client<'a> {
-    plan: &'a Plan<'a>,
-    connection: Option<Connection>,
+struct BenchClient<'a> {
+    plan: &'a RoundPlan<'a>,
+    connection: Option<BenchConnection>,
     body: Vec<u8>,
 }
 
-impl Client<'_> {
+impl BenchClient<'_> {
     /// Sends one request, connecting first if need be, and returns the reply's status.
-    fn attempt(&mut self, request: &[u8]) -> Result<u16, Broken> {
+    fn attempt(&mut self, request: &[u8]) -> Result<u16, BenchHttpError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(&self.plan.server.addresses, TIMEOUT, BUFFER_BYTES)?,
+            None => BenchConnection::open(&self.plan.server.addresses, TIMEOUT, BUFFER_BYTES)?,
         };
         let head = connection.exchange(request, &mut self.body)?;
         if !head.closes {
@@ -165,14 +165,14 @@ impl Client<'_> {
     }
 
     /// Sends the requests of a transaction, and returns the status of the last that was sent.
-    fn transact(&mut self, all: &[u8]) -> Result<u16, Broken> {
+    fn transact(&mut self, all: &[u8]) -> Result<u16, BenchHttpError> {
         let (url, mut baton) = (&self.plan.server.url, b"null".to_vec());
         for requests in all.split(|byte| *byte == b'\n') {
             let status = self.attempt(&hrana::request(url, &baton, requests))?;
             if status != 200 {
                 return Ok(status);
             }
-            baton = hrana::baton(&self.body).ok_or(Broken::Malformed("the reply has no baton"))?;
+            baton = hrana::baton(&self.body).ok_or(BenchHttpError::Malformed("the reply has no baton"))?;
             if self.reply_has_error() {
                 // An open transaction would keep the other clients waiting.
                 let failed = std::mem::take(&mut self.body);
@@ -184,7 +184,7 @@ impl Client<'_> {
         Ok(200)
     }
 
-    fn note(&self, sample: &mut Sample, latency: Duration, outcome: &Result<u16, Broken>) {
+    fn note(&self, sample: &mut RoundSample, latency: Duration, outcome: &Result<u16, BenchHttpError>) {
         let errors = &mut sample.errors;
         match outcome {
             Ok(200) if !self.reply_has_error() => return sample.latencies.record(latency),

@@ -20,7 +20,7 @@ pub(super) struct Histogram {
 
 /// Error counts by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub(super) struct Errors {
+pub(super) struct ErrorCounts {
     /// Replies whose status was not 200.
     pub(super) status: u64,
     /// Replies with `"error"` in the body.
@@ -33,9 +33,9 @@ pub(super) struct Errors {
 
 /// The measurements of one round.
 #[derive(Clone, Default)]
-pub(super) struct Sample {
+pub(super) struct RoundSample {
     pub(super) latencies: Histogram,
-    pub(super) errors: Errors,
+    pub(super) errors: ErrorCounts,
 }
 
 impl Default for Histogram {
@@ -73,12 +73,12 @@ impl Histogram {
     }
 }
 
-impl Errors {
+impl ErrorCounts {
     pub(super) fn count(&self) -> u64 {
         self.status + self.sql + self.broken
     }
 
-    fn add(&mut self, other: &Errors) {
+    fn add(&mut self, other: &ErrorCounts) {
         self.status += other.status;
         self.sql += other.sql;
         self.broken += other.broken;
@@ -86,9 +86,9 @@ impl Errors {
     }
 }
 
-impl Sample {
+impl RoundSample {
     /// Adds what another client saw in the same round.
-    pub(super) fn add(&mut self, other: &Sample) {
+    pub(super) fn add(&mut self, other: &RoundSample) {
         self.latencies.add(&other.latencies);
         self.errors.add(&other.errors);
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::http::{self, Connection};
+use super::http::{self, BenchConnection};
 use super::shop::{self, Shop};
-use super::url::Url;
-use super::workload::{CREATE, DROP, Need, ROWS};
+use super::url::BenchUrl;
+use super::workload::{CREATE, DROP, Dataset, ROWS};
 use crate::client::failure::{Failure, Status};
 
 /// Time one statement that prepares the table may take; dropping a large one is slow.
@@ -28,36 +28,36 @@ const FILL_ROW_BYTES: u64 = 1_000;
 const FILL_TEXT_BYTES: u64 = 100_000;
 
 /// A server with its resolved addresses.
-pub(super) struct Server {
-    pub(super) url: Url,
+pub(super) struct BenchServer {
+    pub(super) url: BenchUrl,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
-impl Server {
-    pub(super) fn find(url: Url) -> Result<Server, Failure> {
+impl BenchServer {
+    pub(super) fn find(url: BenchUrl) -> Result<BenchServer, Failure> {
         let host = url.host.as_str();
         let unknown = |error| Failure::unreachable(format!("cannot find {host}: {error}"));
         let addresses: Vec<_> = (host, url.port).to_socket_addrs().map_err(unknown)?.collect();
         if addresses.is_empty() {
             return Err(Failure::unreachable(format!("{host} has no address")));
         }
-        Ok(Server { url, addresses })
+        Ok(BenchServer { url, addresses })
     }
 
     /// Connects without retrying.
-    pub(super) fn connect(&self, timeout: Duration, buffer: usize) -> Result<Connection, Failure> {
-        Connection::open(&self.addresses, timeout, buffer).map_err(|error| {
+    pub(super) fn connect(&self, timeout: Duration, buffer: usize) -> Result<BenchConnection, Failure> {
+        BenchConnection::open(&self.addresses, timeout, buffer).map_err(|error| {
             Failure::unreachable(format!("cannot connect to {}: {error}", self.url.authority))
         })
     }
 
-    /// Recreates and fills the table `quorlite_bench`. `size` applies to [`Need::Bytes`].
-    pub(super) fn prepare(&self, need: Need, size: u64) -> Result<(), Failure> {
+    /// Recreates and fills the table `quorlite_bench`. `size` applies to [`Dataset::Bytes`].
+    pub(super) fn prepare(&self, need: Dataset, size: u64) -> Result<(), Failure> {
         self.execute(&json!([DROP, CREATE]))?;
         match need {
-            Need::Empty | Need::Shop => Ok(()),
-            Need::Rows => self.execute(&json!([[fill(ROWS, "NULL")]])),
-            Need::Bytes => {
+            Dataset::Empty | Dataset::Shop => Ok(()),
+            Dataset::Rows => self.execute(&json!([[fill(ROWS, "NULL")]])),
+            Dataset::Bytes => {
                 let text = noise();
                 let start = format!(
                     "substr(?, 1 + (i * 7919 + ?) % {}, {FILL_ROW_BYTES})",
@@ -80,7 +80,7 @@ impl Server {
         let (status, body) = self.exchange("/db/execute", &json!(shop::ORPHAN))?;
         let is_enforced = memchr::memmem::find(&body, b"FOREIGN KEY constraint failed").is_some();
         if !is_enforced {
-            self.judge(status, &body)?;
+            self.check_reply(status, &body)?;
         }
         shop.filling().try_for_each(|sql| self.execute(&json!([sql])))?;
         Ok(is_enforced)
@@ -105,7 +105,7 @@ impl Server {
     /// Sends statements and fails if the reply holds any error.
     fn post(&self, target: &str, statements: &Value) -> Result<(), Failure> {
         let (status, body) = self.exchange(target, statements)?;
-        self.judge(status, &body)
+        self.check_reply(status, &body)
     }
 
     /// Sends statements and returns the reply's status and body.
@@ -117,17 +117,17 @@ impl Server {
         Ok((head.map_err(lost)?.status, body))
     }
 
-    fn judge(&self, status: u16, body: &[u8]) -> Result<(), Failure> {
+    fn check_reply(&self, status: u16, body: &[u8]) -> Result<(), Failure> {
         if status != 200 || has_error(body) {
             let what = describe(status, body);
-            return Err(refusal(status, format!("{} answered {what}", self.url.authority)));
+            return Err(status_failure(status, format!("{} answered {what}", self.url.authority)));
         }
         Ok(())
     }
 }
 
 /// Maps an HTTP status to a failure with the matching exit status.
-pub(super) fn refusal(status: u16, text: String) -> Failure {
+pub(super) fn status_failure(status: u16, text: String) -> Failure {
     let exit = match status {
         401 | 403 => Status::Unauthorised,
         503 => Status::NotReady,

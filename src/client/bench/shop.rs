@@ -5,7 +5,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use super::http;
-use super::url::Url;
+use super::url::BenchUrl;
 
 /// About 45 GB. The products in `hexadecimal` stay far below 2^63.
 pub(super) const CUSTOMERS_MAX: u64 = 100_000_000;
@@ -17,7 +17,7 @@ const SALES_PER_CUSTOMER: u64 = 5;
 /// A sale writes its own row, its item and its customer.
 const ROWS_PER_SALE: u64 = 3;
 
-/// One of so many requests of [`Action::Mixed`] is a sale.
+/// One of so many requests of [`ShopAction::Mixed`] is a sale.
 const REQUESTS_PER_SALE: u64 = 10;
 
 /// More than the longest run can sell of a single item.
@@ -74,7 +74,7 @@ const LOG: &str = "INSERT INTO quorlite_bench_item(title, cents, stock) VALUES(?
 
 /// What the clients of a workload do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum ShopAction {
     Page,
     Mixed,
     Sale,
@@ -87,13 +87,13 @@ pub(super) struct Shop {
     pub(super) customers: u64,
 }
 
-impl Action {
+impl ShopAction {
     /// Rows that one request writes, or that a page shows before anything more is sold.
     pub(super) fn rows_per_request(self) -> u64 {
         match self {
-            Action::Page | Action::Mixed => SALES_PER_CUSTOMER,
-            Action::Sale => ROWS_PER_SALE,
-            Action::Log => 1,
+            ShopAction::Page | ShopAction::Mixed => SALES_PER_CUSTOMER,
+            ShopAction::Sale => ROWS_PER_SALE,
+            ShopAction::Log => 1,
         }
     }
 }
@@ -124,7 +124,7 @@ impl Shop {
 
     /// Returns a request for a customer and an item that `turn` selects without a pattern.
     /// Prebuilt requests would keep to a few rows, which fit into any cache.
-    pub(super) fn request(self, url: &Url, action: Action, turn: [usize; 3]) -> Vec<u8> {
+    pub(super) fn request(self, url: &BenchUrl, action: ShopAction, turn: [usize; 3]) -> Vec<u8> {
         let bits = BuildHasherDefault::<DefaultHasher>::default().hash_one(turn);
         let (is_sale, bits) = (bits.is_multiple_of(REQUESTS_PER_SALE), bits / REQUESTS_PER_SALE);
         let (customer, item) =
@@ -135,10 +135,10 @@ impl Shop {
             ("/db/execute?transaction", body)
         };
         let (target, body) = match action {
-            Action::Mixed if is_sale => sale(),
-            Action::Mixed | Action::Page => page(),
-            Action::Sale => sale(),
-            Action::Log => ("/db/execute", format!(r#"[["{LOG}","new {customer}"]]"#)),
+            ShopAction::Mixed if is_sale => sale(),
+            ShopAction::Mixed | ShopAction::Page => page(),
+            ShopAction::Sale => sale(),
+            ShopAction::Log => ("/db/execute", format!(r#"[["{LOG}","new {customer}"]]"#)),
         };
         http::request(url, "POST", target, body.as_bytes())
     }
@@ -174,8 +174,8 @@ mod tests {
     use super::*;
 
     /// The bodies of 5,000 requests to a shop of 95 customers.
-    fn bodies(action: Action) -> Vec<Value> {
-        let url = Url::parse("http://h:1").unwrap();
+    fn bodies(action: ShopAction) -> Vec<Value> {
+        let url = BenchUrl::parse("http://h:1").unwrap();
         let body = |count| {
             let request = Shop { customers: 95 }.request(&url, action, [0, 0, count]);
             let text = String::from_utf8(request).unwrap();
@@ -190,14 +190,14 @@ mod tests {
             let key = |body: &Value| body.pointer(place).unwrap().as_u64().unwrap();
             bodies(action).iter().map(key).collect()
         };
-        assert_eq!(keys(Action::Page, "/0/1"), (1..=95).collect());
-        assert_eq!(keys(Action::Sale, "/1/1"), (1..=95).collect());
-        assert_eq!(keys(Action::Sale, "/1/2"), (1..=10).collect());
+        assert_eq!(keys(ShopAction::Page, "/0/1"), (1..=95).collect());
+        assert_eq!(keys(ShopAction::Sale, "/1/1"), (1..=95).collect());
+        assert_eq!(keys(ShopAction::Sale, "/1/2"), (1..=10).collect());
     }
 
     #[test]
     fn a_tenth_of_the_mix_are_sales() {
-        let bodies = bodies(Action::Mixed);
+        let bodies = bodies(ShopAction::Mixed);
         let count = |sql| bodies.iter().filter(|body| body[0][0] == sql).count();
         assert!((400..600).contains(&count(TAKE)), "{}", count(TAKE));
         assert_eq!(count(TAKE) + count(PAGE), bodies.len());

@@ -4,12 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
-use crate::client::connection::{PORT, Scheme, Settings, host_and_port, without_user};
+use crate::client::connection::{PORT, Scheme, ConnectionSettings, host_and_port, without_user};
 use crate::client::failure::Failure;
 
 /// A server's address and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Url {
+pub(super) struct BenchUrl {
     /// A name or an IP address, without brackets.
     pub(super) host: String,
     pub(super) port: u16,
@@ -19,9 +19,9 @@ pub(super) struct Url {
     pub(super) authorization: Option<String>,
 }
 
-impl Url {
+impl BenchUrl {
     /// Parses a URL without resolving the host.
-    pub(super) fn parse(text: &str) -> Result<Url, Failure> {
+    pub(super) fn parse(text: &str) -> Result<BenchUrl, Failure> {
         let bad = |what: &str| Failure::usage(format!("{}: {what}", without_user(text)));
         let rest = match text.split_once("://") {
             None => text,
@@ -45,20 +45,20 @@ impl Url {
         }
         let authority =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Ok(Url { host: host.to_owned(), port, authority, authorization: user.map(basic) })
+        Ok(BenchUrl { host: host.to_owned(), port, authority, authorization: user.map(basic) })
     }
 
     /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
-    pub(super) fn of(settings: &Settings) -> Result<Url, Failure> {
+    pub(super) fn of(settings: &ConnectionSettings) -> Result<BenchUrl, Failure> {
         if settings.scheme != Scheme::Http || settings.prefix != "/" || settings.socket.is_some() {
             let text = "a benchmark connects by http:// only, and without a prefix";
             return Err(Failure::usage(text));
         }
-        let url = Url::parse(&settings.nodes[0])?;
+        let url = BenchUrl::parse(&settings.nodes[0])?;
         let encode = |(name, password): &(String, String)| {
             format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
         };
-        Ok(Url { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
+        Ok(BenchUrl { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
     }
 }
 
@@ -88,7 +88,7 @@ mod tests {
             ("http://a:b@h:1", "h:1", Some("Basic YTpi")),
             ("http://a%40b:c%3Ad@h:1", "h:1", Some("Basic YUBiOmM6ZA==")),
         ] {
-            let url = Url::parse(text).unwrap();
+            let url = BenchUrl::parse(text).unwrap();
             assert_eq!(url.authority, authority, "{text}");
             assert_eq!(url.authorization.as_deref(), authorization, "{text}");
         }
@@ -98,7 +98,7 @@ mod tests {
     fn what_is_no_url_is_refused() {
         for text in ["", "http://", ":4001", "ftp://a", "a:b", "a:70000", "http://a/db", "::1"] {
             assert!(
-                Url::parse(text).is_err_and(|failure| failure.status == Status::Usage),
+                BenchUrl::parse(text).is_err_and(|failure| failure.status == Status::Usage),
                 "{text:?}"
             );
         }

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::hrana;
 use super::http;
-use super::shop::Action;
-use super::url::Url;
+use super::shop::ShopAction;
+use super::url::BenchUrl;
 use crate::client::failure::Failure;
 
 /// Rows in the table that queries read.
@@ -40,12 +40,12 @@ pub(super) const LOAD: &str = "load";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Workload {
     pub(super) name: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: WorkloadKind,
 }
 
 /// The repeated operation. A string holds the read level or the backup parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum WorkloadKind {
     Insert,
     Bulk,
     Queue,
@@ -58,12 +58,12 @@ pub(super) enum Kind {
     HranaTransaction,
     Backup(&'static str),
     Load,
-    Shop(Action),
+    Shop(ShopAction),
 }
 
 /// What the table must hold before a workload starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Dataset {
     /// The table is recreated empty for each result line.
     Empty,
     /// `ROWS` small rows.
@@ -76,33 +76,33 @@ pub(super) enum Need {
 
 /// All workloads, in the order in which they run.
 const ALL: &[Workload] = &[
-    Workload { name: "insert", kind: Kind::Insert },
-    Workload { name: "bulk", kind: Kind::Bulk },
-    Workload { name: "queue", kind: Kind::Queue },
-    Workload { name: "point-none", kind: Kind::Point("none") },
-    Workload { name: "point-weak", kind: Kind::Point("weak") },
-    Workload { name: "point-linearizable", kind: Kind::Point("linearizable") },
-    Workload { name: "point-strong", kind: Kind::Point("strong") },
-    Workload { name: "range-none", kind: Kind::Range("none") },
-    Workload { name: "range-weak", kind: Kind::Range("weak") },
-    Workload { name: "range-linearizable", kind: Kind::Range("linearizable") },
-    Workload { name: "range-strong", kind: Kind::Range("strong") },
-    Workload { name: "hrana-insert", kind: Kind::HranaInsert },
-    Workload { name: "hrana-bulk", kind: Kind::HranaBulk },
-    Workload { name: "hrana-point", kind: Kind::HranaPoint },
-    Workload { name: "hrana-transaction", kind: Kind::HranaTransaction },
-    Workload { name: "backup-binary", kind: Kind::Backup("fmt=binary") },
-    Workload { name: "backup-delete", kind: Kind::Backup("fmt=delete") },
-    Workload { name: "backup-sql", kind: Kind::Backup("fmt=sql") },
-    Workload { name: "backup-vacuum", kind: Kind::Backup("vacuum") },
-    Workload { name: "backup-compress", kind: Kind::Backup("compress") },
-    Workload { name: LOAD, kind: Kind::Load },
+    Workload { name: "insert", kind: WorkloadKind::Insert },
+    Workload { name: "bulk", kind: WorkloadKind::Bulk },
+    Workload { name: "queue", kind: WorkloadKind::Queue },
+    Workload { name: "point-none", kind: WorkloadKind::Point("none") },
+    Workload { name: "point-weak", kind: WorkloadKind::Point("weak") },
+    Workload { name: "point-linearizable", kind: WorkloadKind::Point("linearizable") },
+    Workload { name: "point-strong", kind: WorkloadKind::Point("strong") },
+    Workload { name: "range-none", kind: WorkloadKind::Range("none") },
+    Workload { name: "range-weak", kind: WorkloadKind::Range("weak") },
+    Workload { name: "range-linearizable", kind: WorkloadKind::Range("linearizable") },
+    Workload { name: "range-strong", kind: WorkloadKind::Range("strong") },
+    Workload { name: "hrana-insert", kind: WorkloadKind::HranaInsert },
+    Workload { name: "hrana-bulk", kind: WorkloadKind::HranaBulk },
+    Workload { name: "hrana-point", kind: WorkloadKind::HranaPoint },
+    Workload { name: "hrana-transaction", kind: WorkloadKind::HranaTransaction },
+    Workload { name: "backup-binary", kind: WorkloadKind::Backup("fmt=binary") },
+    Workload { name: "backup-delete", kind: WorkloadKind::Backup("fmt=delete") },
+    Workload { name: "backup-sql", kind: WorkloadKind::Backup("fmt=sql") },
+    Workload { name: "backup-vacuum", kind: WorkloadKind::Backup("vacuum") },
+    Workload { name: "backup-compress", kind: WorkloadKind::Backup("compress") },
+    Workload { name: LOAD, kind: WorkloadKind::Load },
     // The shop is last, so that it is in no backup. Its reads are first, because every sale makes
     // a page longer, and a server would pay for having written fast.
-    Workload { name: "shop-page", kind: Kind::Shop(Action::Page) },
-    Workload { name: "shop-mixed", kind: Kind::Shop(Action::Mixed) },
-    Workload { name: "shop-sale", kind: Kind::Shop(Action::Sale) },
-    Workload { name: "shop-log", kind: Kind::Shop(Action::Log) },
+    Workload { name: "shop-page", kind: WorkloadKind::Shop(ShopAction::Page) },
+    Workload { name: "shop-mixed", kind: WorkloadKind::Shop(ShopAction::Mixed) },
+    Workload { name: "shop-sale", kind: WorkloadKind::Shop(ShopAction::Sale) },
+    Workload { name: "shop-log", kind: WorkloadKind::Shop(ShopAction::Log) },
 ];
 
 /// Returns the workloads in a comma-separated list, in the order of `ALL`. A name also selects
@@ -125,10 +125,10 @@ pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failu
     Ok(ALL.iter().filter(is_meant).collect())
 }
 
-impl Kind {
+impl WorkloadKind {
     /// Whether a reply has several results, of which any may have failed.
     pub(super) fn has_several_results(self) -> bool {
-        matches!(self, Kind::Bulk | Kind::HranaBulk | Kind::HranaTransaction | Kind::Shop(_))
+        matches!(self, WorkloadKind::Bulk | WorkloadKind::HranaBulk | WorkloadKind::HranaTransaction | WorkloadKind::Shop(_))
     }
 }
 
@@ -138,62 +138,62 @@ impl Workload {
         !name.is_empty() && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 
-    pub(super) fn need(&self) -> Need {
+    pub(super) fn dataset(&self) -> Dataset {
         match self.kind {
-            Kind::Insert | Kind::Bulk | Kind::Queue | Kind::HranaInsert | Kind::HranaBulk => {
-                Need::Empty
+            WorkloadKind::Insert | WorkloadKind::Bulk | WorkloadKind::Queue | WorkloadKind::HranaInsert | WorkloadKind::HranaBulk => {
+                Dataset::Empty
             }
-            Kind::Point(_) | Kind::Range(_) | Kind::HranaPoint | Kind::HranaTransaction => {
-                Need::Rows
+            WorkloadKind::Point(_) | WorkloadKind::Range(_) | WorkloadKind::HranaPoint | WorkloadKind::HranaTransaction => {
+                Dataset::Rows
             }
-            Kind::Backup(_) | Kind::Load => Need::Bytes,
-            Kind::Shop(_) => Need::Shop,
+            WorkloadKind::Backup(_) | WorkloadKind::Load => Dataset::Bytes,
+            WorkloadKind::Shop(_) => Dataset::Shop,
         }
     }
 
     /// Rows that one request writes or reads.
     pub(super) fn rows_per_request(&self) -> u64 {
         match self.kind {
-            Kind::Bulk | Kind::HranaBulk => BULK_ROWS,
-            Kind::Range(_) => RANGE_ROWS,
-            Kind::Shop(action) => action.rows_per_request(),
+            WorkloadKind::Bulk | WorkloadKind::HranaBulk => BULK_ROWS,
+            WorkloadKind::Range(_) => RANGE_ROWS,
+            WorkloadKind::Shop(action) => action.rows_per_request(),
             _ => 1,
         }
     }
 
     /// Returns the requests to send in rotation. Empty for backups, loads and the shop. For a
     /// transaction they are what `hrana::transaction` returns.
-    pub(super) fn requests(&self, url: &Url) -> Vec<Vec<u8>> {
+    pub(super) fn requests(&self, url: &BenchUrl) -> Vec<Vec<u8>> {
         let post = |target: &str, body: &str| http::request(url, "POST", target, body.as_bytes());
         let insert = format!(r#"["{INSERT}","fiona",20]"#);
         let row = || hrana::statement(INSERT, &[json!("fiona"), json!(20)]);
         let by_key = |sql, id| hrana::statement(sql, &[json!(id)]);
         match self.kind {
-            Kind::HranaInsert => vec![hrana::single(url, &row())],
-            Kind::HranaBulk => vec![hrana::batch(url, (0..BULK_ROWS).map(|_| row()))],
-            Kind::HranaPoint => {
+            WorkloadKind::HranaInsert => vec![hrana::single(url, &row())],
+            WorkloadKind::HranaBulk => vec![hrana::batch(url, (0..BULK_ROWS).map(|_| row()))],
+            WorkloadKind::HranaPoint => {
                 spread(ROWS).map(|id| hrana::single(url, &by_key(POINT, id))).collect()
             }
-            Kind::HranaTransaction => spread(ROWS)
+            WorkloadKind::HranaTransaction => spread(ROWS)
                 .map(|id| hrana::transaction([by_key(POINT, id), by_key(UPDATE, id)]))
                 .collect(),
-            Kind::Insert => vec![post("/db/execute", &format!("[{insert}]"))],
-            Kind::Queue => vec![post("/db/execute?queue", &format!("[{insert}]"))],
-            Kind::Bulk => {
+            WorkloadKind::Insert => vec![post("/db/execute", &format!("[{insert}]"))],
+            WorkloadKind::Queue => vec![post("/db/execute?queue", &format!("[{insert}]"))],
+            WorkloadKind::Bulk => {
                 let rows: Vec<_> = (0..BULK_ROWS).map(|_| insert.as_str()).collect();
                 vec![post("/db/execute?transaction", &format!("[{}]", rows.join(",")))]
             }
-            Kind::Point(level) => {
+            WorkloadKind::Point(level) => {
                 let target = format!("/db/query?level={level}");
                 spread(ROWS).map(|id| post(&target, &format!(r#"[["{POINT}",{id}]]"#))).collect()
             }
-            Kind::Range(level) => {
+            WorkloadKind::Range(level) => {
                 let select = "SELECT id, name, amount FROM quorlite_bench WHERE id BETWEEN ? AND ?";
                 let target = format!("/db/query?level={level}");
                 let body = |low| format!(r#"[["{select}",{low},{}]]"#, low + RANGE_ROWS - 1);
                 spread(ROWS - RANGE_ROWS).map(|low| post(&target, &body(low))).collect()
             }
-            Kind::Backup(_) | Kind::Load | Kind::Shop(_) => Vec::new(),
+            WorkloadKind::Backup(_) | WorkloadKind::Load | WorkloadKind::Shop(_) => Vec::new(),
         }
     }
 }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn queries_stay_within_the_table() {
         assert!(spread(ROWS).all(|id| (1..=ROWS).contains(&id)), "rows there are");
-        let url = Url::parse("http://h:1").unwrap();
+        let url = BenchUrl::parse("http://h:1").unwrap();
         let last = select(Some("range-none")).unwrap()[0].requests(&url);
         assert_eq!(last.len(), 64, "one request a variant");
         let text = String::from_utf8(last[0].clone()).unwrap();

@@ -18,7 +18,7 @@ pub(super) fn is_path(host: &str) -> bool {
 
 /// A parsed node address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct NodeAddress {
     pub(super) scheme: Option<Scheme>,
     /// A name or an IP address; IPv6 in brackets.
     pub(super) host: String,
@@ -27,11 +27,11 @@ pub(super) struct Place {
 
 /// The accepted address syntax.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum AddressSyntax {
     /// `[scheme:]//host[:port]`
     Url,
     /// A URL or `host[:port]`.
-    UrlOrPlace,
+    UrlOrHost,
 }
 
 /// Why an address is refused. It never quotes a password.
@@ -57,34 +57,34 @@ pub(in crate::client) enum BadAddress {
 
 /// The hosts that may be sent a password.
 #[derive(Clone, Debug)]
-pub(in crate::client) enum Audience {
+pub(in crate::client) enum PasswordScope {
     Any,
     Only(Vec<String>),
 }
 
-impl Audience {
+impl PasswordScope {
     pub(super) fn has(&self, host: &str) -> bool {
-        let Audience::Only(hosts) = self else { return true };
+        let PasswordScope::Only(hosts) = self else { return true };
         // An invalid host is rejected elsewhere.
         let plain = |host: &str| host_of(host).unwrap_or(host.to_owned()).to_ascii_lowercase();
         hosts.iter().any(|known| plain(known) == plain(host))
     }
 }
 
-impl Place {
+impl NodeAddress {
     /// Reads `[scheme:]//host[:port]`, with or without a slash at its end.
-    pub(super) fn parse(text: &str, form: Form) -> Result<Place, BadAddress> {
-        if form == Form::UrlOrPlace && is_path(text) {
-            return Ok(Place { host: text.to_owned(), ..Place::default() });
+    pub(super) fn parse(text: &str, syntax: AddressSyntax) -> Result<NodeAddress, BadAddress> {
+        if syntax == AddressSyntax::UrlOrHost && is_path(text) {
+            return Ok(NodeAddress { host: text.to_owned(), ..NodeAddress::default() });
         }
-        let wanted = match form {
-            Form::Url => "http://HOST:PORT",
-            Form::UrlOrPlace => "http://HOST:PORT or HOST:PORT",
+        let wanted = match syntax {
+            AddressSyntax::Url => "http://HOST:PORT",
+            AddressSyntax::UrlOrHost => "http://HOST:PORT or HOST:PORT",
         };
         let refused = |why| BadAddress::Shape { why, wanted };
         let (scheme, rest) = match text.split_once("//") {
             Some((scheme, rest)) => (scheme, rest),
-            None if form == Form::UrlOrPlace => ("", text),
+            None if syntax == AddressSyntax::UrlOrHost => ("", text),
             None => return Err(refused("there is no // before the host")),
         };
         let scheme = match scheme {
@@ -101,13 +101,13 @@ impl Place {
             return Err(refused("it goes on behind the port"));
         }
         let (host, port) = split(rest).ok_or_else(|| refused("the port is not a number"))?;
-        Ok(Place { scheme, host: host_of(host)?, port })
+        Ok(NodeAddress { scheme, host: host_of(host)?, port })
     }
 }
 
 /// Parses a node URL into its optional scheme and `host:port`.
 pub(in crate::client) fn read_url(text: &str) -> Result<(Option<Scheme>, String), BadAddress> {
-    let Place { scheme, host, port } = Place::parse(text, Form::Url)?;
+    let NodeAddress { scheme, host, port } = NodeAddress::parse(text, AddressSyntax::Url)?;
     Ok((scheme, format!("{host}:{}", port.unwrap_or(PORT))))
 }
 
@@ -167,8 +167,8 @@ pub(in crate::client) fn with_query(path: &str, parameters: &[String]) -> String
 mod tests {
     use super::*;
 
-    fn place(scheme: Option<Scheme>, host: &str, port: Option<u16>) -> Place {
-        Place { scheme, host: host.to_owned(), port }
+    fn place(scheme: Option<Scheme>, host: &str, port: Option<u16>) -> NodeAddress {
+        NodeAddress { scheme, host: host.to_owned(), port }
     }
 
     #[test]
@@ -180,10 +180,10 @@ mod tests {
             ("https://[::1]:80", place(Some(Scheme::Https), "[::1]", Some(80))),
             ("https://[0:0::1]", place(Some(Scheme::Https), "[::1]", None)),
         ] {
-            assert_eq!(Place::parse(text, Form::Url).as_ref(), Ok(&expected), "{text}");
-            assert_eq!(Place::parse(text, Form::UrlOrPlace), Ok(expected), "{text}");
+            assert_eq!(NodeAddress::parse(text, AddressSyntax::Url).as_ref(), Ok(&expected), "{text}");
+            assert_eq!(NodeAddress::parse(text, AddressSyntax::UrlOrHost), Ok(expected), "{text}");
         }
-        let plain = Place::parse("localhost:4001", Form::UrlOrPlace);
+        let plain = NodeAddress::parse("localhost:4001", AddressSyntax::UrlOrHost);
         assert_eq!(plain, Ok(place(None, "localhost", Some(4001))));
     }
 
@@ -204,7 +204,7 @@ mod tests {
             ("//a b", "no host"),
             ("//[::1", "not a number"),
         ] {
-            let error = Place::parse(text, Form::Url).unwrap_err().to_string();
+            let error = NodeAddress::parse(text, AddressSyntax::Url).unwrap_err().to_string();
             assert!(error.contains(word), "{text}: {error}");
         }
     }

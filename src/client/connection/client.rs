@@ -15,22 +15,22 @@ use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
-use super::answer::{Answer, TOO_MANY};
-use super::lost::{self, Lost};
+use super::response::{ServerResponse, TOO_MANY};
+use super::lost::{self, SendFailure};
 use super::redirect;
-use super::request::{Body, Call, Effect, Patience};
-use super::settings::{Scheme, Settings};
-use super::wire::{Local, Watch, Wire};
+use super::request::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
+use super::settings::{Scheme, ConnectionSettings};
+use super::send_state::{UnixConnector, TrackingConnector, SendState};
 use crate::client::failure::Failure;
-use crate::client::interrupt::Doubt;
+use crate::client::interrupt::InFlightWrite;
 use crate::streams;
 use crate::{duration, outbound, proxy, tls};
 
 /// The connect timeout.
-pub(super) const CONNECT_MAX: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle timeout of a database transfer.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
+pub(super) const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the message for a timeout, where the node may still be up.
 const NO_ANSWER: &str = "no answer from ";
@@ -56,9 +56,9 @@ const IDLE_MAX: Duration = Duration::from_secs(15);
 
 /// An HTTP client that fails over between the nodes of a cluster.
 pub(in crate::client) struct Client {
-    settings: Settings,
+    settings: ConnectionSettings,
     agent: Agent,
-    wire: Arc<Wire>,
+    send_state: Arc<SendState>,
     /// Which of `settings.nodes` is in use.
     current: usize,
     /// Marks unreachable nodes, so that each is reported once.
@@ -68,32 +68,32 @@ pub(in crate::client) struct Client {
 }
 
 /// Reads a request body and records any local read error.
-struct Source<'a> {
+struct RequestBodyReader<'a> {
     inner: Box<dyn Read + 'a>,
     length: Option<u64>,
-    wire: &'a Wire,
+    send_state: &'a SendState,
     read: u64,
     /// Whether all of it was read.
     is_whole: bool,
-    effect: Effect,
+    effect: SideEffect,
     /// Set once the whole body of a write was read. Servers ignore partial bodies.
-    doubt: Option<Doubt>,
+    in_flight: Option<InFlightWrite>,
     failed: Option<io::Error>,
 }
 
 impl Client {
     /// Creates a client. Fails if a certificate is unusable.
-    pub(in crate::client) fn new(settings: Settings) -> Result<Client, Failure> {
+    pub(in crate::client) fn new(settings: ConnectionSettings) -> Result<Client, Failure> {
         let config =
-            outbound::config().timeout_connect(Some(CONNECT_MAX)).max_idle_age(IDLE_MAX).build();
-        let wire = Arc::new(Wire::default());
+            outbound::config().timeout_connect(Some(CONNECT_TIMEOUT)).max_idle_age(IDLE_MAX).build();
+        let send_state = Arc::new(SendState::default());
         let layer = tls::Layer::new(&settings.trust)
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
-        let chain = Local(settings.socket.clone(), outbound::connector(layer))
-            .chain(Watch(Arc::clone(&wire)));
+        let chain = UnixConnector(settings.socket.clone(), outbound::connector(layer))
+            .chain(TrackingConnector(Arc::clone(&send_state)));
         let agent = Agent::with_parts(config, chain, DefaultResolver::default());
         let missed = vec![false; settings.nodes.len()];
-        Ok(Client { settings, agent, wire, current: 0, missed, has_warned: false })
+        Ok(Client { settings, agent, send_state, current: 0, missed, has_warned: false })
     }
 
     /// `host:port` of the node in use.
@@ -101,24 +101,24 @@ impl Client {
         &self.settings.nodes[self.current]
     }
 
-    pub(in crate::client) fn settings(&self) -> &Settings {
+    pub(in crate::client) fn settings(&self) -> &ConnectionSettings {
         &self.settings
     }
 
     /// Ends failover: all further requests go to the node in use.
-    pub(in crate::client) fn stay(&mut self) {
+    pub(in crate::client) fn pin_node(&mut self) {
         self.settings.nodes = vec![self.node().to_owned()];
         (self.current, self.missed) = (0, vec![false]);
     }
 
     /// Begins the next request with the next node.
-    pub(in crate::client) fn move_on(&mut self) {
+    pub(in crate::client) fn next_node(&mut self) {
         self.current = (self.current + 1) % self.settings.nodes.len();
     }
 
     /// Sends a GET request.
-    pub(in crate::client) fn get(&mut self, target: &str) -> Result<Answer, Failure> {
-        self.send(Call::get(target))
+    pub(in crate::client) fn get(&mut self, target: &str) -> Result<ServerResponse, Failure> {
+        self.send(ClientCall::get(target))
     }
 
     /// Sends a GET request, and parses the JSON of a successful response.
@@ -131,9 +131,9 @@ impl Client {
         &mut self,
         target: &str,
         body: &[u8],
-        effect: Effect,
-    ) -> Result<Answer, Failure> {
-        self.send(Call::post(target, Body::Json(body), effect))
+        effect: SideEffect,
+    ) -> Result<ServerResponse, Failure> {
+        self.send(ClientCall::post(target, CallBody::Json(body), effect))
     }
 
     /// Sends a request to the current node and fails over if that is safe. Retries after status
@@ -142,26 +142,26 @@ impl Client {
     ///
     /// # Errors
     /// `Status::Unreachable` if no node took the request, `Status::Unknown` if one may have.
-    /// HTTP errors are returned as `Ok`; see [`Answer::successful`].
-    pub(in crate::client) fn send(&mut self, mut call: Call<'_>) -> Result<Answer, Failure> {
-        let mut left = match call.patience {
-            Patience::Whole | Patience::Printing => self.settings.timeout.min(BUSY_MAX),
-            Patience::Within(time) => time.min(BUSY_MAX),
-            Patience::Moving(_) => BUSY_MAX,
+    /// HTTP errors are returned as `Ok`; see [`ServerResponse::successful`].
+    pub(in crate::client) fn send(&mut self, mut call: ClientCall<'_>) -> Result<ServerResponse, Failure> {
+        let mut left = match call.timeout_policy {
+            TimeoutPolicy::Configured | TimeoutPolicy::Idle => self.settings.timeout.min(BUSY_MAX),
+            TimeoutPolicy::Within(time) => time.min(BUSY_MAX),
+            TimeoutPolicy::Transfer(_) => BUSY_MAX,
         };
         let mut pause = BUSY_PAUSE;
         loop {
-            let answer = self.send_to_any(&mut call)?;
+            let response = self.send_to_any(&mut call)?;
             // A stream may come from a pipe, which cannot be read twice.
-            let is_final = answer.status != TOO_MANY || matches!(call.body, Body::Stream(_));
-            let wait = answer.retry_after().max(pause);
+            let is_final = response.status != TOO_MANY || matches!(call.body, CallBody::Stream(_));
+            let wait = response.retry_after().max(pause);
             if is_final || wait > left {
-                self.warn_of_missing(&answer);
-                return Ok(answer);
+                self.warn_of_missing(&response);
+                return Ok(response);
             }
             self.settings.terminal.remark(format_args!(
                 "quorlite: {} has too many callers; asking again in {}",
-                place(&answer.url),
+                node_name(&response.url),
                 duration::print(wait)
             ));
             std::thread::sleep(wait);
@@ -171,47 +171,47 @@ impl Client {
     }
 
     /// Warns once that a response may lack acknowledged writes.
-    fn warn_of_missing(&mut self, answer: &Answer) {
-        let Some(count) = answer.header(UNAPPLIED_HEADER) else { return };
+    fn warn_of_missing(&mut self, response: &ServerResponse) {
+        let Some(count) = response.header(UNAPPLIED_HEADER) else { return };
         if !std::mem::replace(&mut self.has_warned, true) {
             let entries = if count == "1" { "entry" } else { "entries" };
             self.settings.terminal.remark(format_args!(
                 "quorlite: {} has not applied {count} {entries} of its log yet: its answer may lack \
                  acknowledged writes",
-                place(&answer.url)
+                node_name(&response.url)
             ));
         }
     }
 
-    fn send_to_any(&mut self, call: &mut Call<'_>) -> Result<Answer, Failure> {
+    fn send_to_any(&mut self, call: &mut ClientCall<'_>) -> Result<ServerResponse, Failure> {
         let count = self.settings.nodes.len();
         let (mut reasons, mut out) = (Vec::new(), None);
         for step in 0..count {
             let at = (self.current + step) % count;
-            let followed = self.follow(&self.settings.nodes[at], call).and_then(|answer| {
-                if answer.header(OUT_HEADER).is_none() || count == 1 {
-                    return Ok(answer);
+            let followed = self.follow(&self.settings.nodes[at], call).and_then(|response| {
+                if response.header(OUT_HEADER).is_none() || count == 1 {
+                    return Ok(response);
                 }
-                let why = format!("{} has to rejoin its cluster", place(&answer.url));
-                out = Some(answer);
-                Err(Lost::Unsent(why))
+                let why = format!("{} has to rejoin its cluster", node_name(&response.url));
+                out = Some(response);
+                Err(SendFailure::Unsent(why))
             });
             match followed {
-                Ok(answer) => {
+                Ok(response) => {
                     (self.current, self.missed[at]) = (at, false);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 // A body such as stdin cannot be reopened for the next node. Keep the earlier
                 // errors then.
-                Err(Lost::Here(failure)) if reasons.is_empty() => return Err(failure),
-                Err(Lost::Here(failure)) => {
+                Err(SendFailure::Local(failure)) if reasons.is_empty() => return Err(failure),
+                Err(SendFailure::Local(failure)) => {
                     reasons.push(failure.text);
                     break;
                 }
-                Err(Lost::Unanswered(why)) if call.effect == Effect::Some => {
+                Err(SendFailure::Unanswered(why)) if call.effect == SideEffect::Some => {
                     return Err(lost::unknown(&why));
                 }
-                Err(Lost::Unsent(why) | Lost::Unanswered(why)) => {
+                Err(SendFailure::Unsent(why) | SendFailure::Unanswered(why)) => {
                     let is_news = !std::mem::replace(&mut self.missed[at], true);
                     if is_news && step + 1 < count {
                         let next = &self.settings.nodes[(at + 1) % count];
@@ -223,8 +223,8 @@ impl Client {
                 }
             }
         }
-        if let Some(answer) = out {
-            return Ok(answer);
+        if let Some(response) = out {
+            return Ok(response);
         }
         let text = match reasons.as_slice() {
             [reason] if reason.starts_with(NO_ANSWER) => reason.clone(),
@@ -234,30 +234,30 @@ impl Client {
         Err(Failure::unreachable(text))
     }
 
-    fn follow(&self, node: &str, call: &mut Call<'_>) -> Result<Answer, Lost> {
+    fn follow(&self, node: &str, call: &mut ClientCall<'_>) -> Result<ServerResponse, SendFailure> {
         let user = self.settings.user_for(node);
         let scheme = if node == SOCKET { Scheme::Http } else { self.settings.scheme }.name();
         let text = format!("{scheme}://{node}{}{}", self.settings.prefix, call.target);
         let mut url: Uri = text
             .parse()
-            .map_err(|error| Lost::Here(Failure::usage(format!("{text} is no URL: {error}"))))?;
+            .map_err(|error| SendFailure::Local(Failure::usage(format!("{text} is no URL: {error}"))))?;
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.exchange(&url, user, call)?;
-            match redirect::redirected(&url, &answer) {
-                None => return Ok(Answer { user: user.map(|(name, _)| name.clone()), ..answer }),
+            let response = self.exchange(&url, user, call)?;
+            match redirect::redirected(&url, &response) {
+                None => return Ok(ServerResponse { user: user.map(|(name, _)| name.clone()), ..response }),
                 Some(Ok(next)) => url = next,
-                Some(Err(why)) => return Err(Lost::Unsent(format!("{}: {why}", place(&url)))),
+                Some(Err(why)) => return Err(SendFailure::Unsent(format!("{}: {why}", node_name(&url)))),
             }
         }
-        Err(Lost::Unsent(format!("{}: it redirects without end", place(&url))))
+        Err(SendFailure::Unsent(format!("{}: it redirects without end", node_name(&url))))
     }
 
     fn exchange(
         &self,
         url: &Uri,
         user: Option<&(String, String)>,
-        call: &mut Call<'_>,
-    ) -> Result<Answer, Lost> {
+        call: &mut ClientCall<'_>,
+    ) -> Result<ServerResponse, SendFailure> {
         let mut request = http::Request::builder().method(call.method).uri(url);
         for (name, value) in call.headers {
             request = request.header(*name, value);
@@ -268,36 +268,36 @@ impl Client {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
             request = request.header("Authorization", format!("Basic {encoded}"));
         }
-        let unread = |error| Lost::Here(Failure::local("cannot read the data to send", &error));
-        let terms = (call.patience, call.effect);
-        let is_bare = matches!(call.body, Body::Empty) && call.effect == Effect::Some;
-        let _doubt = is_bare.then(Doubt::begin);
+        let unread = |error| SendFailure::Local(Failure::local("cannot read the data to send", &error));
+        let policies = (call.timeout_policy, call.effect);
+        let is_bare = matches!(call.body, CallBody::Empty) && call.effect == SideEffect::Some;
+        let _in_flight = is_bare.then(InFlightWrite::begin);
         let (kind, inner, length): (_, Box<dyn Read + '_>, _) = match &mut call.body {
-            Body::Empty => return self.run(request, SendBody::none(), url, terms),
-            Body::Json(bytes) => ("application/json", Box::new(*bytes), Some(bytes.len() as u64)),
-            Body::Stream(open) => {
+            CallBody::Empty => return self.run(request, SendBody::none(), url, policies),
+            CallBody::Json(bytes) => ("application/json", Box::new(*bytes), Some(bytes.len() as u64)),
+            CallBody::Stream(open) => {
                 let (opened, length) = open().map_err(unread)?;
                 // Lets the server refuse before the upload starts.
                 request = request.header("Expect", "100-continue");
                 ("application/octet-stream", opened, length)
             }
         };
-        let (wire, effect, doubt) = (&*self.wire, call.effect, None);
+        let (send_state, effect, in_flight) = (&*self.send_state, call.effect, None);
         let mut source =
-            Source { inner, length, wire, read: 0, is_whole: false, effect, doubt, failed: None };
+            RequestBodyReader { inner, length, send_state, read: 0, is_whole: false, effect, in_flight, failed: None };
         request = request.header("Content-Type", kind);
         if let Some(length) = source.length {
             request = request.header("Content-Length", length);
         }
-        let is_copy = matches!(call.body, Body::Stream(_));
-        let answered = self.run(request, SendBody::from_reader(&mut source), url, terms);
+        let is_copy = matches!(call.body, CallBody::Stream(_));
+        let answered = self.run(request, SendBody::from_reader(&mut source), url, policies);
         let is_cut = is_copy
-            && self.wire.has_sent()
-            && (!source.is_whole || self.wire.has_stopped_sending());
+            && self.send_state.has_sent()
+            && (!source.is_whole || self.send_state.has_stopped_sending());
         let answered = answered.map_err(|lost| match lost {
             // Servers discard a partial upload.
-            Lost::Unanswered(why) | Lost::Unsent(why) if is_cut => {
-                Lost::Unsent(format!("{why}, before all of it was sent"))
+            SendFailure::Unanswered(why) | SendFailure::Unsent(why) if is_cut => {
+                SendFailure::Unsent(format!("{why}, before all of it was sent"))
             }
             lost => lost,
         });
@@ -313,9 +313,9 @@ impl Client {
         request: http::request::Builder,
         body: SendBody<'_>,
         url: &Uri,
-        (patience, effect): (Patience, Effect),
-    ) -> Result<Answer, Lost> {
-        let usage = |why: String| Lost::Here(Failure::usage(why));
+        (timeout_policy, effect): (TimeoutPolicy, SideEffect),
+    ) -> Result<ServerResponse, SendFailure> {
+        let usage = |why: String| SendFailure::Local(Failure::usage(why));
         let request = request.body(body).map_err(|error| usage(error.to_string()))?;
         let proxy = proxy::find(url).map_err(usage)?;
         let mut configured = self
@@ -323,54 +323,54 @@ impl Client {
             .configure_request(request)
             .allow_non_standard_methods(true)
             .proxy(if is_socket(url) { None } else { proxy });
-        if effect == Effect::Some {
+        if effect == SideEffect::Some {
             configured = configured.max_idle_age(Duration::ZERO);
         }
         let timeout = Some(self.settings.timeout).filter(|time| *time < Duration::MAX);
-        let configured = match patience {
-            Patience::Whole => configured.timeout_global(timeout),
-            Patience::Printing => configured
+        let configured = match timeout_policy {
+            TimeoutPolicy::Configured => configured.timeout_global(timeout),
+            TimeoutPolicy::Idle => configured
                 .timeout_resolve(timeout)
-                .timeout_connect(Some(self.settings.timeout.min(CONNECT_MAX)))
+                .timeout_connect(Some(self.settings.timeout.min(CONNECT_TIMEOUT)))
                 .timeout_per_read(timeout)
                 .timeout_per_write(timeout),
-            Patience::Within(time) => configured.timeout_global(Some(time)),
-            Patience::Moving(answer_max) => configured
+            TimeoutPolicy::Within(time) => configured.timeout_global(Some(time)),
+            TimeoutPolicy::Transfer(answer_max) => configured
                 .timeout_recv_response(Some(answer_max))
-                .timeout_per_read(Some(SILENCE_MAX))
-                .timeout_per_write(Some(SILENCE_MAX)),
+                .timeout_per_read(Some(TRANSFER_IDLE_TIMEOUT))
+                .timeout_per_write(Some(TRANSFER_IDLE_TIMEOUT)),
         };
-        self.wire.begin(url.authority());
+        self.send_state.begin(url.authority());
         let response = self.agent.run(configured.build()).map_err(|error| {
-            let (node, timeout) = (place(url), self.settings.timeout);
+            let (node, timeout) = (node_name(url), self.settings.timeout);
             let late = |time| format!("{NO_ANSWER}{node} within {}", duration::print(time));
             let passed = if let ureq::Error::Timeout(which) = error { Some(which) } else { None };
-            let why = match (passed, patience) {
-                (Some(Timeout::Connect), _) if timeout > CONNECT_MAX => None,
-                (Some(_), Patience::Printing) | (Some(Timeout::Global), Patience::Whole) => {
+            let why = match (passed, timeout_policy) {
+                (Some(Timeout::Connect), _) if timeout > CONNECT_TIMEOUT => None,
+                (Some(_), TimeoutPolicy::Idle) | (Some(Timeout::Global), TimeoutPolicy::Configured) => {
                     Some(late(timeout) + " (--http-timeout)")
                 }
-                (Some(Timeout::Global), Patience::Within(time)) => Some(late(time)),
+                (Some(Timeout::Global), TimeoutPolicy::Within(time)) => Some(late(time)),
                 _ => None,
             };
             let why = why.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
             // A server that closed early lacks part of the request and runs none of it.
-            let is_whole = self.wire.has_sent() && !self.wire.has_stopped_sending();
+            let is_whole = self.send_state.has_sent() && !self.send_state.has_stopped_sending();
             if is_whole && !lost::is_refused_by_tls(&error) {
-                Lost::Unanswered(why)
+                SendFailure::Unanswered(why)
             } else {
-                Lost::Unsent(why)
+                SendFailure::Unsent(why)
             }
         })?;
         let (head, body) = response.into_parts();
         let (status, headers) = (head.status.as_u16(), head.headers);
-        Ok(Answer { status, headers, body, effect, url: url.clone(), user: None })
+        Ok(ServerResponse { status, headers, body, effect, url: url.clone(), user: None })
     }
 }
 
-impl Read for Source<'_> {
+impl Read for RequestBodyReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.wire.has_stopped_sending() {
+        if self.send_state.has_stopped_sending() {
             // These bytes are discarded. Supply the right length so that ureq reads the response.
             let left = self.length.map_or(0, |length| length.saturating_sub(self.read));
             let count = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());
@@ -381,8 +381,8 @@ impl Read for Source<'_> {
         let count = read.map_err(|error| streams::set_aside(error, &mut self.failed))?;
         self.read += count as u64;
         self.is_whole |= self.length.map_or(count == 0, |length| self.read >= length);
-        if self.is_whole && self.effect == Effect::Some {
-            self.doubt.get_or_insert_with(Doubt::begin);
+        if self.is_whole && self.effect == SideEffect::Some {
+            self.in_flight.get_or_insert_with(InFlightWrite::begin);
         }
         Ok(count)
     }
@@ -393,7 +393,7 @@ pub(super) fn is_socket(url: &Uri) -> bool {
 }
 
 /// Returns `host:port`, prefixed with the scheme if that is https.
-pub(super) fn place(url: &Uri) -> String {
+pub(super) fn node_name(url: &Uri) -> String {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     match url.scheme_str() {
         _ if is_socket(url) => "the socket".to_owned(),

@@ -6,7 +6,7 @@ use std::io;
 use rustls::{AlertDescription, CertificateError};
 use ureq::{Error, Timeout};
 
-use super::client::{CONNECT_MAX, SILENCE_MAX};
+use super::client::{CONNECT_TIMEOUT, TRANSFER_IDLE_TIMEOUT};
 use crate::client::failure::{Failure, Status};
 use crate::duration;
 use crate::tls::{NOTHING_IN_COMMON, is_of_handshake};
@@ -16,13 +16,13 @@ const UNKNOWN: &[&str] = &["leadership lost", "timed out enqueuing", "context de
 
 /// How far a failed request got, which decides whether it can be retried.
 #[derive(Debug)]
-pub(super) enum Lost {
+pub(super) enum SendFailure {
     /// The request was not sent or not executed. Another node may be tried.
     Unsent(String),
     /// The outcome is unknown.
     Unanswered(String),
     /// A local error. Another node would not help.
-    Here(Failure),
+    Local(Failure),
 }
 
 /// Returns the failure for an unknown outcome.
@@ -32,7 +32,7 @@ pub(in crate::client) fn unknown(why: &str) -> Failure {
 }
 
 /// Whether this server error leaves the outcome of a write unknown.
-pub(in crate::client) fn leaves_open(text: &str) -> bool {
+pub(in crate::client) fn leaves_outcome_unknown(text: &str) -> bool {
     UNKNOWN.iter().any(|beginning| text.starts_with(beginning))
 }
 
@@ -59,10 +59,10 @@ pub(super) fn describe(error: &Error) -> String {
         Error::Io(error) => error.to_string(),
         Error::HostNotFound => "there is no such host".to_owned(),
         Error::Timeout(Timeout::Connect | Timeout::Resolve) => {
-            format!("no connection within {}", duration::print(CONNECT_MAX))
+            format!("no connection within {}", duration::print(CONNECT_TIMEOUT))
         }
         Error::Timeout(Timeout::PerRead | Timeout::PerWrite) => {
-            format!("nothing moved for {}", duration::print(SILENCE_MAX))
+            format!("nothing moved for {}", duration::print(TRANSFER_IDLE_TIMEOUT))
         }
         Error::Timeout(_) => "no answer in time (--http-timeout)".to_owned(),
         Error::Protocol(error) => {

@@ -14,7 +14,7 @@
 //! | redirect   | resolves redirects                         |
 
 mod address;
-mod answer;
+mod response;
 mod client;
 mod lost;
 mod password;
@@ -24,12 +24,12 @@ mod settings;
 mod sources;
 #[cfg(test)]
 mod tests;
-mod wire;
+mod send_state;
 
-pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url, with_query};
-pub(super) use answer::{Answer, cut_short};
+pub(super) use address::{PasswordScope, BadAddress, PORT, host_and_port, read_url, with_query};
+pub(super) use response::{ServerResponse, cut_short};
 pub(super) use client::Client;
-pub(super) use lost::{leaves_open, unknown};
+pub(super) use lost::{leaves_outcome_unknown, unknown};
 pub(super) use password::{first_line, prompt, without_user, without_users};
-pub(super) use request::{Body, Call, Effect, Opened, Patience};
-pub(super) use settings::{Arguments, Scheme, Settings};
+pub(super) use request::{CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
+pub(super) use settings::{ConnectionArguments, Scheme, ConnectionSettings};

@@ -8,7 +8,7 @@ use std::path::Path;
 use clap::error::{ContextKind, ContextValue};
 use rustix::termios::{self, LocalModes, OptionalActions, Termios};
 
-use super::settings::User;
+use super::settings::UserAndPassword;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::text::Utf8;
@@ -35,14 +35,14 @@ pub(in crate::client) fn without_users(mut error: clap::Error) -> clap::Error {
 
 /// Returns the name and password if a user is set. Reads the file or prompts as needed.
 pub(super) fn complete(
-    user: Option<User>,
+    user: Option<UserAndPassword>,
     file: Option<&Path>,
 ) -> Result<Option<(String, String)>, Failure> {
     match (user, file) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(Failure::usage("--password-file needs a user, -u NAME")),
         (Some(user), Some(path)) => Ok(Some((user.name, read(path)?))),
-        (Some(User { name, password: Some(password) }), None) => Ok(Some((name, password))),
+        (Some(UserAndPassword { name, password: Some(password) }), None) => Ok(Some((name, password))),
         (Some(user), None) => ask(&user.name).map(|password| Some((user.name, password))),
     }
 }
@@ -82,24 +82,24 @@ fn ask(name: &str) -> Result<String, Failure> {
 pub(in crate::client) fn prompt(text: &str) -> io::Result<String> {
     interrupt::restore_terminal_at_end();
     // Disable echo before prompting, or early input would be visible.
-    let _silence = Silence::begin()?;
+    let _echo_guard = EchoGuard::begin()?;
     rpassword::prompt_password(text)
 }
 
 /// Disables terminal echo until dropped.
-struct Silence(Termios);
+struct EchoGuard(Termios);
 
-impl Silence {
-    fn begin() -> io::Result<Silence> {
+impl EchoGuard {
+    fn begin() -> io::Result<EchoGuard> {
         let before = termios::tcgetattr(io::stdin())?;
         let mut silent = before.clone();
         silent.local_modes.remove(LocalModes::ECHO | LocalModes::ECHONL);
         termios::tcsetattr(io::stdin(), OptionalActions::Now, &silent)?;
-        Ok(Silence(before))
+        Ok(EchoGuard(before))
     }
 }
 
-impl Drop for Silence {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         // A closed terminal needs no restoring.
         termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0).ok();

@@ -5,12 +5,12 @@
 
 use ureq::http::Uri;
 
-use super::answer::Answer;
+use super::response::ServerResponse;
 use super::settings::Scheme;
 
 /// Why a redirect to this location is not followed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unfollowed {
+pub(super) enum RedirectError {
     #[error("it redirects to {0}, which is no URL")]
     NoUrl(String),
     #[error("it redirects to {0}, but an https request is not repeated in clear")]
@@ -20,15 +20,15 @@ pub(super) enum Unfollowed {
 }
 
 /// The URL that an answer redirects to, or why it is not followed; `None` if it is no redirect.
-pub(super) fn redirected(from: &Uri, answer: &Answer) -> Option<Result<Uri, Unfollowed>> {
-    if !matches!(answer.status, 301 | 302 | 307 | 308) {
+pub(super) fn redirected(from: &Uri, response: &ServerResponse) -> Option<Result<Uri, RedirectError>> {
+    if !matches!(response.status, 301 | 302 | 307 | 308) {
         return None;
     }
-    answer.header("location").map(|location| resolve(from, location))
+    response.header("location").map(|location| resolve(from, location))
 }
 
 /// Resolves a `Location`, which may be relative (RFC 3986, section 4.2).
-fn resolve(from: &Uri, location: &str) -> Result<Uri, Unfollowed> {
+fn resolve(from: &Uri, location: &str) -> Result<Uri, RedirectError> {
     let scheme = from.scheme_str().unwrap_or(Scheme::Http.name());
     let authority = from.authority().map_or("", |authority| authority.as_str());
     let text = if location.starts_with("//") {
@@ -41,12 +41,12 @@ fn resolve(from: &Uri, location: &str) -> Result<Uri, Unfollowed> {
         let folder = from.path().rfind('/').map_or("/", |end| &from.path()[..=end]);
         format!("{scheme}://{authority}{folder}{location}")
     };
-    let Ok(next) = text.parse::<Uri>() else { return Err(Unfollowed::NoUrl(text)) };
+    let Ok(next) = text.parse::<Uri>() else { return Err(RedirectError::NoUrl(text)) };
     match next.scheme_str() {
         Some("https") => Ok(next),
         Some("http") if scheme == Scheme::Http.name() => Ok(next),
-        Some("http") => Err(Unfollowed::Downgrade(text)),
-        _ => Err(Unfollowed::Scheme(text)),
+        Some("http") => Err(RedirectError::Downgrade(text)),
+        _ => Err(RedirectError::Scheme(text)),
     }
 }
 

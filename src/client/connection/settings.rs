@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{Audience, BadAddress, PORT, SOCKET, host_of, is_path, node_of, split};
+use super::address::{PasswordScope, BadAddress, PORT, SOCKET, host_of, is_path, node_of, split};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -21,7 +21,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 #[group(id = "connection")]
-pub(in crate::client) struct Arguments {
+pub(in crate::client) struct ConnectionArguments {
     /// The node's name or address, with or without :PORT, or the path of its -http-socket [default: 127.0.0.1]
     #[arg(short = 'H', long, global = true, value_name = "HOST", value_hint = clap::ValueHint::Hostname)]
     pub(super) host: Option<String>,
@@ -39,7 +39,7 @@ pub(in crate::client) struct Arguments {
     pub(super) alternatives: Vec<String>,
     /// The user; prompts on the terminal if no password is given
     #[arg(short, long, global = true, value_name = "USER[:PASSWORD]")]
-    pub(super) user: Option<User>,
+    pub(super) user: Option<UserAndPassword>,
     /// The file whose first line is the password
     #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) password_file: Option<PathBuf>,
@@ -65,7 +65,7 @@ pub(in crate::client) struct Arguments {
 
 /// `name` or `name:password`. `Debug` hides the password.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct User {
+pub(super) struct UserAndPassword {
     pub(super) name: String,
     pub(super) password: Option<String>,
 }
@@ -79,7 +79,7 @@ pub(in crate::client) enum Scheme {
 
 /// Where to connect and how.
 #[derive(Clone)]
-pub(in crate::client) struct Settings {
+pub(in crate::client) struct ConnectionSettings {
     /// `host:port` of the nodes, IPv6 in brackets; never empty; the first is tried first.
     pub(in crate::client) nodes: Vec<String>,
     /// The Unix socket that the node [`SOCKET`] stands for.
@@ -89,7 +89,7 @@ pub(in crate::client) struct Settings {
     pub(in crate::client) prefix: String,
     /// Name and password. Requests take them from [`Self::user_for`].
     pub(in crate::client) user: Option<(String, String)>,
-    pub(in crate::client) audience: Audience,
+    pub(in crate::client) password_scope: PasswordScope,
     pub(in crate::client) trust: Trust,
     /// The files of the secret keys for encrypted backups.
     pub(in crate::client) identity_files: Vec<PathBuf>,
@@ -108,23 +108,23 @@ impl Scheme {
     }
 }
 
-impl From<String> for User {
+impl From<String> for UserAndPassword {
     /// The first colon ends the name: passwords may hold more of them, names cannot.
-    fn from(text: String) -> User {
+    fn from(text: String) -> UserAndPassword {
         let (name, password) = text.split_once(':').unzip();
-        User { name: name.unwrap_or(&text).to_owned(), password: password.map(str::to_owned) }
+        UserAndPassword { name: name.unwrap_or(&text).to_owned(), password: password.map(str::to_owned) }
     }
 }
 
-impl fmt::Debug for User {
+impl fmt::Debug for UserAndPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("User").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Arguments {
+impl ConnectionArguments {
     /// Turns `-H HOST:PORT` into `-H HOST -p PORT`.
-    pub(super) fn split_host(mut self) -> Result<Arguments, BadAddress> {
+    pub(super) fn split_host(mut self) -> Result<ConnectionArguments, BadAddress> {
         if let Some((host, Some(port))) = self.host.as_deref().and_then(split) {
             if self.port.is_some_and(|other| other != port) {
                 return Err(BadAddress::TwoPorts);
@@ -135,7 +135,7 @@ impl Arguments {
     }
 
     /// Fills unset options from `weaker`.
-    pub(super) fn or(self, weaker: Arguments) -> Arguments {
+    pub(super) fn or(self, weaker: ConnectionArguments) -> ConnectionArguments {
         let (mut this, mut weaker) = (self, weaker);
         if this.host.is_some() || this.port.is_some() {
             // The weaker source's alternatives may belong to another cluster.
@@ -150,7 +150,7 @@ impl Arguments {
             (weaker.client_cert, weaker.client_key) = (None, None);
         }
         let is_listed = !this.alternatives.is_empty();
-        Arguments {
+        ConnectionArguments {
             host: this.host.or(weaker.host),
             port: this.port.or(weaker.port),
             scheme: this.scheme.or(weaker.scheme),
@@ -172,7 +172,7 @@ impl Arguments {
     }
 
     /// Whether these options hold the password of `user`.
-    fn knows(&self, user: &User) -> bool {
+    fn knows(&self, user: &UserAndPassword) -> bool {
         self.has_password() && self.user.as_ref().is_some_and(|known| known.name == user.name)
     }
 
@@ -182,19 +182,19 @@ impl Arguments {
     }
 }
 
-impl Settings {
+impl ConnectionSettings {
     /// Merges and validates the command line, the environment and the configuration file.
     pub(in crate::client) fn from(
-        given: &Arguments,
+        given: &ConnectionArguments,
         terminal: Terminal,
-    ) -> Result<Settings, Failure> {
-        let (given, audience) = sources::complete(given.clone(), terminal)?;
+    ) -> Result<ConnectionSettings, Failure> {
+        let (given, password_scope) = sources::complete(given.clone(), terminal)?;
         let host = given.host.as_deref().unwrap_or(HOST);
         let socket = is_path(host).then(|| PathBuf::from(host));
-        let (node, audience) = match host_of(host) {
+        let (node, password_scope) = match host_of(host) {
             // `sources` has dropped a password that is not meant for it.
-            _ if socket.is_some() => (SOCKET.to_owned(), Audience::Any),
-            Ok(host) => (format!("{host}:{}", given.port.unwrap_or(PORT)), audience),
+            _ if socket.is_some() => (SOCKET.to_owned(), PasswordScope::Any),
+            Ok(host) => (format!("{host}:{}", given.port.unwrap_or(PORT)), password_scope),
             Err(why) => return Err(Failure::usage(why.to_string())),
         };
         let mut nodes = vec![node];
@@ -210,13 +210,13 @@ impl Settings {
             (certificate, key) => Ok(certificate.zip(key)),
         }?;
         let authorities = given.ca_cert;
-        Ok(Settings {
+        Ok(ConnectionSettings {
             nodes,
             socket,
             scheme: given.scheme.unwrap_or_default(),
             prefix: prefix_of(given.prefix.as_deref().unwrap_or_default())?,
             user: password::complete(given.user, given.password_file.as_deref())?,
-            audience,
+            password_scope,
             trust: Trust { trusts_any: given.insecure, authorities, identity, server_name: None },
             identity_files: given.identity,
             timeout: match given.http_timeout {
@@ -231,7 +231,7 @@ impl Settings {
     /// The name and password, if they may be sent to the node at `host:port`.
     pub(in crate::client) fn user_for(&self, node: &str) -> Option<&(String, String)> {
         let (host, _) = node.rsplit_once(':')?;
-        if self.audience.has(host) { self.user.as_ref() } else { None }
+        if self.password_scope.has(host) { self.user.as_ref() } else { None }
     }
 }
 
@@ -251,23 +251,23 @@ mod tests {
 
     #[test]
     fn the_first_colon_ends_the_name_and_no_password_shows() {
-        let user = User::from("me:a:b".to_owned());
+        let user = UserAndPassword::from("me:a:b".to_owned());
         assert_eq!((user.name.as_str(), user.password.as_deref()), ("me", Some("a:b")));
         assert!(!format!("{user:?}").contains("a:b"));
-        assert_eq!(User::from("me".to_owned()).password, None);
-        assert_eq!(User::from("me:".to_owned()).password.as_deref(), Some(""));
+        assert_eq!(UserAndPassword::from("me".to_owned()).password, None);
+        assert_eq!(UserAndPassword::from("me:".to_owned()).password.as_deref(), Some(""));
     }
 
     #[test]
     fn nodes_of_a_weaker_source_are_not_those_of_a_named_one() {
-        let weak = Arguments {
+        let weak = ConnectionArguments {
             host: Some("a".to_owned()),
             alternatives: vec!["b:1".to_owned()],
-            ..Arguments::default()
+            ..ConnectionArguments::default()
         };
-        let named = Arguments { host: Some("c".to_owned()), ..Arguments::default() };
+        let named = ConnectionArguments { host: Some("c".to_owned()), ..ConnectionArguments::default() };
         assert!(named.or(weak.clone()).alternatives.is_empty());
-        assert_eq!(Arguments::default().or(weak).alternatives, ["b:1"]);
+        assert_eq!(ConnectionArguments::default().or(weak).alternatives, ["b:1"]);
     }
 
     #[test]

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use clap::Parser as _;
 use clap::error::ContextKind;
 
-use super::address::{Audience, Form, Place};
+use super::address::{PasswordScope, AddressSyntax, NodeAddress};
 use super::password::{without_user, without_users};
-use super::settings::Arguments;
+use super::settings::ConnectionArguments;
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
 use crate::text;
@@ -39,16 +39,16 @@ const READABLE_BY_OTHERS: u32 = 0o044;
 /// One line of the file.
 #[derive(Debug, clap::Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, args_override_self = true)]
-struct Line {
+struct ConfigLine {
     #[command(flatten)]
-    connection: Arguments,
+    connection: ConnectionArguments,
 }
 
 /// Fills in the options that the command line did not set. Also returns who may get the password.
 pub(super) fn complete(
-    given: Arguments,
+    given: ConnectionArguments,
     terminal: Terminal,
-) -> Result<(Arguments, Audience), Failure> {
+) -> Result<(ConnectionArguments, PasswordScope), Failure> {
     if given.password_file.is_some() && given.has_password() {
         return Err(Failure::usage("the password is given twice, by -u and by --password-file"));
     }
@@ -57,10 +57,10 @@ pub(super) fn complete(
     Ok(merge(given, environment, from_file(terminal)?))
 }
 
-fn merge(given: Arguments, environment: Arguments, mut file: Arguments) -> (Arguments, Audience) {
-    let audience = audience_of(&file);
+fn merge(given: ConnectionArguments, environment: ConnectionArguments, mut file: ConnectionArguments) -> (ConnectionArguments, PasswordScope) {
+    let password_scope = password_scope_of(&file);
     if let Some(host) = given.host.as_deref().or(environment.host.as_deref())
-        && !audience.has(host)
+        && !password_scope.has(host)
     {
         // Do not send the file's password to this host.
         (file.user, file.password_file) = (None, None);
@@ -70,32 +70,32 @@ fn merge(given: Arguments, environment: Arguments, mut file: Arguments) -> (Argu
         (file.host, file.port, file.scheme) = (None, None, None);
     }
     let has_secret =
-        |options: &Arguments| options.has_password() || options.password_file.is_some();
+        |options: &ConnectionArguments| options.has_password() || options.password_file.is_some();
     let stronger = given.or(environment);
     let is_given = has_secret(&stronger);
     let all = stronger.or(file);
     let is_of_file = !is_given && has_secret(&all);
-    (all, if is_of_file { audience } else { Audience::Any })
+    (all, if is_of_file { password_scope } else { PasswordScope::Any })
 }
 
 /// The hosts that the file's credentials are meant for.
-fn audience_of(file: &Arguments) -> Audience {
-    let Some(named) = &file.host else { return Audience::Any };
+fn password_scope_of(file: &ConnectionArguments) -> PasswordScope {
+    let Some(named) = &file.host else { return PasswordScope::Any };
     let others = file.alternatives.iter().filter_map(|node| Some(node.rsplit_once(':')?.0));
-    Audience::Only(others.chain([named.as_str()]).map(str::to_owned).collect())
+    PasswordScope::Only(others.chain([named.as_str()]).map(str::to_owned).collect())
 }
 
-fn from_environment(given: &Arguments) -> Result<Arguments, Failure> {
-    let mut found = Arguments::default();
-    let variables = [("QUORLITE_HOST", Form::UrlOrPlace), ("RQLITE_HOST", Form::Url)];
+fn from_environment(given: &ConnectionArguments) -> Result<ConnectionArguments, Failure> {
+    let mut found = ConnectionArguments::default();
+    let variables = [("QUORLITE_HOST", AddressSyntax::UrlOrHost), ("RQLITE_HOST", AddressSyntax::Url)];
     if !given.names_node() {
-        for (name, form) in variables {
+        for (name, syntax) in variables {
             let Some(text) = read(name)? else { continue };
-            let place = Place::parse(&text, form).map_err(|why| {
+            let address = NodeAddress::parse(&text, syntax).map_err(|why| {
                 Failure::usage(format!("{name} is {}: {why}", without_user(&text)))
             })?;
-            (found.scheme, found.port) = (place.scheme, place.port);
-            found.host = Some(place.host);
+            (found.scheme, found.port) = (address.scheme, address.port);
+            found.host = Some(address.host);
             break;
         }
     }
@@ -116,11 +116,11 @@ fn read(name: &str) -> Result<Option<String>, Failure> {
     }
 }
 
-fn from_file(terminal: Terminal) -> Result<Arguments, Failure> {
+fn from_file(terminal: Terminal) -> Result<ConnectionArguments, Failure> {
     let named = env::var_os("QUORLITE_CONFIG");
     let is_named = named.is_some();
     let candidates = match named {
-        Some(path) if path.is_empty() => return Ok(Arguments::default()),
+        Some(path) if path.is_empty() => return Ok(ConnectionArguments::default()),
         Some(path) => vec![PathBuf::from(path)],
         None => usual_files(),
     };
@@ -135,7 +135,7 @@ fn from_file(terminal: Terminal) -> Result<Arguments, Failure> {
             Err(error) => return Err(Failure::unreadable(path.display(), &error)),
         }
     }
-    Ok(Arguments::default())
+    Ok(ConnectionArguments::default())
 }
 
 /// Returns the paths of the user's, the system's and the service's file. The first that exists is used.
@@ -154,7 +154,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
+fn parse(text: &str, path: &Path) -> Result<ConnectionArguments, Failure> {
     let mut all = Vec::new();
     // Some editors end lines with a carriage return alone.
     let text = text.replace("\r\n", "\n");
@@ -168,18 +168,18 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
         if !line.starts_with('-') {
             return Err(refused("an option such as --host=db1 was expected"));
         }
-        Line::try_parse_from(words(line)).map_err(|error| refused(&sentence(error)))?;
+        ConfigLine::try_parse_from(words(line)).map_err(|error| refused(&sentence(error)))?;
         all.extend(words(line));
     }
     let refused = |why: &str| Failure::usage(format!("{}: {why}", path.display()));
     // If an option is repeated, the last value wins.
-    let found = Line::try_parse_from(all).map_err(|error| refused(&sentence(error)))?;
+    let found = ConfigLine::try_parse_from(all).map_err(|error| refused(&sentence(error)))?;
     let mut found = found.connection.split_host().map_err(|why| refused(&why.to_string()))?;
     if found.password_file.is_some() && found.has_password() {
         return Err(refused("the password is given twice"));
     }
     let folder = path.parent().unwrap_or(Path::new(""));
-    let Arguments { password_file, ca_cert, client_cert, client_key, identity, .. } = &mut found;
+    let ConnectionArguments { password_file, ca_cert, client_cert, client_key, identity, .. } = &mut found;
     let files = [password_file, ca_cert, client_cert, client_key].into_iter().flatten();
     for named in files.chain(identity) {
         *named = folder.join(&named);
@@ -207,7 +207,7 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 /// Warns if other users can read the password.
-fn warn_of_readers(found: &Arguments, path: &Path, terminal: Terminal) {
+fn warn_of_readers(found: &ConnectionArguments, path: &Path, terminal: Terminal) {
     let mode = fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
     if found.has_password() && mode & READABLE_BY_OTHERS != 0 {
         let path = path.display();
@@ -270,8 +270,8 @@ mod tests {
             ("-H a:1\n-u me:pw", "-H a:2", false),
             ("-u me:pw", "-a b:1", true),
         ] {
-            let (_, audience) = merge(options(given), Arguments::default(), options(file));
-            assert_eq!((audience.has("a"), audience.has("b")), (true, is_for_b), "{file} {given}");
+            let (_, password_scope) = merge(options(given), ConnectionArguments::default(), options(file));
+            assert_eq!((password_scope.has("a"), password_scope.has("b")), (true, is_for_b), "{file} {given}");
         }
     }
 

@@ -4,8 +4,8 @@ use std::io::{self, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::settings::{Scheme, Settings, TIMEOUT};
-use super::{Audience, Body, Call, Client, Effect, Patience};
+use super::settings::{Scheme, ConnectionSettings, TIMEOUT};
+use super::{PasswordScope, CallBody, ClientCall, Client, SideEffect, TimeoutPolicy};
 use crate::client::failure::Status;
 use crate::client::terminal::Terminal;
 use crate::os;
@@ -14,16 +14,16 @@ use crate::tls::Trust;
 /// Upload size, larger than the socket buffers.
 const BYTES: u64 = 64 << 20;
 
-impl Settings {
+impl ConnectionSettings {
     /// Returns default settings for one node at `host:port`.
-    fn of(node: &str) -> Settings {
-        Settings {
+    fn of(node: &str) -> ConnectionSettings {
+        ConnectionSettings {
             nodes: vec![node.to_owned()],
             socket: None,
             scheme: Scheme::Http,
             prefix: "/".to_owned(),
             user: None,
-            audience: Audience::Any,
+            password_scope: PasswordScope::Any,
             trust: Trust::default(),
             identity_files: Vec::new(),
             timeout: TIMEOUT,
@@ -45,14 +45,14 @@ fn upload(source: fn() -> Box<dyn Read>, serve: fn(TcpStream)) -> Result<u16, (S
         }
         serve(stream);
     });
-    let mut client = Client::new(Settings::of(&address.to_string())).expect("it can be made");
-    let answer = client.send(Call {
+    let mut client = Client::new(ConnectionSettings::of(&address.to_string())).expect("it can be made");
+    let answer = client.send(ClientCall {
         method: "POST",
         target: "db/load",
         headers: &[],
-        body: Body::Stream(&mut || Ok((source(), Some(BYTES)))),
-        effect: Effect::Some,
-        patience: Patience::Moving(Duration::from_secs(30)),
+        body: CallBody::Stream(&mut || Ok((source(), Some(BYTES)))),
+        effect: SideEffect::Some,
+        timeout_policy: TimeoutPolicy::Transfer(Duration::from_secs(30)),
     });
     let status = answer.map(|answer| answer.status);
     server.expect("threads are there").join().expect("the server does not fail");
@@ -119,9 +119,9 @@ fn what_changes_something_takes_a_connection_of_its_own() {
         open.len()
     });
     let mut client =
-        Client::new(Settings { timeout: Duration::from_secs(9), ..Settings::of(&node) }).unwrap();
+        Client::new(ConnectionSettings { timeout: Duration::from_secs(9), ..ConnectionSettings::of(&node) }).unwrap();
     assert_eq!(client.get("status").unwrap().bytes().unwrap(), b"{}");
-    let posted = client.post("db/execute", b"[]", Effect::Some).unwrap();
+    let posted = client.post("db/execute", b"[]", SideEffect::Some).unwrap();
     assert_eq!(posted.bytes().unwrap(), b"{}");
     assert_eq!(server.unwrap().join().unwrap(), 2);
 }
@@ -151,8 +151,8 @@ fn echo() -> String {
 fn a_password_goes_only_to_its_audience() {
     for (host, is_sent) in [("127.0.0.1", true), ("db1", false)] {
         let user = Some(("me".to_owned(), "pw".to_owned()));
-        let audience = Audience::Only(vec![host.to_owned()]);
-        let mut client = Client::new(Settings { user, audience, ..Settings::of(&echo()) }).unwrap();
+        let password_scope = PasswordScope::Only(vec![host.to_owned()]);
+        let mut client = Client::new(ConnectionSettings { user, password_scope, ..ConnectionSettings::of(&echo()) }).unwrap();
         let head = String::from_utf8(client.get("status").unwrap().bytes().unwrap()).unwrap();
         assert_eq!(head.contains("Basic "), is_sent, "{head}");
     }
@@ -161,11 +161,11 @@ fn a_password_goes_only_to_its_audience() {
 #[test]
 fn a_client_that_stays_asks_no_other_node() {
     let nodes = vec![echo(), echo(), echo()];
-    let mut client = Client::new(Settings { nodes: nodes.clone(), ..Settings::of("") }).unwrap();
+    let mut client = Client::new(ConnectionSettings { nodes: nodes.clone(), ..ConnectionSettings::of("") }).unwrap();
     for _ in 0..2 {
         client.get("status").unwrap();
     }
-    client.stay();
+    client.pin_node();
     assert!(client.get("status").is_err());
     assert_eq!(client.node(), nodes[1]);
 }

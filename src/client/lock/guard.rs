@@ -26,7 +26,7 @@ use crate::os::{self, family};
 /// The guard's first argument.
 pub(in crate::client) const GUARD: &str = "--guard-a-lock";
 
-const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+const FORWARDED_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
 /// The guard reads the clock at least this often, because its timer stands still in a suspend.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -37,41 +37,41 @@ const NOT_FOUND: u8 = 127;
 const SIGNALLED: i32 = 128;
 
 /// The client's side.
-pub(super) struct Guard {
+pub(super) struct GuardProcess {
     process: Child,
-    line: Arc<UnixStream>,
+    socket: Arc<UnixStream>,
 }
 
 /// How the command has ended. None of its processes is left after `Killed`.
-pub(super) enum End {
+pub(super) enum CommandEnd {
     Status(i32),
-    Cut,
+    Killed,
 }
 
-fn passed_on() -> impl Iterator<Item = i32> {
-    PASSED_ON.into_iter().filter(|&signal| !os::is_ignored(signal))
+fn forwarded_signals() -> impl Iterator<Item = i32> {
+    FORWARDED_SIGNALS.into_iter().filter(|&signal| !os::is_ignored(signal))
 }
 
-fn tell(mut line: &UnixStream, number: i64) {
+fn send_to_guard(mut socket: &UnixStream, number: i64) {
     // The guard may have ended, which the next read shows.
-    line.write_all(&number.to_le_bytes()).ok();
+    socket.write_all(&number.to_le_bytes()).ok();
 }
 
 fn milliseconds(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
-impl Guard {
+impl GuardProcess {
     /// Starts the command. It gets SIGTERM `grace` before the uptime `end`, and SIGKILL then.
     pub(super) fn start(
         words: &[OsString],
         variables: [(&str, String); 2],
         (end, grace): (Duration, Duration),
     ) -> io::Result<Self> {
-        let (line, theirs) = UnixStream::pair()?;
+        let (socket, theirs) = UnixStream::pair()?;
         fcntl_setfd(&theirs, FdFlags::empty())?;
         family::adopt_orphans()?;
-        let mut signals = SignalsInfo::<WithRawSiginfo>::new(passed_on())?;
+        let mut signals = SignalsInfo::<WithRawSiginfo>::new(forwarded_signals())?;
         interrupt::leave_signals_alone();
         let numbers = [
             theirs.as_raw_fd().into(),
@@ -83,46 +83,46 @@ impl Guard {
         // The server's program knows this name too, for it may be the installed client.
         guard.arg0("lock-guard").arg(GUARD).args(numbers.map(|number: i64| number.to_string()));
         let process = guard.args(words).envs(variables).process_group(0).spawn()?;
-        let line = Arc::new(line);
-        let to_guard = Arc::clone(&line);
+        let socket = Arc::new(socket);
+        let to_guard = Arc::clone(&socket);
         os::spawn("passing", move || {
             for signal in &mut signals {
                 // The terminal has sent these to the command too.
                 let is_typed = matches!(signal.si_signo, SIGINT | SIGQUIT);
                 if !is_typed || signal.si_code != libc::SI_KERNEL {
-                    tell(&to_guard, -i64::from(signal.si_signo));
+                    send_to_guard(&to_guard, -i64::from(signal.si_signo));
                 }
             }
         })?;
-        Ok(Self { process, line })
+        Ok(Self { process, socket })
     }
 
     /// Moves the end of the lease, also into the past.
     pub(super) fn set_end(&self, end: Duration) {
-        tell(&self.line, milliseconds(end));
+        send_to_guard(&self.socket, milliseconds(end));
     }
 
     /// Waits up to `time` for the command's end.
-    pub(super) fn wait(&mut self, time: Duration) -> Option<End> {
-        self.line.set_read_timeout(Some(time.clamp(Duration::from_millis(1), LOOK_EVERY))).ok()?;
-        let is_cut = match (&*self.line).read(&mut [0]) {
+    pub(super) fn wait(&mut self, time: Duration) -> Option<CommandEnd> {
+        self.socket.set_read_timeout(Some(time.clamp(Duration::from_millis(1), LOOK_EVERY))).ok()?;
+        let is_killed = match (&*self.socket).read(&mut [0]) {
             Ok(count) => count > 0,
             Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
             Err(_) => return None,
         };
         let status = self.process.wait().ok().and_then(|status| status.code());
-        if !is_cut && let Some(status) = status {
-            return Some(End::Status(status));
+        if !is_killed && let Some(status) = status {
+            return Some(CommandEnd::Status(status));
         }
         // A guard that was killed has left the command's processes to this one.
         family::end_descendants(Duration::ZERO);
-        Some(End::Cut)
+        Some(CommandEnd::Killed)
     }
 }
 
 /// What the guard waits for.
-enum Event {
-    Told(i64),
+enum GuardEvent {
+    FromClient(i64),
     ClientGone,
     Ended(WaitStatus),
 }
@@ -131,7 +131,7 @@ enum Event {
 pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     let number = |word: &OsString| word.to_str()?.parse::<u64>().ok();
     let numbers: Option<Vec<u64>> = arguments.iter().take(4).map(number).collect();
-    let (Some(&[line, group, end, grace]), Some([program, words @ ..])) =
+    let (Some(&[socket, group, end, grace]), Some([program, words @ ..])) =
         (numbers.as_deref(), arguments.get(4..))
     else {
         return ExitCode::from(CANNOT_RUN);
@@ -139,19 +139,19 @@ pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     let mut command = Command::new(program);
     command.args(words).process_group(i32::try_from(group).unwrap_or(0));
     let times = [end, grace].map(Duration::from_millis);
-    match guard(i32::try_from(line).unwrap_or(0), &mut command, times) {
+    match guard(i32::try_from(socket).unwrap_or(0), &mut command, times) {
         Ok(status) => ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX)),
         Err(error) => {
-            terminal::complain(format_args!("cannot run {}: {error}", program.display()));
+            terminal::print_error(format_args!("cannot run {}: {error}", program.display()));
             ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
         }
     }
 }
 
-fn guard(line: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) -> io::Result<i32> {
-    let line = Arc::new(UnixStream::from(family::inherited(line)?));
+fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) -> io::Result<i32> {
+    let socket = Arc::new(UnixStream::from(family::inherited(socket)?));
     // A supervisor signals all processes of a service. A handler is not inherited, unlike ignoring.
-    for signal in passed_on() {
+    for signal in forwarded_signals() {
         signal_hook::flag::register(signal, Arc::default())?;
     }
     family::adopt_orphans()?;
@@ -159,39 +159,39 @@ fn guard(line: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) -> i
     let is_due = |end: Duration| family::uptime() + grace >= end;
     let cut = |end: Duration| {
         family::end_descendants(end.min(family::uptime() + grace));
-        (&*line).write_all(&[1]).map(|()| 0).or(Ok(0))
+        (&*socket).write_all(&[1]).map(|()| 0).or(Ok(0))
     };
     if is_due(end) {
         return cut(end);
     }
     let child = Pid::from_child(&command.spawn()?);
-    let (told, events) = unbounded();
-    let (ended, from_client) = (told.clone(), Arc::clone(&line));
+    let (sender, events) = unbounded();
+    let (ended, from_client) = (sender.clone(), Arc::clone(&socket));
     os::spawn("client", move || {
         let mut bytes = [0; 8];
         while (&*from_client).read_exact(&mut bytes).is_ok() {
-            told.send(Event::Told(i64::from_le_bytes(bytes))).ok();
+            sender.send(GuardEvent::FromClient(i64::from_le_bytes(bytes))).ok();
         }
-        told.send(Event::ClientGone).ok();
+        sender.send(GuardEvent::ClientGone).ok();
     })?;
     os::spawn("children", move || {
         let all = std::iter::repeat_with(|| process::wait(WaitOptions::empty()));
         let mut all = all.take_while(|one| !matches!(one, Err(rustix::io::Errno::CHILD)));
         let own = all.find_map(|one| one.ok()?.filter(|(process, _)| *process == child));
-        own.map(|(_, status)| ended.send(Event::Ended(status)).ok());
+        own.map(|(_, status)| ended.send(GuardEvent::Ended(status)).ok());
     })?;
     let mut is_signalled = false;
     while !is_due(end) {
         match events.recv_timeout(end.saturating_sub(family::uptime() + grace).min(LOOK_EVERY)) {
-            Ok(Event::Told(number)) if number >= 0 => {
+            Ok(GuardEvent::FromClient(number)) if number >= 0 => {
                 end = Duration::from_millis(number.unsigned_abs());
             }
-            Ok(Event::Told(number)) => {
+            Ok(GuardEvent::FromClient(number)) => {
                 let signal = i32::try_from(-number).ok().and_then(Signal::from_named_raw);
                 is_signalled |= !matches!(signal, Some(Signal::USR1 | Signal::USR2 | Signal::HUP));
                 signal.map(|signal| process::kill_process(child, signal));
             }
-            Ok(Event::Ended(status)) => {
+            Ok(GuardEvent::Ended(status)) => {
                 let signal = status.terminating_signal().map(|signal| SIGNALLED + signal);
                 // A shell that is ended leaves its commands running.
                 if is_signalled || signal.is_some() {
@@ -199,7 +199,7 @@ fn guard(line: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) -> i
                 }
                 return Ok(signal.or(status.exit_status()).unwrap_or(0));
             }
-            Ok(Event::ClientGone) => break,
+            Ok(GuardEvent::ClientGone) => break,
             Err(_) => {}
         }
     }

@@ -15,8 +15,8 @@ use std::ffi::OsString;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use self::guard::{End, Guard};
-use self::row::{Claim, Row, Seen};
+use self::guard::{CommandEnd, GuardProcess};
+use self::row::{LockClaim, LockRow, ObservedRow};
 use super::failure::{Failure, Status};
 use super::session::Session;
 use super::terminal;
@@ -53,7 +53,7 @@ QUORLITE_FENCE. If a holder has vanished, getting the lock takes one lease, also
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(super) struct Lock {
+pub(super) struct LockCommand {
     /// The lock's name
     #[arg(value_parser = read_name)]
     name: String,
@@ -86,7 +86,7 @@ fn read_lease(text: &str) -> Result<Duration, &'static str> {
 
 /// What a waiter does next.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum WaiterAction {
     Take,
     Wait(Duration),
     GiveUp,
@@ -94,20 +94,20 @@ enum Step {
 
 /// What a waiter knows beside the row.
 #[derive(Clone, Copy)]
-struct Waiter {
+struct LockWaiter {
     /// The leader's clock.
     now: i64,
     /// How long it has seen this row.
     unchanged: Duration,
     /// Whether it has seen another row before.
-    has_seen_life: bool,
+    has_seen_change: bool,
     /// The rest of `--timeout`.
     left: Duration,
     has_at_least: bool,
 }
 
-impl Waiter {
-    fn step(self, row: &Row) -> Step {
+impl LockWaiter {
+    fn next_action(self, row: &LockRow) -> WaiterAction {
         let lease = Duration::from_millis(row.lease.into());
         let kept =
             Duration::from_millis(row.kept_until.saturating_sub(self.now).try_into().unwrap_or(0));
@@ -117,33 +117,33 @@ impl Waiter {
         };
         let until_free = kept.max(held);
         if until_free.is_zero() {
-            return Step::Take;
+            return WaiterAction::Take;
         }
         if !kept.is_zero() && self.has_at_least {
-            return Step::GiveUp;
+            return WaiterAction::GiveUp;
         }
         if !self.left.is_zero() {
-            return Step::Wait(until_free.min(self.left));
+            return WaiterAction::Wait(until_free.min(self.left));
         }
         // The timeout has passed. But if waiters always gave up now, none would ever get the lock
         // of a dead holder. The leader's clock is only a hint, so the lease must still run out.
         let age = self.now.saturating_sub(row.renewed);
-        let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_life);
-        if kept.is_zero() && seems_dead { Step::Wait(held) } else { Step::GiveUp }
+        let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_change);
+        if kept.is_zero() && seems_dead { WaiterAction::Wait(held) } else { WaiterAction::GiveUp }
     }
 }
 
 /// A lock that this run holds. The times are uptimes.
-struct Held {
-    claim: Claim,
+struct HeldLock {
+    claim: LockClaim,
     fence: i64,
     /// When the last write that has succeeded was sent.
     renewed: Duration,
     /// Why the last renewal has failed.
-    trouble: Option<Failure>,
+    renewal_error: Option<Failure>,
 }
 
-impl Held {
+impl HeldLock {
     /// The last tenth of the lease allows for clocks of different speeds, and for the killing.
     fn end(&self) -> Duration {
         self.renewed + self.claim.lease * 9 / 10
@@ -151,12 +151,12 @@ impl Held {
 
     fn until_renewal(&self) -> Duration {
         let due = (self.renewed + self.claim.lease / 3).saturating_sub(uptime());
-        if self.trouble.is_some() { RETRY_AFTER } else { due }
+        if self.renewal_error.is_some() { RETRY_AFTER } else { due }
     }
 
     /// Whether a restore may have taken the row away since the last renewal.
     fn is_in_doubt(&self, session: &mut Session) -> bool {
-        let looked = self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.move_on());
+        let looked = self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.next_node());
         matches!(looked, Ok((_, Some(age))) if self.renewed + age <= uptime())
     }
 
@@ -166,7 +166,7 @@ impl Held {
         if !is_due || sent >= self.end() {
             return;
         }
-        self.trouble = match self.claim.renew(session) {
+        self.renewal_error = match self.claim.renew(session) {
             Ok(true) => {
                 self.renewed = sent;
                 None
@@ -176,7 +176,7 @@ impl Held {
                 Some(Failure::refused("its row was changed or removed"))
             }
             Err(failure) => {
-                session.client.move_on();
+                session.client.next_node();
                 Some(failure)
             }
         };
@@ -187,20 +187,20 @@ impl Held {
         while let Err(failure) = self.claim.release(session) {
             if began.elapsed() >= RELEASE_MAX.min(self.end().saturating_sub(uptime())) {
                 let text = "the lock is not released, and is free when its lease ends";
-                return terminal::complain(format_args!("{text}: {failure}"));
+                return terminal::print_error(format_args!("{text}: {failure}"));
             }
-            session.client.move_on();
+            session.client.next_node();
             sleep(RETRY_AFTER);
         }
     }
 }
 
-impl Lock {
+impl LockCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut held = self.acquire(session)?;
         let variables =
             [("QUORLITE_LOCK", self.name.clone()), ("QUORLITE_FENCE", held.fence.to_string())];
-        let guard = Guard::start(&self.command, variables, (held.end(), self.lease * 3 / 20));
+        let guard = GuardProcess::start(&self.command, variables, (held.end(), self.lease * 3 / 20));
         let mut guard = guard.map_err(|error| {
             held.release(session);
             Failure::local("cannot start the command", &error)
@@ -212,9 +212,9 @@ impl Lock {
             held.renew_if_due(session);
             guard.set_end(held.end());
         };
-        let End::Status(status) = end else {
+        let CommandEnd::Status(status) = end else {
             held.claim.release(session).ok();
-            let why = held.trouble.map_or("this process was held up".to_owned(), |it| it.text);
+            let why = held.renewal_error.map_or("this process was held up".to_owned(), |it| it.text);
             let text = format!("the lock {} is lost, so the command was ended: {why}", self.name);
             return Err(Failure::new(Status::LockLost, text));
         };
@@ -223,28 +223,28 @@ impl Lock {
     }
 
     /// Waits for the lock. After the first answer, it outlasts restarts and elections.
-    fn acquire(&self, session: &mut Session) -> Result<Held, Failure> {
-        let claim = Claim::new(&self.name, self.lease);
-        let (began, question) = (Instant::now(), claim.question());
-        let mut wait = Wait { began, question, seen: None, changes: 0, has_told: false };
+    fn acquire(&self, session: &mut Session) -> Result<HeldLock, Failure> {
+        let claim = LockClaim::new(&self.name, self.lease);
+        let (began, watch_request) = (Instant::now(), claim.watch_request());
+        let mut wait = Wait { began, watch_request, seen: None, changes: 0, has_told: false };
         let (fence, renewed) = loop {
-            match self.look(session, &claim, &mut wait) {
+            match self.try_acquire(session, &claim, &mut wait) {
                 Ok(Some(taken)) => break taken,
                 Ok(None) => {}
                 Err(failure) => {
                     let limit = self.limit().saturating_add(RELEASE_MAX);
                     let is_away = wait.seen.is_none() && failure.status == Status::Unreachable;
                     let is_late = wait.began.elapsed() >= limit;
-                    if is_away || is_late || !failure.may_pass() {
+                    if is_away || is_late || !failure.is_retryable() {
                         return Err(failure);
                     }
-                    session.client.move_on();
+                    session.client.next_node();
                     sleep(RETRY_AFTER * 4);
-                    wait.question = claim.question();
+                    wait.watch_request = claim.watch_request();
                 }
             }
         };
-        let mut held = Held { claim, fence, renewed, trouble: None };
+        let mut held = HeldLock { claim, fence, renewed, renewal_error: None };
         // A restore takes the row away from a holder, which needs a moment to learn that.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
@@ -269,51 +269,51 @@ impl Lock {
     }
 
     /// Takes one step of the wait. Returns the fencing number and the start of the lease.
-    fn look(
+    fn try_acquire(
         &self,
         session: &mut Session,
-        claim: &Claim,
+        claim: &LockClaim,
         wait: &mut Wait,
     ) -> Result<Option<(i64, Duration)>, Failure> {
         let step = match &wait.seen {
             None => {
-                Step::Wait(session.client.settings().timeout.min(self.limit().max(RELEASE_MAX)))
+                WaiterAction::Wait(session.client.settings().timeout.min(self.limit().max(RELEASE_MAX)))
             }
             Some((Some(row), since)) if !claim.is_own(row) => {
                 let (now, _) = claim.clock(session, self.lease / 8)?;
                 let left = self.limit().saturating_sub(wait.began.elapsed());
-                let (has_seen_life, has_at_least) = (wait.changes > 1, self.at_least.is_some());
-                Waiter { now, unchanged: since.elapsed(), has_seen_life, left, has_at_least }
-                    .step(row)
+                let (has_seen_change, has_at_least) = (wait.changes > 1, self.at_least.is_some());
+                LockWaiter { now, unchanged: since.elapsed(), has_seen_change, left, has_at_least }
+                    .next_action(row)
             }
-            Some(_) => Step::Take,
+            Some(_) => WaiterAction::Take,
         };
         let row = wait.seen.as_ref().and_then(|(row, _)| row.as_ref());
         let time = match step {
-            Step::GiveUp => {
+            WaiterAction::GiveUp => {
                 let waited = self.timeout.map(|time| format!(" after {}", duration::print(time)));
                 let (state, waited) = (self.state(row), waited.unwrap_or_default());
                 session.terminal.remark(format_args!("quorlite: {state}{waited}"));
                 return Err(Failure::silent(Status::Locked));
             }
-            Step::Wait(time) => {
+            WaiterAction::Wait(time) => {
                 if row.is_some() && !std::mem::replace(&mut wait.has_told, true) {
                     session.terminal.remark(format_args!("quorlite: {}; waiting", self.state(row)));
                 }
                 time
             }
-            Step::Take => {
+            WaiterAction::Take => {
                 let (sent, token) = (uptime(), row.map(|row| row.token.as_str()));
                 if let Some(fence) =
                     claim.take(session, token, self.at_least.unwrap_or_default())?
                 {
                     return Ok(Some((fence, sent)));
                 }
-                wait.question = claim.question();
+                wait.watch_request = claim.watch_request();
                 self.lease
             }
         };
-        if let Some(row) = row::next(session, &mut wait.question, time)?
+        if let Some(row) = row::next(session, &mut wait.watch_request, time)?
             && wait.seen.as_ref().is_none_or(|(before, _)| *before != row)
         {
             (wait.seen, wait.changes) = (Some((row, Instant::now())), wait.changes + 1);
@@ -321,7 +321,7 @@ impl Lock {
         Ok(None)
     }
 
-    fn state(&self, row: Option<&Row>) -> String {
+    fn state(&self, row: Option<&LockRow>) -> String {
         let holder =
             row.and_then(|row| row.holder.as_deref()?.rsplit_once(' ')?.0.rsplit_once(' '));
         let state = holder.map_or("kept after a run (--at-least)".to_owned(), |(host, process)| {
@@ -334,9 +334,9 @@ impl Lock {
 /// The state of a wait for the lock.
 struct Wait {
     began: Instant,
-    question: super::sql::Question,
+    watch_request: super::sql::WatchRequest,
     /// The last answer, and when it first came.
-    seen: Option<(Seen, Instant)>,
+    seen: Option<(ObservedRow, Instant)>,
     /// The number of different answers.
     changes: u32,
     has_told: bool,
@@ -348,15 +348,15 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn held() -> Row {
+    fn held() -> LockRow {
         let holder = Some("box 1 a".to_owned());
-        Row { holder, token: String::new(), lease: 60_000, renewed: 100_000, kept_until: 0 }
+        LockRow { holder, token: String::new(), lease: 60_000, renewed: 100_000, kept_until: 0 }
     }
 
-    const PATIENT: Waiter = Waiter {
+    const PATIENT: LockWaiter = LockWaiter {
         now: 101_000,
         unchanged: Duration::ZERO,
-        has_seen_life: false,
+        has_seen_change: false,
         left: Duration::MAX,
         has_at_least: false,
     };
@@ -365,32 +365,32 @@ mod tests {
     fn no_clock_frees_a_lock_before_its_lease_was_watched() {
         for now in [i64::MIN, 0, 100_000, 161_000, i64::MAX] {
             for left in [Duration::ZERO, Duration::MAX] {
-                let row = Row { kept_until: i64::MIN, ..held() };
-                let after = |unchanged| Waiter { now, left, unchanged, ..PATIENT }.step(&row);
-                assert_ne!(after(59 * SECOND), Step::Take, "{now}");
-                assert_eq!(after(60 * SECOND), Step::Take, "{now}");
+                let row = LockRow { kept_until: i64::MIN, ..held() };
+                let after = |unchanged| LockWaiter { now, left, unchanged, ..PATIENT }.next_action(&row);
+                assert_ne!(after(59 * SECOND), WaiterAction::Take, "{now}");
+                assert_eq!(after(60 * SECOND), WaiterAction::Take, "{now}");
             }
         }
     }
 
     #[test]
     fn without_patience_only_a_holder_that_seems_dead_is_waited_for() {
-        let hasty = Waiter { left: Duration::ZERO, ..PATIENT };
-        assert_eq!(hasty.step(&held()), Step::GiveUp);
+        let hasty = LockWaiter { left: Duration::ZERO, ..PATIENT };
+        assert_eq!(hasty.next_action(&held()), WaiterAction::GiveUp);
         for now in [161_000, 100_000] {
-            assert_eq!(Waiter { now, ..hasty }.step(&held()), Step::Wait(60 * SECOND));
+            assert_eq!(LockWaiter { now, ..hasty }.next_action(&held()), WaiterAction::Wait(60 * SECOND));
         }
         assert_eq!(
-            Waiter { now: 100_000, has_seen_life: true, ..hasty }.step(&held()),
-            Step::GiveUp
+            LockWaiter { now: 100_000, has_seen_change: true, ..hasty }.next_action(&held()),
+            WaiterAction::GiveUp
         );
     }
 
     #[test]
     fn a_kept_lock_is_waited_for_only_by_who_keeps_none() {
-        let kept = Row { holder: None, kept_until: 103_000, ..held() };
-        assert_eq!(PATIENT.step(&kept), Step::Wait(2 * SECOND));
-        assert_eq!(Waiter { has_at_least: true, ..PATIENT }.step(&kept), Step::GiveUp);
-        assert_eq!(Waiter { has_at_least: true, now: 103_000, ..PATIENT }.step(&kept), Step::Take);
+        let kept = LockRow { holder: None, kept_until: 103_000, ..held() };
+        assert_eq!(PATIENT.next_action(&kept), WaiterAction::Wait(2 * SECOND));
+        assert_eq!(LockWaiter { has_at_least: true, ..PATIENT }.next_action(&kept), WaiterAction::GiveUp);
+        assert_eq!(LockWaiter { has_at_least: true, now: 103_000, ..PATIENT }.next_action(&kept), WaiterAction::Take);
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
-use crate::client::results::{Outcome, Received};
+use crate::client::results::{StatementReply, ResponseBody};
 use crate::client::session::Session;
-use crate::client::sql::Question;
+use crate::client::sql::WatchRequest;
 use crate::os;
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorlite_locks(name TEXT PRIMARY KEY, \
@@ -23,7 +23,7 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorlite_locks(name TEXT PRIMAR
 /// The leader's clock in milliseconds.
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
 
-const LOOK: &str = "SELECT json_object('holder', holder, 'token', token, 'lease', lease, \
+const SELECT_ROW: &str = "SELECT json_object('holder', holder, 'token', token, 'lease', lease, \
     'renewed', renewed, 'kept_until', kept_until) FROM quorlite_locks WHERE name = ?";
 
 /// The milliseconds since a file has replaced the leader's database.
@@ -31,7 +31,7 @@ const REPLACED_HEADER: &str = "x-quorlite-replaced";
 
 /// The times are in milliseconds, by the leader's clock.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub(super) struct Row {
+pub(super) struct LockRow {
     /// `None` after a release.
     pub(super) holder: Option<String>,
     pub(super) token: String,
@@ -41,27 +41,27 @@ pub(super) struct Row {
 }
 
 /// One run's claim on a lock.
-pub(super) struct Claim {
+pub(super) struct LockClaim {
     name: String,
     holder: String,
     pub(super) lease: Duration,
 }
 
-impl Claim {
+impl LockClaim {
     pub(super) fn new(name: &str, lease: Duration) -> Self {
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let holder = format!("{host} {} {}", std::process::id(), os::random_name());
         Self { name: name.to_owned(), holder, lease }
     }
 
-    pub(super) fn is_own(&self, row: &Row) -> bool {
+    pub(super) fn is_own(&self, row: &LockRow) -> bool {
         row.holder.as_ref() == Some(&self.holder)
     }
 
-    pub(super) fn question(&self) -> Question {
-        Question::new(
+    pub(super) fn watch_request(&self) -> WatchRequest {
+        WatchRequest::new(
             "db/query?transaction".to_owned(),
-            json!([[LOOK, self.name]]).to_string().into(),
+            json!([[SELECT_ROW, self.name]]).to_string().into(),
         )
     }
 
@@ -106,9 +106,9 @@ impl Claim {
     /// One request may take an eighth of the lease, so that another node can be tried in time.
     fn write(&self, session: &mut Session, statements: &Value) -> Result<Option<i64>, Failure> {
         let body = statements.to_string();
-        let call = Call::post("db/execute?transaction", Body::Json(body.as_bytes()), Effect::None);
-        let answer = session.client.send(call.waiting(Patience::Within(self.lease / 8)))?;
-        value(&Received::of(answer, Effect::None)?)
+        let call = ClientCall::post("db/execute?transaction", CallBody::Json(body.as_bytes()), SideEffect::None);
+        let response = session.client.send(call.with_timeout(TimeoutPolicy::Within(self.lease / 8)))?;
+        value(&ResponseBody::of(response, SideEffect::None)?)
     }
 
     /// Returns the leader's clock, and how long ago its database was replaced.
@@ -118,11 +118,11 @@ impl Claim {
         time: Duration,
     ) -> Result<(i64, Option<Duration>), Failure> {
         let body = json!([format!("SELECT {NOW}")]).to_string();
-        let call = Call::post("db/query?watch=1s", Body::Json(body.as_bytes()), Effect::None);
-        let answer = session.client.send(call.waiting(Patience::Within(time)))?;
-        let replaced = answer.header(REPLACED_HEADER).and_then(|text| text.parse().ok());
+        let call = ClientCall::post("db/query?watch=1s", CallBody::Json(body.as_bytes()), SideEffect::None);
+        let response = session.client.send(call.with_timeout(TimeoutPolicy::Within(time)))?;
+        let replaced = response.header(REPLACED_HEADER).and_then(|text| text.parse().ok());
         let now =
-            value(&Received::of(answer, Effect::None)?)?.ok_or_else(Failure::not_of_this_api)?;
+            value(&ResponseBody::of(response, SideEffect::None)?)?.ok_or_else(Failure::not_of_this_api)?;
         Ok((now, replaced.map(Duration::from_millis)))
     }
 }
@@ -130,10 +130,10 @@ impl Claim {
 /// Waits up to `time` for the row to change. The inner `None` is no row.
 pub(super) fn next(
     session: &mut Session,
-    question: &mut Question,
+    watch_request: &mut WatchRequest,
     time: Duration,
-) -> Result<Option<Seen>, Failure> {
-    let text = match question.ask(session, time) {
+) -> Result<Option<ObservedRow>, Failure> {
+    let text = match watch_request.poll(session, time) {
         Ok(None) => return Ok(None),
         Ok(Some(received)) => value::<String>(&received),
         Err(failure) => Err(failure),
@@ -144,7 +144,7 @@ pub(super) fn next(
 }
 
 /// The row, if there is one.
-pub(super) type Seen = Option<Row>;
+pub(super) type ObservedRow = Option<LockRow>;
 
 /// The table appears with the first lock, and a restore may take it away.
 fn absent_as_none<T>(found: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
@@ -155,12 +155,12 @@ fn absent_as_none<T>(found: Result<Option<T>, Failure>) -> Result<Option<T>, Fai
 }
 
 /// The first value of the last statement.
-fn value<T: for<'d> Deserialize<'d>>(received: &Received) -> Result<Option<T>, Failure> {
+fn value<T: for<'d> Deserialize<'d>>(received: &ResponseBody) -> Result<Option<T>, Failure> {
     match received.results()?.results.last() {
-        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
-        Some(Outcome::Rows(rows)) => (rows.values.iter().flatten().next())
+        Some(StatementReply::Failed(why)) => Err(Failure::refused(why)),
+        Some(StatementReply::Rows(rows)) => (rows.values.iter().flatten().next())
             .map(|cell| serde_json::from_str(cell.get()).map_err(|_| Failure::not_of_this_api()))
             .transpose(),
-        Some(Outcome::Done(_)) | None => Ok(None),
+        Some(StatementReply::WriteCounts(_)) | None => Ok(None),
     }
 }

@@ -26,12 +26,12 @@ const WRITE_EVERY: Duration = Duration::from_mins(10);
 /// The length of the lock before the mirror was current.
 const UNKNOWN: u64 = 1;
 
-pub(super) struct Record {
+pub(super) struct MirrorLockFile {
     file: File,
     written_at: Option<Instant>,
 }
 
-impl Record {
+impl MirrorLockFile {
     /// Fails for a file that is no mirror, and for one that another process keeps.
     pub(super) fn claim(mirror: &Path) -> Result<Self, Failure> {
         let (path, name) = (beside(mirror, ENDING), mirror.display());
@@ -52,7 +52,7 @@ impl Record {
 
     /// Says that the file which is about to get the mirror's name may be overwritten. An empty
     /// lock file is left by a run that has made no mirror.
-    pub(super) fn mark(&mut self, mirror: &Path) -> Result<(), Failure> {
+    pub(super) fn allow_overwrite(&mut self, mirror: &Path) -> Result<(), Failure> {
         let path = beside(mirror, ENDING);
         if !path.metadata().is_ok_and(|it| it.len() > 0) {
             // The lock file was removed, or another program has made a file of that name meanwhile.

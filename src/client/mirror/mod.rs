@@ -6,21 +6,21 @@
 //! The mirror may hold writes that the cluster has lost. `position_file` detects that, and
 //! `preserve` saves the old content first. `lock_file` excludes a second process.
 
-mod aside;
+mod preserve;
 mod lock_file;
-mod origin;
+mod position_file;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use self::aside::copy_access;
-use self::lock_file::{Record, age};
-use self::origin::{Origin, State};
-use super::connection::{Answer, Body, Call, Effect, Opened, Patience};
+use self::preserve::copy_access;
+use self::lock_file::{MirrorLockFile, age};
+use self::position_file::{PositionFile, TimelinePosition};
+use super::connection::{ServerResponse, CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
 use super::failure::{Failure, Status};
-use super::interrupt::{self, Unfinished};
+use super::interrupt::{self, TempPath};
 use super::session::Session;
 use super::terminal;
 use crate::db::delta::{self, Patched};
@@ -44,7 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const LOCAL_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The log does not lead from the mirror's position to the database.
-const NO_WAY: u16 = 412;
+const PRECONDITION_FAILED: u16 = 412;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -61,7 +61,7 @@ has lost writes, the old content is first kept beside FILE.
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(super) struct Mirror {
+pub(super) struct MirrorCommand {
     /// The SQLite file; it is made if it is missing
     file: PathBuf,
     /// Bring it up to date, and exit
@@ -73,37 +73,37 @@ pub(super) struct Mirror {
 }
 
 /// The state of a running `mirror`.
-struct Keeper<'a> {
+struct MirrorState<'a> {
     file: &'a Path,
-    record: Record,
-    origin: Origin,
-    following: Option<Following>,
+    lock_file: MirrorLockFile,
+    position_file: PositionFile,
+    following: Option<OpenMirror>,
     /// Whether the file can be patched in place.
-    is_fit: bool,
+    is_patchable: bool,
 }
 
 /// A file that has a state of the database.
-struct Following {
+struct OpenMirror {
     file: file::Mirror,
     at: Position,
     compared: Instant,
 }
 
-impl Mirror {
+impl MirrorCommand {
     /// The output of `--age`.
     pub(super) fn text(&self) -> Result<Option<Vec<u8>>, Failure> {
         self.age.then(|| Ok(format!("{}\n", age(&self.file)?).into())).transpose()
     }
 
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (record, mut failures) = (Record::claim(&self.file)?, 0);
-        let origin = Origin::read(&self.file);
-        let mut keeper = Keeper { file: &self.file, record, origin, following: None, is_fit: true };
+        let (lock_file, mut failures) = (MirrorLockFile::claim(&self.file)?, 0);
+        let position_file = PositionFile::read(&self.file);
+        let mut state = MirrorState { file: &self.file, lock_file, position_file, following: None, is_patchable: true };
         loop {
             let asked = Instant::now();
-            let pause = match keeper.step(session) {
+            let pause = match state.step(session) {
                 Ok(current) => {
-                    current.inspect(|at| keeper.record.note_current(at.elapsed()));
+                    current.inspect(|at| state.lock_file.note_current(at.elapsed()));
                     if self.once && current.is_some() {
                         return Ok(());
                     } else if current.is_some() && std::mem::take(&mut failures) > 0 {
@@ -113,12 +113,12 @@ impl Mirror {
                 }
                 Err(failure) => {
                     let is_local = failure.status == Status::LocalFile;
-                    if self.once || !self.file.exists() || !(is_local || failure.may_pass()) {
+                    if self.once || !self.file.exists() || !(is_local || failure.is_retryable()) {
                         return Err(failure);
                     } else if failures == 0 {
-                        terminal::complain(format_args!("{failure}; still trying"));
+                        terminal::print_error(format_args!("{failure}; still trying"));
                     }
-                    session.client.move_on();
+                    session.client.next_node();
                     failures += 1;
                     let pause_max = if is_local { LOCAL_PAUSE_MAX } else { PAUSE_MAX };
                     os::backoff(PAUSE, pause_max, failures - 1)
@@ -129,29 +129,29 @@ impl Mirror {
     }
 }
 
-impl Keeper<'_> {
+impl MirrorState<'_> {
     /// Makes one request. Returns the moment at which the file is now known to have been current.
     fn step(&mut self, session: &mut Session) -> Result<Option<Instant>, Failure> {
-        let Some(Following { file, at, compared }) = &mut self.following else {
+        let Some(OpenMirror { file, at, compared }) = &mut self.following else {
             let asked = Instant::now();
             self.following = self.compare(session)?;
             return Ok(self.following.as_ref().map(|_| asked));
         };
         let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
         let headers = &[("If-Match", format!("\"{}\"", at.text()))];
-        let call = Call::get(target).waiting(Patience::Moving(2 * WAIT));
-        let answer = session.client.send(call.with(headers))?;
-        if answer.status != NO_WAY && compared.elapsed() < COMPARE_EVERY {
-            let (answered, mut answer) = (Instant::now(), accepted(answer)?);
-            self.origin.advance(&State::of(*at, &answer))?;
+        let call = ClientCall::get(target).with_timeout(TimeoutPolicy::Transfer(2 * WAIT));
+        let response = session.client.send(call.with_headers(headers))?;
+        if response.status != PRECONDITION_FAILED && compared.elapsed() < COMPARE_EVERY {
+            let (answered, mut response) = (Instant::now(), accepted(response)?);
+            self.position_file.advance(&TimelinePosition::of(*at, &response))?;
             let followed =
-                file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, answer.reader()));
+                file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, response.reader()));
             // A leader without term ranges reports the position only in the body.
-            self.origin.advance(&State::of(*at, &answer))?;
+            self.position_file.advance(&TimelinePosition::of(*at, &response))?;
             match followed {
                 Ok(is_current) => return Ok(is_current.then_some(answered)),
                 Err(MirrorError::Changed | MirrorError::Unusable) => {
-                    terminal::complain(format_args!(
+                    terminal::print_error(format_args!(
                         "{}: {}; putting it right",
                         self.file.display(),
                         MirrorError::Changed
@@ -164,55 +164,55 @@ impl Keeper<'_> {
                 }
             }
         }
-        self.is_fit = self.following.take().is_some_and(|it| it.file.close());
+        self.is_patchable = self.following.take().is_some_and(|it| it.file.close());
         Ok(None)
     }
 
     /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
-    fn compare(&mut self, session: &mut Session) -> Result<Option<Following>, Failure> {
-        if !self.is_fit || !self.file.exists() {
+    fn compare(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
+        if !self.is_patchable || !self.file.exists() {
             let following = self.make(session)?;
-            self.is_fit = true;
+            self.is_patchable = true;
             return Ok(Some(following));
         }
         let opened = file::Mirror::open(self.file).and_then(|file| Ok((file.checksums()?, file)));
-        let mended = match opened {
+        let patched = match opened {
             Ok((sums, mut file)) => {
-                let (at, mut answer) = ask_for_delta(session, sums)?;
-                let state = State::of(at, &answer);
-                if self.origin.reason_to_keep(&state).is_some() {
+                let (at, mut response) = ask_for_delta(session, sums)?;
+                let state = TimelinePosition::of(at, &response);
+                if self.position_file.reason_to_keep(&state).is_some() {
                     // The leader would not wait for a long copy.
-                    drop((file, answer));
+                    drop((file, response));
                     return self.prepare_for(&state).map(|()| None);
                 }
                 self.prepare_for(&state)?;
-                let mut delta = BufReader::with_capacity(BUFFER_BYTES, answer.reader());
-                file.mend(&mut delta).map(|()| Following { file, at, compared: Instant::now() })
+                let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
+                file.mend(&mut delta).map(|()| OpenMirror { file, at, compared: Instant::now() })
             }
             Err(error) => Err(error),
         };
-        match mended {
+        match patched {
             Err(MirrorError::Unusable) => {
-                self.is_fit = false;
+                self.is_patchable = false;
                 Ok(None)
             }
-            mended => mended.map(Some).map_err(|error| self.failure(&error)),
+            patched => patched.map(Some).map_err(|error| self.failure(&error)),
         }
     }
 
     /// Makes a new file, which gets its name when it is whole.
-    fn make(&mut self, session: &mut Session) -> Result<Following, Failure> {
+    fn make(&mut self, session: &mut Session) -> Result<OpenMirror, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let mut sums = Vec::new();
         delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
         let path = beside(self.file, "-mirror-new");
-        let (unfinished, mut new) =
-            Unfinished::made(&path, || File::create(&path)).map_err(local)?;
+        let (temp_path, mut new) =
+            TempPath::create(&path, || File::create(&path)).map_err(local)?;
         copy_access(self.file, &new).map_err(local)?;
-        let (at, mut answer) = ask_for_delta(session, sums)?;
-        let state = State::of(at, &answer);
+        let (at, mut response) = ask_for_delta(session, sums)?;
+        let state = TimelinePosition::of(at, &response);
         let cut = |error| self.failure(&MirrorError::Cut(error));
-        let mut content = Patched::new(io::empty(), answer.reader()).map_err(cut)?;
+        let mut content = Patched::new(io::empty(), response.reader()).map_err(cut)?;
         let mut buffer = vec![0; BUFFER_BYTES];
         while content.sha256().is_none() {
             let count = content.read(&mut buffer).map_err(cut)?;
@@ -220,11 +220,11 @@ impl Keeper<'_> {
         }
         durable::sync_open(&new, &path).map_err(local)?;
         drop(new);
-        self.record.mark(self.file)?;
+        self.lock_file.allow_overwrite(self.file)?;
         self.prepare_for(&state)?;
         if self.file.exists() {
             let name = self.file.display();
-            terminal::complain(format_args!("{name} is made anew: its readers must open it again"));
+            terminal::print_error(format_args!("{name} is made anew: its readers must open it again"));
             file::Mirror::open(self.file).map(file::Mirror::retire).ok();
         }
         // The new file must never meet the WAL of the old one.
@@ -233,19 +233,19 @@ impl Keeper<'_> {
             old.try_for_each(|path| durable::unlink(&path).map(drop))?;
             fs::rename(&path, self.file)
         };
-        unfinished.publish(self.file, publish).map_err(local)?;
+        temp_path.publish(self.file, publish).map_err(local)?;
         interrupt::forget_published();
         let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
-        Ok(Following { file, at, compared: Instant::now() })
+        Ok(OpenMirror { file, at, compared: Instant::now() })
     }
 
     /// Comes before the file is overwritten with `state`. Keeps it if it may be the last copy.
-    fn prepare_for(&mut self, state: &State) -> Result<(), Failure> {
-        if let Some(reason) = self.origin.reason_to_keep(state) {
-            aside::keep(self.file, reason)
+    fn prepare_for(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
+        if let Some(reason) = self.position_file.reason_to_keep(state) {
+            preserve::keep(self.file, reason)
                 .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         }
-        self.origin.replace(state)
+        self.position_file.replace(state)
     }
 
     fn failure(&self, error: &MirrorError) -> Failure {
@@ -255,22 +255,22 @@ impl Keeper<'_> {
     }
 }
 
-fn accepted(answer: Answer) -> Result<Answer, Failure> {
-    if answer.lacks_route() {
+fn accepted(response: ServerResponse) -> Result<ServerResponse, Failure> {
+    if response.lacks_route() {
         return Err(Failure::refused("mirror needs Quorlite 0.4.0 or later, also on the leader"));
     }
     // Whatever fails on the server, the next attempt may meet another leader.
-    let status = (answer.status >= 500).then_some(Status::NotReady);
-    answer.successful().map_err(|it| Failure { status: status.unwrap_or(it.status), ..it })
+    let status = (response.status >= 500).then_some(Status::NotReady);
+    response.successful().map_err(|it| Failure { status: status.unwrap_or(it.status), ..it })
 }
 
 /// Returns the position that the rest of the answer leads to.
-fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(Position, Answer), Failure> {
+fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(Position, ServerResponse), Failure> {
     let (length, sums) = (sums.len() as u64, std::rc::Rc::<[u8]>::from(sums));
-    let mut open = || Ok::<Opened, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
-    let patience = Patience::Moving(session.client.settings().timeout);
-    let call = Call::post("db/mirror", Body::Stream(&mut open), Effect::None).waiting(patience);
-    let mut answer = accepted(session.client.send(call)?)?;
-    let at = Position::read(&mut answer.reader());
-    Ok((at.map_err(|error| super::connection::cut_short(Effect::None, &error))?, answer))
+    let mut open = || Ok::<OpenedBody, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
+    let timeout_policy = TimeoutPolicy::Transfer(session.client.settings().timeout);
+    let call = ClientCall::post("db/mirror", CallBody::Stream(&mut open), SideEffect::None).with_timeout(timeout_policy);
+    let mut response = accepted(session.client.send(call)?)?;
+    let at = Position::read(&mut response.reader());
+    Ok((at.map_err(|error| super::connection::cut_short(SideEffect::None, &error))?, response))
 }

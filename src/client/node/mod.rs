@@ -6,13 +6,13 @@
 //! | membership | remove, promote, demote, stepdown, snapshot, takeover, rejoin |
 //! | scrub      | scrub, repair                                                 |
 
-mod damage;
-mod orders;
+mod scrub;
+mod membership;
 mod reports;
 
-pub(super) use damage::{Repair, Scrub};
-pub(super) use orders::{Assign, Rejoin, Remove, Snapshot, Stepdown, Takeover};
-pub(super) use reports::{Leader, Nodes, Ready, Status};
+pub(super) use scrub::{RepairCommand, ScrubCommand};
+pub(super) use membership::{RoleCommand, RejoinCommand, RemoveCommand, SnapshotCommand, StepdownCommand, TakeoverCommand};
+pub(super) use reports::{LeaderCommand, NodesCommand, ReadyCommand, StatusCommand};
 
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::raw;
 use crate::api::LEADS;
-use crate::client::connection::{Call, Patience};
+use crate::client::connection::{ClientCall, TimeoutPolicy};
 use crate::client::failure::{self, Failure};
 use crate::client::session::Session;
 use crate::client::terminal;
@@ -40,42 +40,42 @@ Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be r
   quorlite ready >/dev/null && quorlite ready --leader >/dev/null 2>&1 && nightly-job";
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Nodes {
+pub(in crate::client) struct NodesCommand {
     /// Also list nodes that do not vote
     #[arg(long)]
     all: bool,
     /// table or json
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     #[arg(hide_possible_values = true)]
-    format: Format,
+    format: NodesFormat,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
+enum NodesFormat {
     Table,
     Json,
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Leader {}
+pub(in crate::client) struct LeaderCommand {}
 
-impl Nodes {
+impl NodesCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let mut answer = session.client.fetch("nodes?ver=2&nonvoters")?;
-        let Value::Array(mut nodes) = answer["nodes"].take() else {
+        let mut response = session.client.fetch("nodes?ver=2&nonvoters")?;
+        let Value::Array(mut nodes) = response["nodes"].take() else {
             return Err(Failure::refused("this server does not list its nodes"));
         };
-        let warnings = match answer["superseded"].as_str() {
+        let warnings = match response["superseded"].as_str() {
             // Its members are those from before the takeover, so their state says nothing.
             Some(why) => [Some(format!("warning: {why}")), None, None],
-            None => [warning(&nodes), silent_replicas(&nodes), bad_disks(&nodes)],
+            None => [warning(&nodes), unreachable_replicas(&nodes), bad_disks(&nodes)],
         };
         let alarms: Vec<String> = nodes.iter().filter_map(lost_writes).collect();
         nodes.retain(|node| self.all || node["voter"] != false);
         let output = &mut session.output;
         match self.format {
-            Format::Json => writeln!(output, "{:#}", Value::Array(nodes))?,
-            Format::Table => write_table(output, &nodes)?,
+            NodesFormat::Json => writeln!(output, "{:#}", Value::Array(nodes))?,
+            NodesFormat::Table => write_table(output, &nodes)?,
         }
         output.flush()?;
         warnings.into_iter().flatten().chain(alarms).for_each(terminal::warn);
@@ -98,7 +98,7 @@ fn warning(nodes: &[Value]) -> Option<String> {
 }
 
 /// Warns of read replicas that do not answer. Without `--all`, the list does not show them.
-fn silent_replicas(nodes: &[Value]) -> Option<String> {
+fn unreachable_replicas(nodes: &[Value]) -> Option<String> {
     let silent = nodes.iter().filter(|node| node["voter"] == false && node["reachable"] == false);
     let ids = silent.map(|node| raw(&node["id"])).reduce(|all, more| all + ", " + &more)?;
     let advice = "start them, or run quorlite remove ID";
@@ -119,7 +119,7 @@ fn bad_disks(nodes: &[Value]) -> Option<String> {
     Some(format!("warning: damaged pages that were healed: {counts}; {advice}"))
 }
 
-impl Leader {
+impl LeaderCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let leader = session.client.fetch("leader")?;
         let unknown = || Failure::not_ready("the server does not say who leads");
@@ -181,7 +181,7 @@ fn raw_or_dash(value: &Value) -> String {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]
-pub(in crate::client) struct Status {
+pub(in crate::client) struct StatusCommand {
     /// Print only these values, one a line, each named by its path such as store.raft.state
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
@@ -196,7 +196,7 @@ enum StatusFormat {
     Text,
 }
 
-impl Status {
+impl StatusCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let status = session.client.fetch("status")?;
         let mut chosen = Vec::new();
@@ -250,7 +250,7 @@ fn write_lines(output: &mut dyn Write, path: &str, value: &Value) -> Result<(), 
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = READY_EXAMPLE)]
-pub(in crate::client) struct Ready {
+pub(in crate::client) struct ReadyCommand {
     /// Wait up to this long for the node to become ready
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     wait: Option<Duration>,
@@ -265,10 +265,10 @@ pub(in crate::client) struct Ready {
     leader: bool,
 }
 
-impl Ready {
+impl ReadyCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if self.leader {
-            session.client.stay();
+            session.client.pin_node();
         }
         let began = Instant::now();
         let asked = loop {
@@ -304,9 +304,9 @@ impl Ready {
         target.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         // The server gives up before this client does, so that it can say why.
         target.push_str(&format!("timeout={}", duration::print(time.mul_f64(0.9))));
-        let answer = session.client.send(Call::get(&target).waiting(Patience::Within(time)))?;
-        if answer.status != 503 {
-            let report = answer.successful()?.bytes()?;
+        let response = session.client.send(ClientCall::get(&target).with_timeout(TimeoutPolicy::Within(time)))?;
+        if response.status != 503 {
+            let report = response.successful()?.bytes()?;
             // Anything that speaks HTTP may answer 200.
             if !report.trim_ascii_start().starts_with(NODE_OK) {
                 return Err(Failure::not_of_this_api());
@@ -318,7 +318,7 @@ impl Ready {
             }
             return Err(Failure::not_ready("this node is not the leader"));
         }
-        let report = answer.bytes()?;
+        let report = response.bytes()?;
         let report = String::from_utf8_lossy(&report);
         let mut lines = report.trim_end().lines().rev().map(|line| line.trim_start_matches("[+]"));
         let last = lines.next().unwrap_or("the node is not ready");

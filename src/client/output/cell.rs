@@ -17,7 +17,7 @@ const TEXT: &str = "$text";
 
 /// A value as the API or a JSON file gives it.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::client) enum Cell<'a> {
+pub(in crate::client) enum CellValue<'a> {
     Null,
     Boolean(bool),
     /// The exact digits from the response.
@@ -30,26 +30,26 @@ pub(in crate::client) enum Cell<'a> {
     Other(&'a str),
 }
 
-impl<'a> Cell<'a> {
-    pub(in crate::client) fn of(raw: &'a RawValue) -> Cell<'a> {
+impl<'a> CellValue<'a> {
+    pub(in crate::client) fn of(raw: &'a RawValue) -> CellValue<'a> {
         let json = raw.get();
-        let other = Cell::Other(json);
+        let other = CellValue::Other(json);
         match json.as_bytes().first() {
-            Some(b'n') => Cell::Null,
-            Some(b't') => Cell::Boolean(true),
-            Some(b'f') => Cell::Boolean(false),
+            Some(b'n') => CellValue::Null,
+            Some(b't') => CellValue::Boolean(true),
+            Some(b'f') => CellValue::Boolean(false),
             Some(b'"') if json.contains('\\') => {
-                serde_json::from_str(json).map_or(other, |text: String| Cell::Text(text.into()))
+                serde_json::from_str(json).map_or(other, |text: String| CellValue::Text(text.into()))
             }
-            Some(b'"') => Cell::Text(json[1..json.len() - 1].into()),
-            Some(b'[') => serde_json::from_str(json).map_or(other, Cell::Blob),
-            Some(b'{') => Cell::of_object(json).unwrap_or(other),
+            Some(b'"') => CellValue::Text(json[1..json.len() - 1].into()),
+            Some(b'[') => serde_json::from_str(json).map_or(other, CellValue::Blob),
+            Some(b'{') => CellValue::of_object(json).unwrap_or(other),
             None => other,
-            Some(_) => Cell::Number(json),
+            Some(_) => CellValue::Number(json),
         }
     }
 
-    fn of_object(json: &str) -> Option<Cell<'a>> {
+    fn of_object(json: &str) -> Option<CellValue<'a>> {
         let mut object: BTreeMap<&str, String> = serde_json::from_str(json).ok()?;
         if object.len() != 1 {
             return None;
@@ -57,10 +57,10 @@ impl<'a> Cell<'a> {
         let (key, base64) = object.pop_first()?;
         let bytes = STANDARD.decode(base64).ok()?;
         match key {
-            BLOB => Some(Cell::Blob(bytes)),
+            BLOB => Some(CellValue::Blob(bytes)),
             TEXT => Some(match String::from_utf8(bytes) {
-                Ok(text) => Cell::Text(text.into()),
-                Err(error) => Cell::Bytes(error.into_bytes()),
+                Ok(text) => CellValue::Text(text.into()),
+                Err(error) => CellValue::Bytes(error.into_bytes()),
             }),
             _ => None,
         }
@@ -69,9 +69,9 @@ impl<'a> Cell<'a> {
     /// Appends the value as an SQL literal, written as in a dump.
     pub(in crate::client) fn push_literal(&self, out: &mut Vec<u8>) {
         match self {
-            Cell::Null => out.extend_from_slice(b"NULL"),
-            Cell::Boolean(value) => out.push(if *value { b'1' } else { b'0' }),
-            Cell::Number(digits) => {
+            CellValue::Null => out.extend_from_slice(b"NULL"),
+            CellValue::Boolean(value) => out.push(if *value { b'1' } else { b'0' }),
+            CellValue::Number(digits) => {
                 out.extend_from_slice(digits.as_bytes());
                 let is_whole = !digits.contains(['.', 'e', 'E']);
                 // Whole numbers beyond 64 bits and -0 must be REAL.
@@ -79,24 +79,24 @@ impl<'a> Cell<'a> {
                     out.extend_from_slice(b".0");
                 }
             }
-            Cell::Text(text) => literal::push_text(out, text.as_bytes()),
-            Cell::Bytes(bytes) => literal::push_text(out, bytes),
-            Cell::Blob(bytes) => literal::push_blob(out, bytes),
-            Cell::Other(text) => literal::push_text(out, text.as_bytes()),
+            CellValue::Text(text) => literal::push_text(out, text.as_bytes()),
+            CellValue::Bytes(bytes) => literal::push_text(out, bytes),
+            CellValue::Blob(bytes) => literal::push_blob(out, bytes),
+            CellValue::Other(text) => literal::push_text(out, text.as_bytes()),
         }
     }
 
     /// Formats the value, using `null` for NULL.
     pub(super) fn text(self, null: &'a str) -> Cow<'a, str> {
         match self {
-            Cell::Null => null.into(),
-            Cell::Boolean(true) => "true".into(),
-            Cell::Boolean(false) => "false".into(),
-            Cell::Number(text) | Cell::Other(text) => text.into(),
-            Cell::Text(text) => text,
-            Cell::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
+            CellValue::Null => null.into(),
+            CellValue::Boolean(true) => "true".into(),
+            CellValue::Boolean(false) => "false".into(),
+            CellValue::Number(text) | CellValue::Other(text) => text.into(),
+            CellValue::Text(text) => text,
+            CellValue::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
             // `[0 255]`, as Go prints bytes.
-            Cell::Blob(bytes) => format!("{bytes:?}").replace(',', "").into(),
+            CellValue::Blob(bytes) => format!("{bytes:?}").replace(',', "").into(),
         }
     }
 }

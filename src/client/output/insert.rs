@@ -5,8 +5,8 @@
 
 use std::io::{self, Write};
 
-use super::Style;
-use super::cell::Cell;
+use super::RowStyle;
+use super::cell::CellValue;
 use crate::client::results::Rows;
 use crate::db::dump::literal;
 
@@ -17,7 +17,7 @@ const DISTANCE_MAX: f64 = 0.495;
 /// Decimals with which that distance is measured. A real has 16, and a `u128` holds these.
 const MEASURED_DECIMALS: usize = 24;
 
-pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
+pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
     let head =
         insert_head(&style.table, if style.headers == Some(true) { &rows.columns } else { &[] });
     let may_be_infinite: Vec<bool> =
@@ -26,13 +26,13 @@ pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> i
     for row in rows.values.iter() {
         statement.clear();
         statement.extend_from_slice(&head);
-        for (place, raw) in row.iter().enumerate() {
-            statement.extend_from_slice(if place == 0 { b"" } else { b"," });
-            let has_text_infinity = may_be_infinite.get(place) == Some(&true);
+        for (index, raw) in row.iter().enumerate() {
+            statement.extend_from_slice(if index == 0 { b"" } else { b"," });
+            let has_text_infinity = may_be_infinite.get(index) == Some(&true);
             let cell = match raw.get() {
-                "\"Infinity\"" if has_text_infinity => Cell::Number("9.0e+999"),
-                "\"-Infinity\"" if has_text_infinity => Cell::Number("-9.0e+999"),
-                _ => Cell::of(raw),
+                "\"Infinity\"" if has_text_infinity => CellValue::Number("9.0e+999"),
+                "\"-Infinity\"" if has_text_infinity => CellValue::Number("-9.0e+999"),
+                _ => CellValue::of(raw),
             };
             match lengthened(&cell) {
                 Some(digits) => statement.extend_from_slice(digits.as_bytes()),
@@ -49,8 +49,8 @@ pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> i
 pub(in crate::client) fn insert_head(table: &str, columns: &[String]) -> Vec<u8> {
     let mut head = b"INSERT INTO ".to_vec();
     literal::push_name(&mut head, table);
-    for (place, name) in columns.iter().enumerate() {
-        head.push(if place == 0 { b'(' } else { b',' });
+    for (index, name) in columns.iter().enumerate() {
+        head.push(if index == 0 { b'(' } else { b',' });
         literal::push_name(&mut head, name);
     }
     head.extend_from_slice(if columns.is_empty() { b" VALUES(" } else { b") VALUES(" });
@@ -58,8 +58,8 @@ pub(in crate::client) fn insert_head(table: &str, columns: &[String]) -> Vec<u8>
 }
 
 /// Returns 17 digits for a real whose shortest form an older `sqlite3` may read as its neighbour.
-fn lengthened(cell: &Cell<'_>) -> Option<String> {
-    let Cell::Number(digits) = cell else { return None };
+fn lengthened(cell: &CellValue<'_>) -> Option<String> {
+    let CellValue::Number(digits) = cell else { return None };
     if digits.parse::<i64>().is_ok() {
         return None;
     }

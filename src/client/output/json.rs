@@ -10,18 +10,18 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-use super::cell::{BLOB, Cell};
+use super::cell::{BLOB, CellValue};
 use crate::client::results::Rows;
 
 /// Writes an array of objects, one per line.
 pub(super) fn write_array(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let keys = keys(&rows.columns);
     output.write_all(if rows.is_continued { b"" } else { b"[" })?;
-    for (place, row) in rows.values.iter().enumerate() {
-        output.write_all(if place == 0 && !rows.is_continued { b"" } else { b",\n" })?;
+    for (index, row) in rows.values.iter().enumerate() {
+        output.write_all(if index == 0 && !rows.is_continued { b"" } else { b",\n" })?;
         write_object(output, &keys, row)?;
     }
-    output.write_all(if rows.goes_on { b"" } else { b"]\n" })
+    output.write_all(if rows.has_more { b"" } else { b"]\n" })
 }
 
 /// Writes one object per line.
@@ -36,13 +36,13 @@ pub(super) fn write_lines(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
 
 fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> io::Result<()> {
     output.write_all(b"{")?;
-    for (place, (key, raw)) in keys.iter().zip(row).enumerate() {
-        output.write_all(if place == 0 { b"" } else { b"," })?;
+    for (index, (key, raw)) in keys.iter().zip(row).enumerate() {
+        output.write_all(if index == 0 { b"" } else { b"," })?;
         output.write_all(key.as_bytes())?;
         output.write_all(b":")?;
-        match Cell::of(raw) {
-            Cell::Text(text) => serde_json::to_writer(&mut *output, &text)?,
-            Cell::Blob(bytes) => write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?,
+        match CellValue::of(raw) {
+            CellValue::Text(text) => serde_json::to_writer(&mut *output, &text)?,
+            CellValue::Blob(bytes) => write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?,
             _ => output.write_all(raw.get().as_bytes())?,
         }
     }
@@ -74,26 +74,26 @@ pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
     output.write_all(if rows.is_continued { b"" } else { b"[" })?;
     for (number, row) in rows.values.iter().enumerate() {
         output.write_all(if number == 0 && !rows.is_continued { b"\n  {" } else { b",\n  {" })?;
-        for (number, (name, place)) in places.iter().enumerate() {
+        for (number, (name, index)) in places.iter().enumerate() {
             output.write_all(if number == 0 { b"\n    " } else { b",\n    " })?;
             go_string(output, name)?;
             output.write_all(b": ")?;
-            go_value(output, row[*place])?;
+            go_value(output, row[*index])?;
         }
         output.write_all(b"\n  }")?;
     }
-    if rows.goes_on {
+    if rows.has_more {
         return Ok(());
     }
     output.write_all(if rows.values.is_empty() { b"]\n" } else { b"\n]\n" })
 }
 
 fn go_value(output: &mut dyn Write, raw: &RawValue) -> io::Result<()> {
-    match Cell::of(raw) {
-        Cell::Text(text) => go_string(output, &text),
-        Cell::Blob(bytes) if !bytes.is_empty() => {
-            for (place, byte) in bytes.iter().enumerate() {
-                let before = if place == 0 { "[" } else { "," };
+    match CellValue::of(raw) {
+        CellValue::Text(text) => go_string(output, &text),
+        CellValue::Blob(bytes) if !bytes.is_empty() => {
+            for (index, byte) in bytes.iter().enumerate() {
+                let before = if index == 0 { "[" } else { "," };
                 write!(output, "{before}\n      {byte}")?;
             }
             output.write_all(b"\n    ]")

@@ -2,7 +2,7 @@
 
 use serde_json::value::RawValue;
 
-use super::{Format, Style};
+use super::{RowFormat, RowStyle};
 use crate::client::results::Rows;
 
 /// Declared types whose values the API rewrites.
@@ -12,7 +12,7 @@ const REPLACED: &str = "has U+FFFD, which may stand for bytes that are not UTF-8
 
 /// How the output may differ from the stored values.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::client) enum Loss<'r> {
+pub(in crate::client) enum ExportLoss<'r> {
     /// Exact values were asked for, but the server did not give the bytes of a text in this column.
     #[error(
         "column {0:?} {REPLACED}: \"quorlite query\" gets them from an upgraded server, or with \
@@ -33,28 +33,28 @@ pub(in crate::client) enum Loss<'r> {
     Rewritten(&'r str),
 }
 
-impl<'r> Loss<'r> {
-    pub(in crate::client) fn of(style: &Style, rows: &'r Rows<'_>) -> Option<Loss<'r>> {
-        if rows.values.is_empty() || matches!(style.format, Format::Table | Format::Line) {
+impl<'r> ExportLoss<'r> {
+    pub(in crate::client) fn of(style: &RowStyle, rows: &'r Rows<'_>) -> Option<ExportLoss<'r>> {
+        if rows.values.is_empty() || matches!(style.format, RowFormat::Table | RowFormat::Line) {
             return None;
         }
         let is_replaced = |raw: &&RawValue| raw.get().contains(char::REPLACEMENT_CHARACTER);
         let replaced = rows.values.iter().find_map(|row| row.iter().position(is_replaced));
-        match replaced.map(|place| &rows.columns[place]) {
-            Some(column) if style.is_lossless() => Some(Loss::Bytes(column)),
-            Some(column) => Some(Loss::Replaced(column)),
-            None if style.is_lossless() => (!rows.is_lossless).then_some(Loss::OldServer),
-            None if style.format == Format::Jsonl => {
+        match replaced.map(|index| &rows.columns[index]) {
+            Some(column) if style.is_lossless() => Some(ExportLoss::Bytes(column)),
+            Some(column) => Some(ExportLoss::Replaced(column)),
+            None if style.is_lossless() => (!rows.is_lossless).then_some(ExportLoss::OldServer),
+            None if style.format == RowFormat::Jsonl => {
                 let mut columns = rows.columns.iter().zip(&rows.types);
                 let found = columns.find(|(_, kind)| REWRITTEN.contains(&kind.as_str()));
-                found.map(|(column, _)| Loss::Rewritten(column))
+                found.map(|(column, _)| ExportLoss::Rewritten(column))
             }
             None => None,
         }
     }
 
     /// Whether the user asked for exact values, and so must hear of this even with `--quiet`.
-    pub(in crate::client) fn breaks_promise(&self) -> bool {
-        matches!(self, Loss::Bytes(_) | Loss::OldServer)
+    pub(in crate::client) fn was_exact_requested(&self) -> bool {
+        matches!(self, ExportLoss::Bytes(_) | ExportLoss::OldServer)
     }
 }

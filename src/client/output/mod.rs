@@ -20,13 +20,13 @@ use std::io::{self, Write};
 
 use super::results::Rows;
 
-pub(super) use cell::Cell;
+pub(super) use cell::CellValue;
 pub(super) use insert::insert_head;
-pub(super) use loss::Loss;
+pub(super) use loss::ExportLoss;
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Format {
+pub(super) enum RowFormat {
     /// Aligned columns with a border, as rqlite's shell draws them
     #[default]
     Table,
@@ -48,8 +48,8 @@ pub(super) enum Format {
 
 /// An output format and its options.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Style {
-    pub(super) format: Format,
+pub(super) struct RowStyle {
+    pub(super) format: RowFormat,
     /// Whether to print column names. `None` is the format's default. JSON and `line` always do.
     pub(super) headers: Option<bool>,
     /// The text for NULL. `None` is the format's default. JSON and SQL ignore it.
@@ -71,11 +71,11 @@ pub(super) struct Style {
 /// Asks for values that lose nothing. An older server does its best with the first three.
 pub(super) const LOSSLESS: &str = "stored&blob_array&exact&lossless";
 
-impl Style {
+impl RowStyle {
     /// Whether the output promises exactly the stored values.
     fn is_lossless(&self) -> bool {
-        self.format == Format::Insert
-            || (self.is_stored && matches!(self.format, Format::Json | Format::Jsonl))
+        self.format == RowFormat::Insert
+            || (self.is_stored && matches!(self.format, RowFormat::Json | RowFormat::Jsonl))
     }
 
     /// The query parameters that make the server give the values as this style needs them.
@@ -83,15 +83,15 @@ impl Style {
         match self.format {
             _ if self.is_lossless() => Some(LOSSLESS),
             _ if self.is_stored => Some("stored&exact"),
-            Format::Table | Format::Json | Format::Jsonl => None,
-            Format::Csv | Format::Tsv | Format::Insert | Format::List | Format::Line => {
+            RowFormat::Table | RowFormat::Json | RowFormat::Jsonl => None,
+            RowFormat::Csv | RowFormat::Tsv | RowFormat::Insert | RowFormat::List | RowFormat::Line => {
                 Some("stored")
             }
         }
     }
 
-    fn null_or<'s>(&'s self, habit: &'s str) -> &'s str {
-        self.null.as_deref().unwrap_or(habit)
+    fn null_or<'s>(&'s self, fallback: &'s str) -> &'s str {
+        self.null.as_deref().unwrap_or(fallback)
     }
 }
 
@@ -106,8 +106,8 @@ pub(super) struct Printer {
 
 impl Printer {
     /// How `rows` differ from the stored values, unless an earlier part has said the same.
-    pub(super) fn new_loss<'r>(&mut self, style: &Style, rows: &'r Rows<'_>) -> Option<Loss<'r>> {
-        let loss = Loss::of(style, rows)?;
+    pub(super) fn new_loss<'r>(&mut self, style: &RowStyle, rows: &'r Rows<'_>) -> Option<ExportLoss<'r>> {
+        let loss = ExportLoss::of(style, rows)?;
         let told = self.loss.replace(loss.to_string());
         (told != self.loss).then_some(loss)
     }
@@ -116,23 +116,23 @@ impl Printer {
     pub(super) fn write(
         &mut self,
         output: &mut dyn Write,
-        style: &Style,
+        style: &RowStyle,
         rows: &Rows<'_>,
     ) -> io::Result<()> {
         if !rows.is_continued {
             *self = Printer::default();
         }
         match style.format {
-            Format::Table => table::write(output, style, rows, &mut self.widths),
-            Format::Csv if style.is_rqlite => separated::write_as_go(output, style, rows),
-            Format::Csv => separated::write_csv(output, style, rows),
-            Format::Tsv => separated::write_tsv(output, style, rows),
-            Format::Json if style.is_rqlite => json::write_as_go(output, rows),
-            Format::Json => json::write_array(output, rows),
-            Format::Jsonl => json::write_lines(output, rows),
-            Format::Line => table::write_lines(output, style, rows),
-            Format::List => separated::write_list(output, style, rows),
-            Format::Insert => insert::write(output, style, rows),
+            RowFormat::Table => table::write(output, style, rows, &mut self.widths),
+            RowFormat::Csv if style.is_rqlite => separated::write_as_go(output, style, rows),
+            RowFormat::Csv => separated::write_csv(output, style, rows),
+            RowFormat::Tsv => separated::write_tsv(output, style, rows),
+            RowFormat::Json if style.is_rqlite => json::write_as_go(output, rows),
+            RowFormat::Json => json::write_array(output, rows),
+            RowFormat::Jsonl => json::write_lines(output, rows),
+            RowFormat::Line => table::write_lines(output, style, rows),
+            RowFormat::List => separated::write_list(output, style, rows),
+            RowFormat::Insert => insert::write(output, style, rows),
         }
     }
 }

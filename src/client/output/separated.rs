@@ -10,23 +10,23 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-use super::cell::Cell;
-use super::{Format, Style};
+use super::cell::CellValue;
+use super::{RowFormat, RowStyle};
 use crate::client::results::Rows;
 use crate::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
-pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
+pub(super) fn write_csv(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
     let null = style.null_or("");
     let needs_quotes = |text: &str| separated::needs_quotes(text, null);
     let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
     let plain = |text: Cow<'_, str>| -> String {
         format!("{}{text}", if style.has_no_formulas { formula_guard(&text) } else { "" })
     };
-    let field = |cell: Cell<'_>| match cell {
-        Cell::Null => null.to_owned(),
-        Cell::Boolean(value) => u8::from(value).to_string(),
-        Cell::Text(text) => quoted(plain(text).into(), needs_quotes),
+    let field = |cell: CellValue<'_>| match cell {
+        CellValue::Null => null.to_owned(),
+        CellValue::Boolean(value) => u8::from(value).to_string(),
+        CellValue::Text(text) => quoted(plain(text).into(), needs_quotes),
         other => quoted(other.text(null), needs_quotes),
     };
     let name = |name: &str| quoted(plain(name.into()).into(), name_needs_quotes);
@@ -36,7 +36,7 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
 /// Writes CSV exactly as rqlite's shell does.
 pub(super) fn write_as_go(
     output: &mut dyn Write,
-    style: &Style,
+    style: &RowStyle,
     rows: &Rows<'_>,
 ) -> io::Result<()> {
     let needs_quotes = |text: &str| {
@@ -44,38 +44,38 @@ pub(super) fn write_as_go(
             || text.starts_with(char::is_whitespace)
             || text.contains([',', '"', '\n', '\r'])
     };
-    let field = |cell: Cell<'_>| quoted(cell.text(style.null_or("NULL")), needs_quotes);
+    let field = |cell: CellValue<'_>| quoted(cell.text(style.null_or("NULL")), needs_quotes);
     write_rows(output, style, rows, b",", &|name| quoted(name.into(), needs_quotes), &field)
 }
 
-pub(super) fn write_tsv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
-    let field = |cell: Cell<'_>| match cell {
-        Cell::Null => style.null_or(TSV_NULL).to_owned(),
-        Cell::Boolean(value) => u8::from(value).to_string(),
+pub(super) fn write_tsv(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
+    let field = |cell: CellValue<'_>| match cell {
+        CellValue::Null => style.null_or(TSV_NULL).to_owned(),
+        CellValue::Boolean(value) => u8::from(value).to_string(),
         other => escaped(&other.text("")),
     };
     write_rows(output, style, rows, b"\t", &escaped, &field)
 }
 
-pub(super) fn write_list(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
-    let field = |cell: Cell<'_>| cell.text(style.null_or("")).into_owned();
+pub(super) fn write_list(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
+    let field = |cell: CellValue<'_>| cell.text(style.null_or("")).into_owned();
     write_rows(output, style, rows, b"|", &str::to_owned, &field)
 }
 
 /// `name` writes the name of a column. Only `list` has no header by default.
 fn write_rows(
     output: &mut dyn Write,
-    style: &Style,
+    style: &RowStyle,
     rows: &Rows<'_>,
     separator: &[u8],
     name: &dyn Fn(&str) -> String,
-    field: &dyn Fn(Cell<'_>) -> String,
+    field: &dyn Fn(CellValue<'_>) -> String,
 ) -> io::Result<()> {
-    if style.headers.unwrap_or(style.format != Format::List) && !rows.is_continued {
+    if style.headers.unwrap_or(style.format != RowFormat::List) && !rows.is_continued {
         write_row(output, separator, rows.columns.iter().map(|column| name(column)))?;
     }
     for row in rows.values.iter() {
-        write_row(output, separator, row.iter().map(|raw| field(Cell::of(raw))))?;
+        write_row(output, separator, row.iter().map(|raw| field(CellValue::of(raw))))?;
     }
     Ok(())
 }
@@ -85,8 +85,8 @@ fn write_row(
     separator: &[u8],
     fields: impl Iterator<Item = String>,
 ) -> io::Result<()> {
-    for (place, field) in fields.enumerate() {
-        if place > 0 {
+    for (index, field) in fields.enumerate() {
+        if index > 0 {
             output.write_all(separator)?;
         }
         output.write_all(field.as_bytes())?;

@@ -9,15 +9,15 @@ use std::io::{self, Write};
 use serde_json::value::RawValue;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::Style;
-use super::cell::Cell;
+use super::RowStyle;
+use super::cell::CellValue;
 use crate::client::results::Rows;
 use crate::client::screen;
 
 /// `widths` are those of the earlier parts. A column widens when a later part needs it.
 pub(super) fn write(
     output: &mut dyn Write,
-    style: &Style,
+    style: &RowStyle,
     rows: &Rows<'_>,
     widths: &mut Vec<usize>,
 ) -> io::Result<()> {
@@ -47,7 +47,7 @@ pub(super) fn write(
     Ok(())
 }
 
-fn widen(widths: &mut Vec<usize>, style: &Style, rows: &Rows<'_>, has_header: bool) {
+fn widen(widths: &mut Vec<usize>, style: &RowStyle, rows: &Rows<'_>, has_header: bool) {
     let name_width = |name: &String| if has_header { cells(&shown(style, name.into())) } else { 0 };
     if !rows.is_continued {
         *widths = rows.columns.iter().map(name_width).collect();
@@ -59,18 +59,18 @@ fn widen(widths: &mut Vec<usize>, style: &Style, rows: &Rows<'_>, has_header: bo
     }
 }
 
-fn value<'t>(style: &'t Style, raw: &'t RawValue) -> Cow<'t, str> {
+fn value<'t>(style: &'t RowStyle, raw: &'t RawValue) -> Cow<'t, str> {
     let null = style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" });
-    shown(style, Cell::of(raw).text(null))
+    shown(style, CellValue::of(raw).text(null))
 }
 
 /// Escapes a value as the style requires.
-fn shown<'t>(style: &Style, text: Cow<'t, str>) -> Cow<'t, str> {
+fn shown<'t>(style: &RowStyle, text: Cow<'t, str>) -> Cow<'t, str> {
     if !style.is_rqlite {
         screen::escaped(text, char::is_control)
     } else if style.is_terminal {
         // Escape as `Screen` would, so that the widths are right.
-        screen::escaped(text, screen::is_order)
+        screen::escaped(text, screen::is_control_code)
     } else {
         text
     }
@@ -83,7 +83,7 @@ fn cells(text: &str) -> usize {
 
 pub(super) fn write_lines(
     output: &mut dyn Write,
-    style: &Style,
+    style: &RowStyle,
     rows: &Rows<'_>,
 ) -> io::Result<()> {
     let longest = rows.columns.iter().map(|name| name.width()).max().unwrap_or(0);
@@ -92,7 +92,7 @@ pub(super) fn write_lines(
     for (number, row) in rows.values.iter().enumerate() {
         output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
         for (name, raw) in names.iter().zip(row) {
-            writeln!(output, "{name} = {}", Cell::of(raw).text(style.null_or("NULL")))?;
+            writeln!(output, "{name} = {}", CellValue::of(raw).text(style.null_or("NULL")))?;
         }
     }
     Ok(())

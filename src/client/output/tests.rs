@@ -1,7 +1,7 @@
 //! Odd values in each format.
 
 use super::*;
-use crate::client::results::{Outcome, Results};
+use crate::client::results::{StatementReply, Results};
 
 /// Odd values of every kind.
 const ODD: &str = r#"{"results":[{"columns":["n","a","a","w\u003e"],"types":["integer","real","text","blob"],
@@ -10,9 +10,9 @@ const ODD: &str = r#"{"results":[{"columns":["n","a","a","w\u003e"],"types":["in
 
 const EMPTY: &str = r#"{"results":[{"columns":["id","name"],"types":["integer","text"]}]}"#;
 
-fn style(format: Format) -> Style {
+fn style(format: RowFormat) -> RowStyle {
     let table = "my t".to_owned();
-    Style {
+    RowStyle {
         format,
         headers: None,
         null: None,
@@ -25,13 +25,13 @@ fn style(format: Format) -> Style {
     }
 }
 
-fn rqlite(format: Format) -> Style {
-    Style { is_rqlite: true, ..style(format) }
+fn rqlite(format: RowFormat) -> RowStyle {
+    RowStyle { is_rqlite: true, ..style(format) }
 }
 
-fn written(style: &Style, json: &str) -> String {
+fn written(style: &RowStyle, json: &str) -> String {
     let results = Results::parse(json.as_bytes()).unwrap();
-    let Outcome::Rows(rows) = &results.results[0] else { panic!("{results:?}") };
+    let StatementReply::Rows(rows) = &results.results[0] else { panic!("{results:?}") };
     let mut out = Vec::new();
     Printer::default().write(&mut out, style, rows).unwrap();
     String::from_utf8(out).unwrap()
@@ -39,7 +39,7 @@ fn written(style: &Style, json: &str) -> String {
 
 #[test]
 fn tables_are_aligned_by_what_is_seen() {
-    let text = written(&style(Format::Table), ODD);
+    let text = written(&style(RowFormat::Table), ODD);
     let expected = "\
 +---------------------+----------+---------------+---------+
 | n                   | a        | a             | w>      |
@@ -54,7 +54,7 @@ fn tables_are_aligned_by_what_is_seen() {
 +---------------------+----------+---------------+---------+
 ";
     assert_eq!(text, expected);
-    let coloured = Style { has_colours: true, ..rqlite(Format::Table) };
+    let coloured = RowStyle { has_colours: true, ..rqlite(RowFormat::Table) };
     let expected = "+----+------+\n| \u{fdd2}id\u{fdd0} | \u{fdd2}name\u{fdd0} |\n\
                     +----+------+\n";
     assert_eq!(written(&coloured, EMPTY), expected);
@@ -65,25 +65,25 @@ fn csv_quotes_as_go_or_so_that_null_shows() {
     let expected = "n,a,a,w>\n9223372036854775807,1,\"it's \"\"q\"\", x\",NULL\n\
                     -1,1e+30,\"two\nlines\t\\\",[0 255]\nNULL,Infinity,,AP8=\n\
                     0,-0,\" \u{4e16}\u{754c}<b>\",true\n";
-    assert_eq!(written(&rqlite(Format::Csv), ODD), expected);
+    assert_eq!(written(&rqlite(RowFormat::Csv), ODD), expected);
     let expected = "n,a,a,w>\n9223372036854775807,1,\"it's \"\"q\"\", x\",\n\
                     -1,1e+30,\"two\nlines\t\\\",[0 255]\n,Infinity,\"\",AP8=\n\
                     0,-0, \u{4e16}\u{754c}<b>,1\n";
-    assert_eq!(written(&style(Format::Csv), ODD), expected);
-    let zero = Style { null: Some("0".to_owned()), headers: Some(false), ..style(Format::Csv) };
+    assert_eq!(written(&style(RowFormat::Csv), ODD), expected);
+    let zero = RowStyle { null: Some("0".to_owned()), headers: Some(false), ..style(RowFormat::Csv) };
     let json = r#"{"results":[{"columns":["a","b"],"types":["",""],"values":[[null,"0"]]}]}"#;
     assert_eq!(written(&zero, json), "0,\"0\"\n");
-    assert_eq!(written(&rqlite(Format::Csv), EMPTY), "id,name\n");
+    assert_eq!(written(&rqlite(RowFormat::Csv), EMPTY), "id,name\n");
     let json = r#"{"results":[{"columns":["a||';'"," b"],"types":["",""],"values":[["x;"," \\N"],["\\N",1]]}]}"#;
     let expected = "\"a||';'\",\" b\"\nx;, \\N\n\"\\N\",1\n";
-    assert_eq!(written(&style(Format::Csv), json), expected);
+    assert_eq!(written(&style(RowFormat::Csv), json), expected);
 }
 
 #[test]
 fn formulas_can_be_kept_from_spreadsheets() {
     let json = r#"{"results":[{"columns":["@a","b"],"types":["",""],
         "values":[["=HYPERLINK(\"x\")",-5],["-5","a=b"],["\t=1",null]]}]}"#;
-    let safe = Style { has_no_formulas: true, ..style(Format::Csv) };
+    let safe = RowStyle { has_no_formulas: true, ..style(RowFormat::Csv) };
     let expected = "'@a,b\n\"'=HYPERLINK(\"\"x\"\")\",-5\n'-5,a=b\n'\t=1,\n";
     assert_eq!(written(&safe, json), expected);
 }
@@ -93,10 +93,10 @@ fn tsv_escapes_and_list_does_not() {
     let expected = "n\ta\ta\tw>\n9223372036854775807\t1\tit's \"q\", x\t\\N\n\
                     -1\t1e+30\ttwo\\nlines\\t\\\\\t[0 255]\n\\N\tInfinity\t\tAP8=\n\
                     0\t-0\t \u{4e16}\u{754c}<b>\t1\n";
-    assert_eq!(written(&style(Format::Tsv), ODD), expected);
+    assert_eq!(written(&style(RowFormat::Tsv), ODD), expected);
     let expected = "9223372036854775807|1|it's \"q\", x|\n-1|1e+30|two\nlines\t\\|[0 255]\n\
                     |Infinity||AP8=\n0|-0| \u{4e16}\u{754c}<b>|true\n";
-    assert_eq!(written(&style(Format::List), ODD), expected);
+    assert_eq!(written(&style(RowFormat::List), ODD), expected);
 }
 
 #[test]
@@ -107,17 +107,17 @@ fn objects_keep_every_column_and_digit() {
         "{\"n\":null,\"a\":\"Infinity\",\"a:1\":\"\",\"w>\":\"AP8=\"}",
         "{\"n\":0,\"a\":-0,\"a:1\":\" \u{4e16}\u{754c}<b>\",\"w>\":true}",
     ];
-    assert_eq!(written(&style(Format::Jsonl), ODD), rows.join("\n") + "\n");
-    assert_eq!(written(&style(Format::Json), ODD), format!("[{}]\n", rows.join(",\n")));
-    assert_eq!(written(&style(Format::Json), EMPTY), "[]\n");
+    assert_eq!(written(&style(RowFormat::Jsonl), ODD), rows.join("\n") + "\n");
+    assert_eq!(written(&style(RowFormat::Json), ODD), format!("[{}]\n", rows.join(",\n")));
+    assert_eq!(written(&style(RowFormat::Json), EMPTY), "[]\n");
     let json = r#"{"results":[{"columns":["a","a","a:1","a"],"types":[],"values":[[1,2,3,4]]}]}"#;
     let expected = "{\"a\":1,\"a:2\":2,\"a:1\":3,\"a:3\":4}\n";
-    assert_eq!(written(&style(Format::Jsonl), json), expected);
+    assert_eq!(written(&style(RowFormat::Jsonl), json), expected);
 }
 
 #[test]
 fn rqlites_json_is_gos() {
-    let text = written(&rqlite(Format::Json), ODD);
+    let text = written(&rqlite(RowFormat::Json), ODD);
     let first = "[\n  {\n    \"a\": \"it's \\\"q\\\", x\",\n    \"n\": 9223372036854775807,\n    \
                  \"w\\u003e\": null\n  },\n  {\n";
     assert!(text.starts_with(first), "{text}");
@@ -125,15 +125,15 @@ fn rqlites_json_is_gos() {
     let last = "    \"a\": \" \u{4e16}\u{754c}\\u003cb\\u003e\",\n    \"n\": 0,\n    \
                 \"w\\u003e\": true\n  }\n]\n";
     assert!(text.ends_with(last), "{text}");
-    assert_eq!(written(&rqlite(Format::Json), EMPTY), "[]\n");
+    assert_eq!(written(&rqlite(RowFormat::Json), EMPTY), "[]\n");
 }
 
 #[test]
 fn lines_are_aligned_at_the_sign() {
     let json = r#"{"results":[{"columns":["id","name"],"types":[],"values":[[1,"x"],[2,null]]}]}"#;
     let expected = "  id = 1\nname = x\n\n  id = 2\nname = NULL\n";
-    assert_eq!(written(&rqlite(Format::Line), json), expected);
-    assert_eq!(written(&rqlite(Format::Line), EMPTY), "");
+    assert_eq!(written(&rqlite(RowFormat::Line), json), expected);
+    assert_eq!(written(&rqlite(RowFormat::Line), EMPTY), "");
 }
 
 #[test]
@@ -145,8 +145,8 @@ lines\t\\',X'00FF');
 INSERT INTO \"my t\" VALUES(NULL,9.0e+999,'','AP8=');
 INSERT INTO \"my t\" VALUES(0,-0.0,' \u{4e16}\u{754c}<b>',1);
 ";
-    assert_eq!(written(&style(Format::Insert), ODD), expected);
-    let named = Style { headers: Some(true), ..style(Format::Insert) };
+    assert_eq!(written(&style(RowFormat::Insert), ODD), expected);
+    let named = RowStyle { headers: Some(true), ..style(RowFormat::Insert) };
     let json = r#"{"results":[{"columns":["a\"b"],"types":["text"],"values":[["x\u0000y"]]}]}"#;
     let expected = "INSERT INTO \"my t\"(\"a\"\"b\") VALUES(replace('x<0>y','<0>',char(0)));\n";
     assert_eq!(written(&named, json), expected);

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use super::files::FOLDER_MODE;
 use super::state::PastState;
 use crate::client::failure::Failure;
-use crate::client::interrupt::Unfinished;
-use crate::client::{inspect, private};
+use crate::client::interrupt::TempPath;
+use crate::client::{inspect, private_folder};
 use crate::os;
 use crate::storage::copies;
 
@@ -20,9 +20,9 @@ impl PastState {
     /// Returns the database from the user's cache, and builds it there first if needed. Without a
     /// cache, it also returns the temporary folder that holds the file. What needs a key is not
     /// cached, because it would stay there in clear.
-    pub(in crate::client) fn cached(&self) -> Result<(PathBuf, Option<Unfinished>), Failure> {
-        let folder = match cache() {
-            Some(folder) if private::entered().is_none() => folder,
+    pub(in crate::client) fn cached(&self) -> Result<(PathBuf, Option<TempPath>), Failure> {
+        let folder = match cache_folder() {
+            Some(folder) if private_folder::entered().is_none() => folder,
             Some(_) | None => {
                 let (file, scratch) = self.build(&inspect::scratch_folder())?;
                 return Ok((file, Some(scratch)));
@@ -31,7 +31,7 @@ impl PastState {
         let file = folder.join(format!("{}-{}.db", self.archive.timeline(), self.point.entry));
         let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
         if !file.exists() {
-            make_room(&folder).map_err(failed)?;
+            evict_oldest(&folder).map_err(failed)?;
             let (built, _scratch) = self.build(&folder)?;
             fs::rename(built, &file).map_err(failed)?;
         }
@@ -42,7 +42,7 @@ impl PastState {
 }
 
 /// Creates the cache's folder, if the user has a home or a cache directory.
-fn cache() -> Option<PathBuf> {
+fn cache_folder() -> Option<PathBuf> {
     let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
     let all = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
     let folder = all.join("quorlite/states");
@@ -50,7 +50,7 @@ fn cache() -> Option<PathBuf> {
 }
 
 /// Removes the states that were used least recently, so that one more fits.
-fn make_room(folder: &Path) -> io::Result<()> {
+fn evict_oldest(folder: &Path) -> io::Result<()> {
     let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
     let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
     crate::sorting::by_key(&mut files, |file| fs::metadata(file).and_then(|it| it.modified()).ok());

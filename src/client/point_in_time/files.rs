@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::client::failure::Failure;
 use crate::client::inspect;
-use crate::client::interrupt::Unfinished;
+use crate::client::interrupt::TempPath;
 use crate::os;
 
 /// Databases are private.
@@ -18,7 +18,7 @@ pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
         return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
     }
     let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
-    if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
+    if let Some(found) = own.or(inspect::unmerged_journals(file).into_iter().flatten().next()) {
         let text = format!("{} exists already: give a new name", found.display());
         return Err(Failure::local_file(text));
     }
@@ -28,10 +28,10 @@ pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// Creates a private temporary folder within `folder`.
-pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
+pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, TempPath), Failure> {
     let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
     let failed = |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
     let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
-    let (scratch, ()) = Unfinished::made(&path, make).map_err(failed)?;
+    let (scratch, ()) = TempPath::create(&path, make).map_err(failed)?;
     Ok((path, scratch))
 }

@@ -17,7 +17,7 @@ mod state;
 mod targets;
 
 pub(super) use files::scratch_in;
-pub(super) use moment::Past;
-pub(super) use search::Origin;
+pub(super) use moment::PastStateOptions;
+pub(super) use search::ArchiveOptions;
 pub(super) use state::PastState;
 pub(super) use targets::targets;

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use super::files::{folder_of_new, scratch_in};
-use super::search::Origin;
+use super::search::ArchiveOptions;
 use super::state::PastState;
-use super::targets::file_of;
+use super::targets::config_file;
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
-use crate::client::interrupt::Unfinished;
+use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::terminal::show_logged_warnings;
 use crate::db::lineage::Lineage;
@@ -18,9 +18,9 @@ use crate::storage::copies;
 
 /// The options that name a moment of an archive.
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Past {
+pub(in crate::client) struct PastStateOptions {
     #[command(flatten)]
-    origin: Origin,
+    origin: ArchiveOptions,
     /// The archived state at a time: '2026-12-18 10:42', '1 hour ago' or latest
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     at: Option<Moment>,
@@ -29,20 +29,20 @@ pub(in crate::client) struct Past {
     before: Option<u64>,
 }
 
-impl Past {
+impl PastStateOptions {
     /// Fetches the newest valid backup of all targets into a temporary folder, beside `output` if
     /// there is one. Returns the file, where it was, and that folder.
-    pub(in crate::client) fn newest_copy(
+    pub(in crate::client) fn newest_backup(
         &self,
         output: Option<&Path>,
         session: &Session,
-    ) -> Result<(PathBuf, Fetched, Unfinished), Failure> {
+    ) -> Result<(PathBuf, Fetched, TempPath), Failure> {
         let locations = self.origin.locations(session)?;
         let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
         let (path, scratch) = scratch_in(&folder)?;
         let file = path.join("copy.db");
         show_logged_warnings();
-        let fetched = Copies::of(&locations, self.origin.wish(), &Stop::default())?.fetch(&file)?;
+        let fetched = Copies::of(&locations, self.origin.timeline_options(), &Stop::default())?.fetch(&file)?;
         session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
@@ -55,7 +55,7 @@ impl Past {
     }
 
     /// What a database descends from that is restored from `state`.
-    pub(in crate::client) fn origin(
+    pub(in crate::client) fn lineage(
         &self,
         state: &PastState,
         session: &Session,
@@ -66,13 +66,13 @@ impl Past {
     }
 
     /// Adds to a refusal where the user can see what there is.
-    pub(in crate::client) fn pointing(&self, failure: Failure) -> Failure {
+    pub(in crate::client) fn with_listing_hint(&self, failure: Failure) -> Failure {
         let is_refusal =
             [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
         if !is_refusal {
             return failure;
         }
-        let Some(file) = file_of(self.origin.from.as_deref()) else { return failure };
+        let Some(file) = config_file(self.origin.from.as_deref()) else { return failure };
         // A log of cron shows one line for one failure.
         let gap = if failure.text.contains('\n') { "\n" } else { ". " };
         Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))

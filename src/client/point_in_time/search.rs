@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::state::PastState;
-use super::targets::{VARIABLE, targets};
+use super::targets::{ARCHIVE_VARIABLE, targets};
 use crate::client::failure::Failure;
-use crate::client::history::name_shared;
+use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
-use crate::client::{private, witness};
+use crate::client::{private_folder, live_cluster};
 use crate::past::{Archive, ArchiveError, Choice, Location, Moment, Wish};
 use crate::stop::Stop;
 
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Origin {
+pub(in crate::client) struct ArchiveOptions {
     /// The file of -auto-backup that names the archive
     #[arg(long, value_name = "CONFIG")]
     pub(super) from: Option<PathBuf>,
@@ -25,13 +25,13 @@ pub(in crate::client) struct Origin {
     timeline: Option<String>,
 }
 
-impl Origin {
+impl ArchiveOptions {
     pub(in crate::client) fn is_given(&self) -> bool {
         self.from.is_some() || self.timeline.is_some()
     }
 
     pub(in crate::client) fn is_in_environment() -> bool {
-        std::env::var_os(VARIABLE).is_some()
+        std::env::var_os(ARCHIVE_VARIABLE).is_some()
     }
 
     pub(in crate::client) fn of(file: &Path) -> Self {
@@ -42,16 +42,16 @@ impl Origin {
         let targets = targets(self.from.as_deref(), session)?;
         let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
         if locations.iter().any(Location::has_keys) {
-            private::enter()?;
+            private_folder::enter()?;
         }
         Ok(locations)
     }
 
     fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
-        Ok(Choice::open(&self.locations(session)?, self.wish(), &Stop::default(), &mut warn)?)
+        Ok(Choice::open(&self.locations(session)?, self.timeline_options(), &Stop::default(), &mut warn)?)
     }
 
-    pub(super) fn wish(&self) -> Wish {
+    pub(super) fn timeline_options(&self) -> Wish {
         Wish { timeline: self.timeline.clone(), command: command_line(), takes_any: false }
     }
 
@@ -60,9 +60,9 @@ impl Origin {
         &self,
         session: &mut Session,
     ) -> Result<Option<Archive>, Failure> {
-        let mut choice = self.open_all(session)?;
-        let is_there = witness::prefer_own(&mut choice, &mut session.client);
-        Ok(is_there.then(|| choice.pick(Moment::Latest, &mut warn)).transpose()?)
+        let mut archives = self.open_all(session)?;
+        let is_there = live_cluster::prefer_own_timelines(&mut archives, &mut session.client);
+        Ok(is_there.then(|| archives.pick(Moment::Latest, &mut warn)).transpose()?)
     }
 
     pub(in crate::client) fn open(
@@ -70,15 +70,15 @@ impl Origin {
         moment: Moment,
         session: &mut Session,
     ) -> Result<Archive, Failure> {
-        let mut choice = self.open_all(session)?;
+        let mut archives = self.open_all(session)?;
         // An entry's number comes from the history of the live cluster.
-        if choice.timelines().count() > 1
+        if archives.timelines().count() > 1
             && matches!(moment, Moment::Before(_))
-            && witness::prefer_own(&mut choice, &mut session.client)
+            && live_cluster::prefer_own_timelines(&mut archives, &mut session.client)
         {
-            return Ok(choice.pick(moment, &mut warn)?);
+            return Ok(archives.pick(moment, &mut warn)?);
         }
-        let archive = choice.pick(moment, &mut warn)?;
+        let archive = archives.pick(moment, &mut warn)?;
         if self.timeline.is_none()
             && let Some(others) = archive.others()
         {
@@ -105,7 +105,7 @@ impl Origin {
             state.point,
             state.archive.origin()
         ));
-        name_shared(&left_out);
+        warn_of_shared_entry(&left_out);
         if left_out.is_empty() {
             state.unarchived = before;
         }
@@ -119,8 +119,8 @@ impl Origin {
         session: &mut Session,
     ) -> Result<(PastState, bool), Failure> {
         let (archive, terminal) = (self.open(moment, session)?, session.terminal);
-        let _waiting = terminal.waiting("searching the archive");
-        let was_idle = |entry, time| witness::was_idle(&archive, entry, time, &mut session.client);
+        let _waiting = terminal.spinner("searching the archive");
+        let was_idle = |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);
         let (point, is_end) = archive.locate_asking(moment, was_idle)?;
         let is_named = self.timeline.is_some();
         Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))

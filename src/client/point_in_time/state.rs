@@ -5,14 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::files::{folder_of_new, scratch_in};
-use super::targets::VARIABLE;
+use super::targets::ARCHIVE_VARIABLE;
 use crate::client::failure::{Failure, Status};
-use crate::client::history::name_shared;
-use crate::client::interrupt::Unfinished;
-use crate::client::local::Broken;
+use crate::client::history::warn_of_shared_entry;
+use crate::client::interrupt::TempPath;
+use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, warn};
-use crate::client::{inspect, witness};
+use crate::client::{inspect, live_cluster};
 use crate::past::{Archive, ArchiveError, Point, Step};
 use crate::storage::copies;
 
@@ -35,42 +35,42 @@ impl PastState {
             return Ok(());
         }
         let client = &mut session.client;
-        let why = match witness::page(self.unarchived.unwrap_or(1), client) {
-            Ok(page) if witness::is_of(&page, &self.archive) => {
+        let why = match live_cluster::archive_page(self.unarchived.unwrap_or(1), client) {
+            Ok(page) if live_cluster::writes_timeline(&page, &self.archive) => {
                 let changes = page["changes"].as_array().into_iter().flatten();
                 let left_out = changes.filter(|change| change["entry"].as_u64() == self.unarchived);
-                name_shared(&left_out.cloned().collect::<Vec<_>>());
+                warn_of_shared_entry(&left_out.cloned().collect::<Vec<_>>());
                 return Ok(());
             }
             Err(failure) if failure.status == Status::Unreachable => return Err(failure),
-            _ if witness::is_new(client) => return Ok(()),
+            _ if live_cluster::is_new(client) => return Ok(()),
             Ok(_) => Failure::refused("it writes another timeline, with entry numbers of its own"),
             Err(failure) => failure,
         };
         let (node, timeline) = (client.node(), self.archive.timeline());
         let text = format!(
             "this state is not known to be from the cluster of {node}: {why}. Nothing was changed. \
-             Check the host, and --from or {VARIABLE}. To use this archive on purpose, add \
+             Check the host, and --from or {ARCHIVE_VARIABLE}. To use this archive on purpose, add \
              --timeline {timeline}"
         );
         Err(Failure::new(why.status, text))
     }
 
     /// Says what becomes of the state if an index is broken in it. It is refused by default.
-    pub(in crate::client) fn with(mut self, broken: Broken) -> Self {
-        self.archive.reindexes = broken == Broken::Reindex;
+    pub(in crate::client) fn on_broken_index(mut self, broken: OnBrokenIndex) -> Self {
+        self.archive.reindexes = broken == OnBrokenIndex::Reindex;
         self
     }
 
     /// Builds the database in a temporary folder within `folder`. Returns its file and that folder.
-    pub(in crate::client) fn build(&self, folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
+    pub(in crate::client) fn build(&self, folder: &Path) -> Result<(PathBuf, TempPath), Failure> {
         let (path, scratch) = scratch_in(folder)?;
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
-        let (waiting, last) = (self.terminal.waiting("fetching the copy"), self.point.entry);
+        let (waiting, last) = (self.terminal.spinner("fetching the copy"), self.point.entry);
         let tell = &mut |step| match step {
             Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
-            Step::Reached(at) => waiting.say(format!("at {at}, {} to go", last - at.entry)),
+            Step::Reached(at) => waiting.set_message(format!("at {at}, {} to go", last - at.entry)),
         };
         let built = self.archive.rebuild_anywhere(self.point, &path, tell, &mut warn);
         let built = built.map_err(|error| match error {

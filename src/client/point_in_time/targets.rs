@@ -8,10 +8,10 @@ use crate::fields::Fields;
 use crate::past::{ArchiveError, FetchError, Location};
 
 /// The variable that stands in for `--from`.
-pub(super) const VARIABLE: &str = "QUORLITE_ARCHIVE";
+pub(super) const ARCHIVE_VARIABLE: &str = "QUORLITE_ARCHIVE";
 
-pub(super) fn file_of(from: Option<&Path>) -> Option<PathBuf> {
-    from.map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
+pub(super) fn config_file(from: Option<&Path>) -> Option<PathBuf> {
+    from.map(PathBuf::from).or_else(|| std::env::var_os(ARCHIVE_VARIABLE).map(PathBuf::from))
 }
 
 /// Reads the targets in the file of `--from`, each with its other fields.
@@ -19,8 +19,8 @@ pub(in crate::client) fn targets(
     from: Option<&Path>,
     session: &Session,
 ) -> Result<Vec<(Location, Fields)>, Failure> {
-    let file = file_of(from).ok_or_else(|| {
-        Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
+    let file = config_file(from).ok_or_else(|| {
+        Failure::usage(format!("name the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"))
     })?;
     Ok(Location::read(&file, session.identities()?)?)
 }

@@ -7,11 +7,11 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use super::source::Source;
-use super::upload::{Sent, accepted, explain, send, transfer};
-use crate::client::connection::{Call, Client, Patience};
+use super::source::RestoreInput;
+use super::upload::{SentUpload, accepted, explain, send, transfer};
+use crate::client::connection::{ClientCall, Client, TimeoutPolicy};
 use crate::client::failure::Failure;
-use crate::client::interrupt::Unfinished;
+use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::{ancestry, inspect};
 use crate::db::delta::{self, Checksums};
@@ -22,7 +22,7 @@ use crate::db::upload::{GZIP, may_be_file};
 const ATTEMPTS: u32 = 2;
 
 /// A node begins to send its checksums at once, so this only has to outlast a busy machine.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bytes used to detect the file type: the size of a database header.
 const START_BYTES: u64 = 100;
@@ -33,9 +33,9 @@ const CONFLICT: u16 = 409;
 const NO_DELTAS: &str = "the server has no deltas";
 
 /// Why no delta was loaded.
-enum Stop {
+enum DeltaUploadError {
     /// Nothing was changed, and the whole file may succeed.
-    Whole(String),
+    SendWholeFile(String),
     Failed(Failure),
 }
 
@@ -43,67 +43,67 @@ enum Stop {
 pub(super) fn send_delta(
     session: &mut Session,
     origin: &Lineage,
-    source: &Source,
-) -> Result<Sent, Failure> {
-    match patch(session, &ancestry::target("db/patch", origin), source) {
+    source: &RestoreInput,
+) -> Result<SentUpload, Failure> {
+    match patch(session, &ancestry::route_with_lineage("db/patch", origin), source) {
         Ok(sent) => accepted(sent, source),
-        Err(Stop::Whole(why)) => {
+        Err(DeltaUploadError::SendWholeFile(why)) => {
             session.terminal.remark(format_args!("{why}, so the whole file is sent"));
-            send(session, &ancestry::target("db/load", origin), source)
+            send(session, &ancestry::route_with_lineage("db/load", origin), source)
         }
-        Err(Stop::Failed(failure)) => Err(failure),
+        Err(DeltaUploadError::Failed(failure)) => Err(failure),
     }
 }
 
-fn patch(session: &mut Session, target: &str, source: &Source) -> Result<Sent, Stop> {
+fn patch(session: &mut Session, target: &str, source: &RestoreInput) -> Result<SentUpload, DeltaUploadError> {
     let name = &source.name;
     if source.path().is_none() {
-        return Err(Stop::Whole(format!("{name} can be read only once")));
+        return Err(DeltaUploadError::SendWholeFile(format!("{name} can be read only once")));
     }
-    let unmade = |error| Stop::Whole(format!("cannot make a delta of {name} ({error})"));
+    let unmade = |error| DeltaUploadError::SendWholeFile(format!("cannot make a delta of {name} ({error})"));
     let start = source.start(START_BYTES).map_err(unmade)?;
     if !may_be_file(&start) || start.starts_with(&GZIP) {
-        return Err(Stop::Whole(format!("{name} is no plain SQLite file")));
+        return Err(DeltaUploadError::SendWholeFile(format!("{name} is no plain SQLite file")));
     }
     for _ in 0..ATTEMPTS {
-        let waiting = session.terminal.waiting("comparing");
+        let waiting = session.terminal.spinner("comparing");
         let live = checksums(&mut session.client, source)?;
         let Some(spooled) = spool(live, source).map_err(unmade)? else {
-            return Err(Stop::Whole(format!("{name} has nothing in common with the database")));
+            return Err(DeltaUploadError::SendWholeFile(format!("{name} has nothing in common with the database")));
         };
         drop(waiting);
-        let delta = Source::at(spooled.path()).map_err(unmade)?;
-        let sent = transfer(session, target, &delta, b"").map_err(Stop::Failed)?;
-        if sent.answer.lacks_route() {
-            return Err(Stop::Whole(NO_DELTAS.to_owned()));
+        let delta = RestoreInput::at(spooled.path()).map_err(unmade)?;
+        let sent = transfer(session, target, &delta, b"").map_err(DeltaUploadError::Failed)?;
+        if sent.response.lacks_route() {
+            return Err(DeltaUploadError::SendWholeFile(NO_DELTAS.to_owned()));
         }
-        if sent.answer.status != CONFLICT {
+        if sent.response.status != CONFLICT {
             return Ok(sent);
         }
     }
-    Err(Stop::Whole("the database changes while a delta is made".to_owned()))
+    Err(DeltaUploadError::SendWholeFile("the database changes while a delta is made".to_owned()))
 }
 
 /// Fetches the checksums of the live database.
-fn checksums(client: &mut Client, source: &Source) -> Result<Checksums, Stop> {
-    let answer = client.send(Call::get("db/checksums").waiting(Patience::Moving(ANSWER_MAX)));
-    let answer = answer.map_err(|failure| Stop::Failed(explain(failure, source)))?;
-    if answer.lacks_route() {
-        return Err(Stop::Whole(NO_DELTAS.to_owned()));
+fn checksums(client: &mut Client, source: &RestoreInput) -> Result<Checksums, DeltaUploadError> {
+    let response = client.send(ClientCall::get("db/checksums").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT)));
+    let response = response.map_err(|failure| DeltaUploadError::Failed(explain(failure, source)))?;
+    if response.lacks_route() {
+        return Err(DeltaUploadError::SendWholeFile(NO_DELTAS.to_owned()));
     }
-    if answer.status == 401 {
-        return Err(Stop::Whole("a delta also needs the permission backup".to_owned()));
+    if response.status == 401 {
+        return Err(DeltaUploadError::SendWholeFile("a delta also needs the permission backup".to_owned()));
     }
     // A damaged database has no checksums, and needs a restore most of all.
-    let missing = |why| Stop::Whole(format!("the server sent no list of checksums ({why})"));
-    let mut answer = answer.successful().map_err(|failure| missing(failure.text))?;
-    Checksums::read(answer.reader()).map_err(|error| missing(error.to_string()))
+    let missing = |why| DeltaUploadError::SendWholeFile(format!("the server sent no list of checksums ({why})"));
+    let mut response = response.successful().map_err(|failure| missing(failure.text))?;
+    Checksums::read(response.reader()).map_err(|error| missing(error.to_string()))
 }
 
 /// Writes the delta to a temporary file. Returns `None` if it is no smaller than `source`.
 ///
 /// A delta that was made during the upload could fall below the server's minimum rate.
-fn spool(live: Checksums, source: &Source) -> io::Result<Option<Unfinished>> {
+fn spool(live: Checksums, source: &RestoreInput) -> io::Result<Option<TempPath>> {
     let made = inspect::make_scratch(&inspect::scratch_folder());
     let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;
     let (new, length) = source.open()?;

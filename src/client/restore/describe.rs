@@ -7,46 +7,46 @@ use std::path::Path;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::live::Live;
-use crate::client::inspect::Found;
-use crate::client::sidecar::{Sidecar, stamp};
+use super::live::LiveSummary;
+use crate::client::inspect::VerifiedFile;
+use crate::client::sidecar::{Sidecar, format_time};
 use crate::db::inventory::Element;
 use crate::db::upload::Kind;
 
 const LABEL_WIDTH: usize = 16;
 
 /// The report on a verified file.
-pub(super) struct Description<'a> {
+pub(super) struct DryRunReport<'a> {
     pub(super) name: &'a str,
-    pub(super) found: &'a Found,
+    pub(super) verified: &'a VerifiedFile,
     pub(super) elements: &'a [Element],
     pub(super) sidecar: Option<&'a Sidecar>,
     /// The file's modification time. `None` for a stream.
     pub(super) modified: Option<String>,
     pub(super) is_encrypted: bool,
-    pub(super) live: Option<&'a Live>,
+    pub(super) live: Option<&'a LiveSummary>,
 }
 
 /// Returns a file's modification time in the sidecar's format.
 pub(super) fn modified(path: &Path) -> Option<String> {
     let modified = path.metadata().ok()?.modified().ok()?;
-    Timestamp::try_from(modified).ok().filter(|at| *at >= Timestamp::UNIX_EPOCH).map(stamp)
+    Timestamp::try_from(modified).ok().filter(|at| *at >= Timestamp::UNIX_EPOCH).map(format_time)
 }
 
-impl Description<'_> {
+impl DryRunReport<'_> {
     /// Writes the report as text.
     pub(super) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
-        let form = &self.found.form;
-        let is_database = self.found.kind == Kind::Database;
+        let form = &self.verified.form;
+        let is_database = self.verified.kind == Kind::Database;
         let mut line = |label: &str, value: &dyn std::fmt::Display| {
             writeln!(output, "{label:LABEL_WIDTH$}{value}")
         };
-        let packed = if self.found.is_packed { ", gzip" } else { "" };
+        let packed = if self.verified.is_packed { ", gzip" } else { "" };
         let encrypted = if self.is_encrypted { ", encrypted" } else { "" };
         let kind = if is_database { "SQLite database" } else { "SQL text" };
         line("file", &self.name)?;
         line("kind", &format_args!("{kind}{packed}{encrypted}"))?;
-        line("bytes", &self.found.bytes)?;
+        line("bytes", &self.verified.bytes)?;
         if is_database {
             line("pages", &format_args!("{} of {} bytes", form.pages, form.page_bytes))?;
             line("encoding", &form.encoding)?;
@@ -96,11 +96,11 @@ impl Description<'_> {
     fn write_differences(&self, output: &mut dyn Write) -> io::Result<()> {
         let differences = self.differences();
         writeln!(output)?;
-        if self.found.kind == Kind::Script {
+        if self.verified.kind == Kind::Script {
             let text =
                 "SQL text is added to the live database: it fails if it creates an existing table";
             writeln!(output, "{text}")?;
-            if let Some(table) = self.obstacle() {
+            if let Some(table) = self.conflicting_table() {
                 writeln!(
                     output,
                     "{table} is live already: it will fail unless it drops it or says IF NOT EXISTS"
@@ -120,16 +120,16 @@ impl Description<'_> {
 
     /// Returns the report as JSON.
     pub(super) fn json(&self) -> Value {
-        let form = &self.found.form;
-        let is_database = self.found.kind == Kind::Database;
+        let form = &self.verified.form;
+        let is_database = self.verified.kind == Kind::Database;
         let sidecar = self.sidecar;
         let of_database = |value: Value| if is_database { value } else { Value::Null };
         json!({
             "file": self.name,
             "kind": if is_database { "database" } else { "sql" },
-            "compressed": self.found.is_packed,
+            "compressed": self.verified.is_packed,
             "encrypted": self.is_encrypted,
-            "bytes": self.found.bytes,
+            "bytes": self.verified.bytes,
             "pages": of_database(json!(form.pages)),
             "page_bytes": of_database(json!(form.page_bytes)),
             "encoding": of_database(json!(form.encoding)),
@@ -152,7 +152,7 @@ impl Description<'_> {
                 "application_id": live.application_id,
                 "tables": tables(&live.elements),
             })),
-            "obstacle": self.obstacle(),
+            "obstacle": self.conflicting_table(),
             "differences": self.live.map(|_| self.differences()),
         })
     }
@@ -176,15 +176,15 @@ impl Description<'_> {
     }
 
     fn checks(&self) -> Vec<&'static str> {
-        let is_database = self.found.kind == Kind::Database;
-        let is_mended = self.found.index_damage.is_some();
+        let is_database = self.verified.kind == Kind::Database;
+        let is_reindexed = self.verified.index_damage.is_some();
         let checks = [
             (self.is_encrypted, "decryption"),
-            (self.found.is_packed, "gzip"),
+            (self.verified.is_packed, "gzip"),
             (is_database, "header"),
             (is_database, "length"),
             (is_database, "every page"),
-            (is_database, if is_mended { "indexes built anew" } else { "every index" }),
+            (is_database, if is_reindexed { "indexes built anew" } else { "every index" }),
             (!is_database, "every statement"),
             (self.sidecar.is_some(), "digest of the sidecar"),
         ];
@@ -192,12 +192,12 @@ impl Description<'_> {
     }
 
     /// Returns the first table of an SQL file if all its tables exist in the live database.
-    fn obstacle(&self) -> Option<&str> {
-        if self.found.kind != Kind::Script {
+    fn conflicting_table(&self) -> Option<&str> {
+        if self.verified.kind != Kind::Script {
             return None;
         }
         let live = self.live?;
-        let lacks = |pair: &Pair<'_>| pair.kind == "table" && pair.live.is_none();
+        let lacks = |pair: &ElementPair<'_>| pair.kind == "table" && pair.live.is_none();
         let is_all = !pairs(self.elements, &live.elements).iter().any(lacks);
         let first = self.elements.iter().find(|element| element.kind == "table")?;
         is_all.then_some(first.name.as_str())
@@ -206,13 +206,13 @@ impl Description<'_> {
     /// Returns one JSON object per difference.
     fn differences(&self) -> Vec<Value> {
         let Some(live) = self.live else { return Vec::new() };
-        let of = |pair: &Pair<'_>| {
+        let of = |pair: &ElementPair<'_>| {
             let change = pair.change()?;
             Some(json!({ "kind": pair.kind, "name": pair.name, "difference": change }))
         };
         let mut found: Vec<Value> =
             pairs(self.elements, &live.elements).iter().filter_map(of).collect();
-        let form = &self.found.form;
+        let form = &self.verified.form;
         for (name, file, live) in [
             ("user_version", form.user_version, live.user_version),
             ("application_id", form.application_id, live.application_id),
@@ -241,7 +241,7 @@ fn tables(elements: &[Element]) -> Vec<Value> {
 
 /// One schema object in the file and in the live database.
 #[derive(Debug, PartialEq)]
-pub(super) struct Pair<'a> {
+pub(super) struct ElementPair<'a> {
     pub(super) kind: &'a str,
     pub(super) name: &'a str,
     pub(super) file: Option<&'a Element>,
@@ -249,10 +249,10 @@ pub(super) struct Pair<'a> {
 }
 
 /// All elements of both sides: tables first, then by kind and name.
-pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a>> {
-    let mut found: BTreeMap<(&str, &str), Pair<'a>> = BTreeMap::new();
+pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<ElementPair<'a>> {
+    let mut found: BTreeMap<(&str, &str), ElementPair<'a>> = BTreeMap::new();
     let key = |element: &'a Element| (element.kind.as_str(), element.name.as_str());
-    let empty = |it: &'a Element| Pair { kind: &it.kind, name: &it.name, file: None, live: None };
+    let empty = |it: &'a Element| ElementPair { kind: &it.kind, name: &it.name, file: None, live: None };
     for element in file {
         found.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
     }
@@ -265,7 +265,7 @@ pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<Pair<'a
     tables
 }
 
-impl Pair<'_> {
+impl ElementPair<'_> {
     /// What is different, if anything.
     pub(super) fn change(&self) -> Option<&'static str> {
         match (self.file, self.live) {

@@ -4,14 +4,14 @@
 
 use serde_json::json;
 
-use crate::client::connection::{Call, Client, Effect};
+use crate::client::connection::{ClientCall, Client, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::results::{Outcome, Results, Rows};
+use crate::client::results::{StatementReply, Results, Rows};
 use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 
 /// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Live {
+pub(super) struct LiveSummary {
     /// `host:port` of the node that was asked.
     pub(super) node: String,
     /// The index that a backup taken now would have, if the server reports it.
@@ -22,11 +22,11 @@ pub(super) struct Live {
 }
 
 /// Fetches the summary from the server.
-pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
+pub(super) fn fetch_summary(client: &mut Client) -> Result<LiveSummary, Failure> {
     let raft_index = index(client);
     let statements = [SCHEMA_SQL, "PRAGMA user_version", "PRAGMA application_id"];
-    let answer = query(client, &statements)?;
-    let parsed = Results::parse(&answer)?;
+    let response = query(client, &statements)?;
+    let parsed = Results::parse(&response)?;
     let mut results = parsed.results.iter();
     let odd = Failure::not_of_this_api;
     let elements: Option<Vec<_>> = rows_of(results.next())?.values.iter().map(element).collect();
@@ -36,19 +36,19 @@ pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
     remove_shadows(&mut elements);
     count(client, &mut elements)?;
     let node = client.node().to_owned();
-    Ok(Live { node, raft_index, user_version, application_id, elements })
+    Ok(LiveSummary { node, raft_index, user_version, application_id, elements })
 }
 
 /// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
 fn index(client: &mut Client) -> Option<u64> {
-    let call = Call { method: "HEAD", ..Call::get("db/backup") };
-    let answer = client.send(call).ok()?.successful().ok()?;
-    answer.header("x-quorlite-raft-index")?.parse().ok()
+    let call = ClientCall { method: "HEAD", ..ClientCall::get("db/backup") };
+    let response = client.send(call).ok()?.successful().ok()?;
+    response.header("x-quorlite-raft-index")?.parse().ok()
 }
 
 fn query(client: &mut Client, statements: &[impl serde::Serialize]) -> Result<Vec<u8>, Failure> {
     let body = json!(statements).to_string();
-    client.post("db/query", body.as_bytes(), Effect::None)?.successful()?.bytes()
+    client.post("db/query", body.as_bytes(), SideEffect::None)?.successful()?.bytes()
 }
 
 fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
@@ -58,8 +58,8 @@ fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
     if statements.is_empty() {
         return Ok(());
     }
-    let answer = query(client, &statements)?;
-    let counted = Results::parse(&answer)?;
+    let response = query(client, &statements)?;
+    let counted = Results::parse(&response)?;
     for (table, outcome) in tables.into_iter().zip(&counted.results) {
         // An unreadable virtual table is listed without a count.
         let found = rows_of(Some(outcome)).ok().and_then(number);
@@ -68,11 +68,11 @@ fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn rows_of<'r, 'a>(outcome: Option<&'r Outcome<'a>>) -> Result<&'r Rows<'a>, Failure> {
+fn rows_of<'r, 'a>(outcome: Option<&'r StatementReply<'a>>) -> Result<&'r Rows<'a>, Failure> {
     match outcome {
-        Some(Outcome::Rows(rows)) => Ok(rows),
-        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
-        Some(Outcome::Done(_)) | None => Err(Failure::not_of_this_api()),
+        Some(StatementReply::Rows(rows)) => Ok(rows),
+        Some(StatementReply::Failed(why)) => Err(Failure::refused(why)),
+        Some(StatementReply::WriteCounts(_)) | None => Err(Failure::not_of_this_api()),
     }
 }
 

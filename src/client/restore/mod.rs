@@ -26,25 +26,25 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use self::describe::Description;
-use self::upload::Sent;
+use self::describe::DryRunReport;
+use self::upload::SentUpload;
 use super::ancestry;
-use super::connection::Effect;
+use super::connection::SideEffect;
 use super::failure::{Failure, Status};
-use super::inspect::{self, Found};
-use super::interrupt::Unfinished;
-use super::local::{self, Broken, Local};
-use super::point_in_time::Past;
-use super::results::{Outcome, Received};
+use super::inspect::{self, VerifiedFile};
+use super::interrupt::TempPath;
+use super::local::{self, OnBrokenIndex, LocalDatabase};
+use super::point_in_time::PastStateOptions;
+use super::results::{StatementReply, ResponseBody};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
 use crate::past::{Fetched, Point};
 
-pub(super) use source::Source;
-pub(super) use table::Vouching;
-pub(super) use undo::Undo;
+pub(super) use source::RestoreInput;
+pub(super) use table::Confirmations;
+pub(super) use undo::UndoCommand;
 
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
@@ -71,14 +71,14 @@ Example: quorlite boot app.db";
 /// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
-#[command(group = clap::ArgGroup::new("vouched").args(Vouching::IDS).multiple(true).requires("tables"))]
-pub(super) struct Restore {
+#[command(group = clap::ArgGroup::new("vouched").args(Confirmations::IDS).multiple(true).requires("tables"))]
+pub(super) struct RestoreCommand {
     /// The file; `-` is standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy"])]
     #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
     file: Option<PathBuf>,
     #[command(flatten)]
-    past: Past,
+    past: PastStateOptions,
     /// The newest sound scheduled backup at the targets of --from, without any log
     #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
@@ -105,25 +105,25 @@ pub(super) struct Restore {
     #[arg(long, requires = "tables")]
     only_missing: bool,
     #[command(flatten)]
-    vouching: Vouching,
+    vouching: Confirmations,
     #[command(flatten)]
-    common: Common,
+    common: UploadOptions,
 }
 
 /// Replaces the database of a single node with a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BOOT_HELP)]
-pub(super) struct Boot {
+pub(super) struct BootCommand {
     /// The SQLite file, plain or gzip
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    common: Common,
+    common: UploadOptions,
 }
 
 /// Options shared by restore and boot.
 #[derive(Debug, clap::Args)]
-struct Common {
+struct UploadOptions {
     /// Skip the local check; the server still checks the file
     #[arg(long)]
     no_verify: bool,
@@ -136,7 +136,7 @@ struct Common {
 }
 
 /// A finished upload.
-struct Done {
+struct FinishedUpload {
     /// The verb for the summary.
     verb: &'static str,
     bytes: u64,
@@ -147,31 +147,31 @@ struct Done {
     started: Instant,
 }
 
-impl Restore {
+impl RestoreCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if let Some(file) = &self.file {
-            return self.restore(file, file.display().to_string(), &ancestry::of(file), session);
+            return self.restore(file, file.display().to_string(), &ancestry::of_file(file), session);
         }
-        let pointing = |failure| self.past.pointing(failure);
+        let with_hint = |failure| self.past.with_listing_hint(failure);
         if self.newest_copy {
-            let copy = self.past.newest_copy(self.output.as_deref(), session).map_err(pointing)?;
+            let copy = self.past.newest_backup(self.output.as_deref(), session).map_err(with_hint)?;
             let (file, Fetched { place, origin, .. }, _scratch) = copy;
             return match &self.output {
                 Some(output) => self.written(output, json!({ "copy": place }), &origin, session),
                 None => self.restore(&file, place, &origin, session),
             };
         }
-        let state = self.past.locate(session).map_err(pointing)?;
-        let state = state.expect("a file is required without a moment").with(self.broken());
-        let (Point { entry, time }, origin) = (state.point, self.past.origin(&state, session)?);
+        let state = self.past.locate(session).map_err(with_hint)?;
+        let state = state.expect("a file is required without a moment").on_broken_index(self.on_broken_index());
+        let (Point { entry, time }, origin) = (state.point, self.past.lineage(&state, session)?);
         let Some(output) = &self.output else {
             if !self.offline {
-                state.require_cluster(session).map_err(pointing)?;
+                state.require_cluster(session).map_err(with_hint)?;
             }
-            let (file, _scratch) = state.build(&inspect::scratch_folder()).map_err(pointing)?;
+            let (file, _scratch) = state.build(&inspect::scratch_folder()).map_err(with_hint)?;
             return self.restore(&file, format!("the state after entry {entry}"), &origin, session);
         };
-        state.write(output).map_err(pointing)?;
+        state.write(output).map_err(with_hint)?;
         self.written(output, json!({ "entry": entry, "unix_ms": time }), &origin, session)
     }
 
@@ -182,7 +182,7 @@ impl Restore {
         origin: &Lineage,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        ancestry::note(output, origin);
+        ancestry::write_attribute(output, origin);
         if self.common.json {
             object["file"] = json!(output.to_string_lossy());
             writeln!(session.output, "{object}")?;
@@ -191,8 +191,8 @@ impl Restore {
         Ok(())
     }
 
-    fn broken(&self) -> Broken {
-        if self.reindex { Broken::Reindex } else { Broken::Refuse }
+    fn on_broken_index(&self) -> OnBrokenIndex {
+        if self.reindex { OnBrokenIndex::Reindex } else { OnBrokenIndex::Refuse }
     }
 
     fn restore(
@@ -203,52 +203,52 @@ impl Restore {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
-            let mut local = Local::verified(file, self.broken(), session)?;
+            let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
             local.name = name;
             return self.restore_tables(&local, session);
         }
-        let source = Source::of(file)?.named(name);
+        let source = RestoreInput::of(file)?.named(name);
         if self.dry_run {
             return self.describe(source, session);
         }
         let source = source.decrypted(!self.common.no_verify, session)?;
         let spooled = (self.reindex && source.path().is_none()).then(|| spool(&source));
         let spooled = spooled.transpose()?;
-        let source = source.replaced(spooled.as_ref().map(Unfinished::path))?;
-        let mut found = self.common.verify(&source, self.broken(), session)?;
-        let mended = found.as_mut().filter(|found| found.index_damage.is_some());
-        let mended = mended.and_then(|found| found.scratch.pop());
-        let source = source.replaced(mended.as_ref().map(Unfinished::path))?;
-        let kind = self.common.confirm(&source, found, session)?;
+        let source = source.replaced(spooled.as_ref().map(TempPath::path))?;
+        let mut verified = self.common.verify(&source, self.on_broken_index(), session)?;
+        let reindexed = verified.as_mut().filter(|verified| verified.index_damage.is_some());
+        let reindexed = reindexed.and_then(|verified| verified.scratch.pop());
+        let source = source.replaced(reindexed.as_ref().map(TempPath::path))?;
+        let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
         let sent = if self.delta {
             delta::send_delta(session, origin, &source)?
         } else {
-            upload::send(session, &ancestry::target("db/load", origin), &source)?
+            upload::send(session, &ancestry::route_with_lineage("db/load", origin), &source)?
         };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
-        let done = Done { verb: "restored", bytes, written, kind, started };
+        let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
 
-    fn describe(&self, source: Source, session: &mut Session) -> Result<(), Failure> {
+    fn describe(&self, source: RestoreInput, session: &mut Session) -> Result<(), Failure> {
         let modified = source.path().and_then(describe::modified);
         let source = source.decrypted(true, session)?;
         let spooled = source.path().is_none().then(|| spool(&source)).transpose()?;
-        let path = source.path().or(spooled.as_ref().map(Unfinished::path));
+        let path = source.path().or(spooled.as_ref().map(TempPath::path));
         let (name, path) = (&source.name, path.expect("a stream is spooled"));
         let sidecar = match &source.clear {
             Some(clear) => clear.sidecar.clone(),
-            None => Sidecar::proven(path, session.terminal)?,
+            None => Sidecar::read_verified(path, session.terminal)?,
         };
-        let found =
-            local::check_reindexed(name, path, self.broken(), session.terminal).map_err(hint)?;
-        let elements = found.elements()?;
-        let live = (!self.offline).then(|| live::ask(&mut session.client)).transpose();
-        let description = Description {
+        let verified =
+            local::check_reindexed(name, path, self.on_broken_index(), session.terminal).map_err(hint)?;
+        let elements = verified.elements()?;
+        let live = (!self.offline).then(|| live::fetch_summary(&mut session.client)).transpose();
+        let description = DryRunReport {
             name,
-            found: &found,
+            verified: &verified,
             elements: &elements,
             sidecar: sidecar.as_ref(),
             modified,
@@ -265,58 +265,58 @@ impl Restore {
     }
 }
 
-impl Boot {
+impl BootCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let source = Source::of(&self.file)?;
+        let source = RestoreInput::of(&self.file)?;
         let source = source.decrypted(!self.common.no_verify, session)?;
-        let found = self.common.verify(&source, Broken::Refuse, session)?;
-        if found.as_ref().is_some_and(|found| found.kind != Kind::Database) {
+        let verified = self.common.verify(&source, OnBrokenIndex::Refuse, session)?;
+        if verified.as_ref().is_some_and(|verified| verified.kind != Kind::Database) {
             let text = format!("{}: a node boots from SQLite files only; use restore", source.name);
             return Err(Failure::bad_file(text));
         }
-        let kind = self.common.confirm(&source, found, session)?;
+        let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
-        let target = ancestry::target("boot", &ancestry::of(&self.file));
-        let Sent { answer, bytes } = upload::send(session, &target, &source)?;
-        let said = answer.bytes()?;
+        let target = ancestry::route_with_lineage("boot", &ancestry::of_file(&self.file));
+        let SentUpload { response, bytes } = upload::send(session, &target, &source)?;
+        let said = response.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::not_of_this_api());
         }
-        let done = Done { verb: "booted from", bytes, written: Value::Null, kind, started };
+        let done = FinishedUpload { verb: "booted from", bytes, written: Value::Null, kind, started };
         self.common.report(&source, &done, session)
     }
 }
 
-impl Common {
+impl UploadOptions {
     /// Verifies a file. A stream can be read only once, so only the server checks it.
     fn verify(
         &self,
-        source: &Source,
-        broken: Broken,
+        source: &RestoreInput,
+        on_broken_index: OnBrokenIndex,
         session: &Session,
-    ) -> Result<Option<Found>, Failure> {
+    ) -> Result<Option<VerifiedFile>, Failure> {
         if self.no_verify {
             return Ok(None);
         }
         let Some(path) = source.path() else { return Ok(None) };
-        Sidecar::proven(path, session.terminal)?;
-        local::check_reindexed(&source.name, path, broken, session.terminal).map(Some).map_err(hint)
+        Sidecar::read_verified(path, session.terminal)?;
+        local::check_reindexed(&source.name, path, on_broken_index, session.terminal).map(Some).map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `verified`, which removes its scratch files.
     fn confirm(
         &self,
-        source: &Source,
-        found: Option<Found>,
+        source: &RestoreInput,
+        verified: Option<VerifiedFile>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if !source.is_stdin && !self.yes && super::session::has_listener()? {
-            ask(source, found.as_ref(), session)?;
+        if !source.is_stdin && !self.yes && super::session::is_interactive()? {
+            confirm_replacement(source, verified.as_ref(), session)?;
         }
-        Ok(found.map(|found| found.kind))
+        Ok(verified.map(|verified| verified.kind))
     }
 
-    fn report(&self, source: &Source, done: &Done, session: &mut Session) -> Result<(), Failure> {
+    fn report(&self, source: &RestoreInput, done: &FinishedUpload, session: &mut Session) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
         let (name, node) = (&source.name, session.client.node());
         if self.json {
@@ -341,15 +341,15 @@ impl Common {
 }
 
 /// Describes what will be replaced and waits for a yes.
-fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
+fn confirm_replacement(source: &RestoreInput, verified: Option<&VerifiedFile>, session: &mut Session) -> Result<(), Failure> {
     let sizes = |elements: &[_]| format!(" ({})", describe::sizes(elements));
-    let live = live::ask(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
-    let held = match found {
-        Some(found) => sizes(&found.elements()?),
+    let live = live::fetch_summary(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
+    let held = match verified {
+        Some(verified) => sizes(&verified.elements()?),
         None => String::new(),
     };
     let (name, node) = (&source.name, session.client.node());
-    let what = match found.map(|found| found.kind) {
+    let what = match verified.map(|verified| verified.kind) {
         Some(Kind::Script) => {
             format!("This runs {name}{held} in the database of {node}{live}.")
         }
@@ -363,26 +363,26 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
 }
 
 /// Parses the response and returns the changes made by SQL text.
-fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Failure> {
-    let received = Received::of_success(sent.answer, Effect::Some);
+fn written(sent: SentUpload, source: &RestoreInput, kind: Option<Kind>) -> Result<Value, Failure> {
+    let received = ResponseBody::of_success(sent.response, SideEffect::Some);
     let received = received.map_err(|failure| upload::explain(failure, source))?;
     let results = received.results().map_err(|failure| upload::explain(failure, source))?;
     let mut written = Value::Null;
     for outcome in &results.results {
         match outcome {
-            Outcome::Failed(why) => {
+            StatementReply::Failed(why) => {
                 let is_database = kind == Some(Kind::Database);
                 let status = if is_database { Status::BadFile } else { Status::Refused };
                 let text = format!("{}: {why}; nothing of it was kept", source.name);
                 return Err(Failure::new(status, text));
             }
-            Outcome::Done(done) if done.rows_affected.is_some() => {
+            StatementReply::WriteCounts(done) if done.rows_affected.is_some() => {
                 written = json!({
                     "last_insert_id": done.last_insert_id,
                     "rows_affected": done.rows_affected,
                 });
             }
-            Outcome::Done(_) | Outcome::Rows(_) => {}
+            StatementReply::WriteCounts(_) | StatementReply::Rows(_) => {}
         }
     }
     Ok(written)
@@ -402,11 +402,11 @@ fn hint(mut failure: Failure) -> Failure {
 }
 
 /// Copies a stream to a temporary file for inspection.
-fn spool(source: &Source) -> Result<Unfinished, Failure> {
-    let (mut file, unfinished) = inspect::make_scratch(&inspect::scratch_folder())?;
+fn spool(source: &RestoreInput) -> Result<TempPath, Failure> {
+    let (mut file, temp_path) = inspect::make_scratch(&inspect::scratch_folder())?;
     let unreadable =
         |error: io::Error| Failure::local(format!("cannot copy {}", source.name), &error);
     let (mut reader, _) = source.open().map_err(unreadable)?;
     io::copy(&mut reader, &mut file).map_err(unreadable)?;
-    Ok(unfinished)
+    Ok(temp_path)
 }

@@ -6,62 +6,62 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use crate::client::connection::Opened;
+use crate::client::connection::OpenedBody;
 use crate::client::decrypt;
 use crate::client::failure::Failure;
-use crate::client::inspect::{self, Mark};
-use crate::client::interrupt::Unfinished;
+use crate::client::inspect::{self, InodeStamp};
+use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::{encrypt, streams};
 
 /// A file, or a stream.
-pub(in crate::client) struct Source {
+pub(in crate::client) struct RestoreInput {
     /// The name used in messages.
     pub(super) name: String,
     pub(super) is_stdin: bool,
     /// Set if this is the temporary copy of an encrypted source.
-    pub(super) clear: Option<Clear>,
-    content: Content,
+    pub(super) clear: Option<DecryptedFile>,
+    content: InputContent,
 }
 
-enum Content {
+enum InputContent {
     /// The stamp ensures that the file sent is the file verified. The file is held open so
     /// that its inode number is not reused.
-    File { path: PathBuf, _file: File, mark: Mark },
+    File { path: PathBuf, _file: File, stamp: InodeStamp },
     /// Standard input or a named pipe.
     Stream(Stream),
 }
 
 /// The temporary copy of an encrypted source.
-pub(super) struct Clear {
-    _copy: Unfinished,
+pub(super) struct DecryptedFile {
+    _copy: TempPath,
     /// The sidecar that the encrypted file matches.
     pub(super) sidecar: Option<Sidecar>,
 }
 
 /// A stream that can be reopened until its first read.
 #[derive(Clone)]
-struct Stream(Rc<RefCell<Shared>>);
+struct Stream(Rc<RefCell<StreamState>>);
 
-struct Shared {
+struct StreamState {
     reader: Box<dyn Read>,
     is_begun: bool,
 }
 
-impl Source {
+impl RestoreInput {
     /// Opens a command-line argument. `-` is standard input.
-    pub(in crate::client) fn of(path: &Path) -> Result<Source, Failure> {
+    pub(in crate::client) fn of(path: &Path) -> Result<RestoreInput, Failure> {
         if path == Path::new("-") {
             let stdin = Box::new(io::stdin());
-            return Ok(Source::stream("standard input".to_owned(), true, stdin));
+            return Ok(RestoreInput::stream("standard input".to_owned(), true, stdin));
         }
         let unreadable = |error| Failure::unreadable(path.display(), &error);
-        Source::at(path).map_err(unreadable)
+        RestoreInput::at(path).map_err(unreadable)
     }
 
     /// Opens a path, without treating `-` specially.
-    pub(in crate::client) fn at(path: &Path) -> io::Result<Source> {
+    pub(in crate::client) fn at(path: &Path) -> io::Result<RestoreInput> {
         let file = File::open(path)?;
         let found = file.metadata()?;
         if found.is_dir() {
@@ -70,31 +70,31 @@ impl Source {
         let name = path.display().to_string();
         if found.is_file() {
             let content =
-                Content::File { path: path.to_owned(), _file: file, mark: Mark::of(&found) };
-            return Ok(Source { name, is_stdin: false, clear: None, content });
+                InputContent::File { path: path.to_owned(), _file: file, stamp: InodeStamp::of(&found) };
+            return Ok(RestoreInput { name, is_stdin: false, clear: None, content });
         }
-        Ok(Source::stream(name, false, Box::new(file)))
+        Ok(RestoreInput::stream(name, false, Box::new(file)))
     }
 
-    fn stream(name: String, is_stdin: bool, reader: Box<dyn Read>) -> Source {
-        let stream = Stream(Rc::new(RefCell::new(Shared { reader, is_begun: false })));
-        Source { name, is_stdin, clear: None, content: Content::Stream(stream) }
+    fn stream(name: String, is_stdin: bool, reader: Box<dyn Read>) -> RestoreInput {
+        let stream = Stream(Rc::new(RefCell::new(StreamState { reader, is_begun: false })));
+        RestoreInput { name, is_stdin, clear: None, content: InputContent::Stream(stream) }
     }
 
     /// `None` for a stream.
     pub(super) fn path(&self) -> Option<&Path> {
-        if let Content::File { path, .. } = &self.content { Some(path) } else { None }
+        if let InputContent::File { path, .. } = &self.content { Some(path) } else { None }
     }
 
     /// Gives a file another name in messages.
-    pub(super) fn named(self, name: String) -> Source {
-        if self.path().is_some() { Source { name, ..self } } else { self }
+    pub(super) fn named(self, name: String) -> RestoreInput {
+        if self.path().is_some() { RestoreInput { name, ..self } } else { self }
     }
 
     /// Reads `copy` instead, if there is one, under the same name.
-    pub(super) fn replaced(self, copy: Option<&Path>) -> Result<Source, Failure> {
+    pub(super) fn replaced(self, copy: Option<&Path>) -> Result<RestoreInput, Failure> {
         let Some(copy) = copy else { return Ok(self) };
-        Ok(Source { name: self.name, is_stdin: self.is_stdin, ..Source::of(copy)? })
+        Ok(RestoreInput { name: self.name, is_stdin: self.is_stdin, ..RestoreInput::of(copy)? })
     }
 
     /// Replaces an encrypted source by a clear copy. With `verify`, a file must match its sidecar.
@@ -102,7 +102,7 @@ impl Source {
         self,
         verify: bool,
         session: &Session,
-    ) -> Result<Source, Failure> {
+    ) -> Result<RestoreInput, Failure> {
         let name = &self.name;
         let unreadable =
             |error| Failure::local(format!("cannot read {name}, nothing was changed"), &error);
@@ -116,15 +116,15 @@ impl Source {
         let (reader, bytes) = self.open().map_err(unreadable)?;
         let copy = decrypt::copy(name, reader, bytes, session)?;
         let mut source = self.replaced(Some(copy.path()))?;
-        source.clear = Some(Clear { _copy: copy, sidecar });
+        source.clear = Some(DecryptedFile { _copy: copy, sidecar });
         Ok(source)
     }
 
     /// Returns up to `count` leading bytes without consuming them.
     pub(in crate::client) fn start(&self, count: u64) -> io::Result<Vec<u8>> {
         let mut shared = match &self.content {
-            Content::File { path, .. } => return inspect::start_of(path, count),
-            Content::Stream(stream) => stream.0.borrow_mut(),
+            InputContent::File { path, .. } => return inspect::start_of(path, count),
+            InputContent::Stream(stream) => stream.0.borrow_mut(),
         };
         let start = streams::start(&mut shared.reader, count)?;
         let rest = std::mem::replace(&mut shared.reader, Box::new(io::empty()));
@@ -134,12 +134,12 @@ impl Source {
 
     /// Returns a reader and its length, if known. The reader stops at that length. Fails if the
     /// file has changed or the stream was already read.
-    pub(super) fn open(&self) -> io::Result<Opened> {
+    pub(super) fn open(&self) -> io::Result<OpenedBody> {
         match &self.content {
-            Content::File { path, mark, .. } => {
+            InputContent::File { path, stamp, .. } => {
                 let file = File::open(path)?;
                 let found = file.metadata()?;
-                if Mark::of(&found) != *mark {
+                if InodeStamp::of(&found) != *stamp {
                     let name = path.display();
                     return Err(io::Error::other(format!(
                         "{name} was replaced or written to since it was looked at, nothing of it \
@@ -148,10 +148,10 @@ impl Source {
                 }
                 Ok((Box::new(file.take(found.len())), Some(found.len())))
             }
-            Content::Stream(stream) if stream.0.borrow().is_begun => {
+            InputContent::Stream(stream) if stream.0.borrow().is_begun => {
                 Err(io::Error::other(format!("{} can be read only once", self.name)))
             }
-            Content::Stream(stream) => Ok((Box::new(stream.clone()), None)),
+            InputContent::Stream(stream) => Ok((Box::new(stream.clone()), None)),
         }
     }
 }
@@ -176,16 +176,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         fs::write(&path, b"first").unwrap();
-        let source = Source::of(&path).unwrap();
+        let source = RestoreInput::of(&path).unwrap();
         assert_eq!(source.start(2).unwrap(), b"fi");
         let (mut reader, length) = source.open().unwrap();
         // A file that grows during the upload is cut at the announced length.
         fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b" and more").unwrap();
         assert_eq!(length, Some(5));
         assert_eq!(io::read_to_string(&mut reader).unwrap(), "first");
-        let refusal = |source: &Source| source.open().map(|_| ()).unwrap_err().to_string();
+        let refusal = |source: &RestoreInput| source.open().map(|_| ()).unwrap_err().to_string();
         assert!(refusal(&source).contains("was replaced or written to"), "{}", refusal(&source));
-        let source = Source::of(&path).unwrap();
+        let source = RestoreInput::of(&path).unwrap();
         let other = folder.path().join("other");
         fs::copy(&path, &other).unwrap();
         fs::rename(&other, &path).unwrap();
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_look_at_a_stream_takes_nothing_from_it() {
-        let source = Source::stream("pipe".to_owned(), false, Box::new(&b"abc"[..]));
+        let source = RestoreInput::stream("pipe".to_owned(), false, Box::new(&b"abc"[..]));
         for (count, start) in [(2, "ab"), (9, "abc"), (1, "a")] {
             assert_eq!(source.start(count).unwrap(), start.as_bytes());
         }

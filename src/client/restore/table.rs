@@ -6,12 +6,12 @@
 
 use std::io::Write as _;
 
-use super::{Restore, Source, upload};
-use crate::client::connection::Effect;
+use super::{RestoreCommand, RestoreInput, upload};
+use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::interrupt::Unfinished;
-use crate::client::local::Local;
-use crate::client::results::Received;
+use crate::client::interrupt::TempPath;
+use crate::client::local::LocalDatabase;
+use crate::client::results::ResponseBody;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
@@ -21,7 +21,7 @@ use crate::db::rehearse;
 
 /// What only the user can know, for `restore --table` and for `revert`.
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Vouching {
+pub(in crate::client) struct Confirmations {
     /// Vouch that no key was reused, so that a row which has changed is still the same row
     #[arg(long)]
     same_rows: bool,
@@ -36,7 +36,7 @@ pub(in crate::client) struct Vouching {
     same_columns: bool,
 }
 
-impl Vouching {
+impl Confirmations {
     pub(super) const IDS: [&str; 4] = ["same_rows", "same_parents", "trust_keys", "same_columns"];
 
     pub(in crate::client) fn choices(&self) -> Choices {
@@ -46,16 +46,16 @@ impl Vouching {
     }
 }
 
-impl Restore {
+impl RestoreCommand {
     pub(super) fn restore_tables(
         &self,
-        file: &Local,
+        file: &LocalDatabase,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let asks = !self.dry_run && !self.common.yes && session::has_listener()?;
-        let live = Local::live(session)?;
+        let asks = !self.dry_run && !self.common.yes && session::is_interactive()?;
+        let live = LocalDatabase::live(session)?;
         let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
-        let waiting = session.terminal.waiting("comparing");
+        let waiting = session.terminal.spinner("comparing");
         let choices = self.vouching.choices();
         let plan = Plan::of_tables([&live.path, &file.path], &self.tables, purpose, choices)
             .map_err(|error| diff::failure(error, &file.name))?;
@@ -98,9 +98,9 @@ impl Restore {
         if asks {
             session::confirm(&format!("This restores {what} on {node}, with the changes above."))?;
         }
-        let source = Source::of(script.path())?;
+        let source = RestoreInput::of(script.path())?;
         let sent = upload::send(session, "db/load", &source)?;
-        let received = Received::of_success(sent.answer, Effect::Some)?;
+        let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
             return Err(refusal(&MendError::since_preview(why).to_string()));
         }
@@ -115,13 +115,13 @@ impl Restore {
     fn rehearse(
         &self,
         plan: &Plan,
-        copy: &Local,
+        copy: &LocalDatabase,
         session: &Session,
-    ) -> Result<Unfinished, Failure> {
+    ) -> Result<TempPath, Failure> {
         let [_, companions @ ..] = rehearse::files(&copy.path);
-        let _companions = companions.map(|path| Unfinished::new(&path));
+        let _companions = companions.map(|path| TempPath::new(&path));
         let (_, script) = inspect::make_scratch(&inspect::scratch_folder())?;
-        let _waiting = session.terminal.waiting("rehearsing");
+        let _waiting = session.terminal.spinner("rehearsing");
         let is_tried_by_server = !self.dry_run
             && plan.preview.differences.iter().all(|one| one.change() != Change::Redefined);
         match plan.rehearse(&copy.path, script.path()) {

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use serde_json::Value;
 
-use super::upload::WORK_MAX;
-use crate::client::connection::{Body, Call, Effect, Patience};
+use super::upload::LOAD_TIMEOUT;
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 
@@ -22,7 +22,7 @@ Example: quorlite undo --dry-run";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(in crate::client) struct Undo {
+pub(in crate::client) struct UndoCommand {
     /// Describe the previous database; change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -34,11 +34,11 @@ pub(in crate::client) struct Undo {
     json: bool,
 }
 
-impl Undo {
+impl UndoCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let answer = session.client.get("db/undo")?.successful()?;
-        let tag = answer.header("etag").map(str::to_owned);
-        let previous: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();
+        let response = session.client.get("db/undo")?.successful()?;
+        let tag = response.header("etag").map(str::to_owned);
+        let previous: Value = serde_json::from_slice(&response.bytes()?).unwrap_or_default();
         let (Some(tag), Some(bytes), Some(time)) =
             (tag, previous["bytes"].as_u64(), previous["last_written"].as_str())
         else {
@@ -50,7 +50,7 @@ impl Undo {
              file ({bytes} bytes, last written {time}). It takes back every write since."
         );
         if !self.dry_run {
-            if !self.yes && session::has_listener()? {
+            if !self.yes && session::is_interactive()? {
                 session::confirm(&what)?;
             }
             load(tag, session)?;
@@ -70,10 +70,10 @@ impl Undo {
 
 /// Loads the previous database, if it is still the one with this tag.
 fn load(tag: String, session: &mut Session) -> Result<(), Failure> {
-    let _waiting = session.terminal.waiting("the server loads it");
-    let call = Call::post("db/undo", Body::Empty, Effect::Some).waiting(Patience::Moving(WORK_MAX));
-    let sent = session.client.send(call.with(&[("If-Match", tag)]));
-    sent.and_then(|answer| answer.successful()?.bytes()).map(drop).map_err(|mut failure| {
+    let _waiting = session.terminal.spinner("the server loads it");
+    let call = ClientCall::post("db/undo", CallBody::Empty, SideEffect::Some).with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT));
+    let sent = session.client.send(call.with_headers(&[("If-Match", tag)]));
+    sent.and_then(|response| response.successful()?.bytes()).map(drop).map_err(|mut failure| {
         if failure.status == Status::Unknown {
             failure.text += "; look at the data first, because a second undo reverses the first";
         }

@@ -8,8 +8,8 @@ use std::io::{self, Read as _};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::source::Source;
-use crate::client::connection::{Answer, Body, Call, Effect, Opened, Patience};
+use super::source::RestoreInput;
+use crate::client::connection::{ServerResponse, CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::terminal::Terminal;
@@ -18,11 +18,11 @@ use crate::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
-pub(super) const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An upload that was answered.
-pub(in crate::client) struct Sent {
-    pub(in crate::client) answer: Answer,
+pub(in crate::client) struct SentUpload {
+    pub(in crate::client) response: ServerResponse,
     /// Bytes sent.
     pub(super) bytes: u64,
 }
@@ -31,51 +31,51 @@ pub(in crate::client) struct Sent {
 pub(in crate::client) fn send(
     session: &mut Session,
     target: &str,
-    source: &Source,
-) -> Result<Sent, Failure> {
+    source: &RestoreInput,
+) -> Result<SentUpload, Failure> {
     accepted(transfer(session, target, source, b"")?, source)
 }
 
 /// Fails if the server refused the upload of `source`.
-pub(super) fn accepted(sent: Sent, source: &Source) -> Result<Sent, Failure> {
-    let answer = judge(sent.answer).map_err(|failure| explain(failure, source))?;
+pub(super) fn accepted(sent: SentUpload, source: &RestoreInput) -> Result<SentUpload, Failure> {
+    let response = check_status(sent.response).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
         return Err(explain(Failure::bad_file("it is empty, nothing was changed"), source));
     }
-    Ok(Sent { answer, ..sent })
+    Ok(SentUpload { response, ..sent })
 }
 
 /// Uploads `source` followed by `tail`. The caller must check the response status.
 pub(in crate::client) fn transfer(
     session: &mut Session,
     target: &str,
-    source: &Source,
+    source: &RestoreInput,
     tail: &[u8],
-) -> Result<Sent, Failure> {
+) -> Result<SentUpload, Failure> {
     let Session { client, terminal, .. } = session;
-    let tally = Rc::<RefCell<Tally>>::default();
+    let tally = Rc::<RefCell<UploadReadState>>::default();
     let mut open = || {
         let (reader, length) = source.open()?;
         let length = length.map(|length| length + tail.len() as u64);
         let whole = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
         tally.take();
-        Ok(watched((whole, length), Rc::clone(&tally), *terminal))
+        Ok(with_progress((whole, length), Rc::clone(&tally), *terminal))
     };
-    let call = Call::post(target, Body::Stream(&mut open), Effect::Some);
-    let sent = client.send(call.waiting(Patience::Moving(WORK_MAX)));
-    let Tally { bytes, broken } = tally.take();
+    let call = ClientCall::post(target, CallBody::Stream(&mut open), SideEffect::Some);
+    let sent = client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)));
+    let UploadReadState { bytes, read_error } = tally.take();
     // A partial upload was not applied, whatever the response says.
-    if let Some(error) = broken {
+    if let Some(error) = read_error {
         let what = format!("cannot read {}, nothing was changed", source.name);
         return Err(Failure::local(what, &error));
     }
-    let answer = sent.map_err(|failure| explain(failure, source))?;
-    Ok(Sent { answer, bytes })
+    let response = sent.map_err(|failure| explain(failure, source))?;
+    Ok(SentUpload { response, bytes })
 }
 
 /// Adds to a failure what it means for the database.
-pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
+pub(super) fn explain(failure: Failure, source: &RestoreInput) -> Failure {
     let (status, text) = (failure.status, failure.text);
     let text = match status {
         Status::BadFile => format!("{}: {text}", source.name),
@@ -87,11 +87,11 @@ pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
 }
 
 /// Tells a bad file from other refusals.
-fn judge(answer: Answer) -> Result<Answer, Failure> {
-    let code = answer.status;
-    let error_code = answer.error_code();
-    let is_from_node = answer.header("x-rqlite-version").is_some();
-    answer.successful().map_err(|failure| {
+fn check_status(response: ServerResponse) -> Result<ServerResponse, Failure> {
+    let code = response.status;
+    let error_code = response.error_code();
+    let is_from_node = response.header("x-rqlite-version").is_some();
+    response.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {
             // The file is sound, and a node with more memory takes it.
             (413, _) if failure.code(error_code) == Some(ErrorCode::MemoryLimit) => failure,
@@ -115,27 +115,27 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
 
 /// How the reading of an upload went.
 #[derive(Default)]
-struct Tally {
+struct UploadReadState {
     bytes: u64,
     /// A local read error, to distinguish it from a network error.
-    broken: Option<io::Error>,
+    read_error: Option<io::Error>,
 }
 
 /// Makes a body show a progress bar, then a spinner while the server works.
-fn watched((mut reader, length): Opened, tally: Rc<RefCell<Tally>>, terminal: Terminal) -> Opened {
+fn with_progress((mut reader, length): OpenedBody, tally: Rc<RefCell<UploadReadState>>, terminal: Terminal) -> OpenedBody {
     let (mut progress, mut waiting) = (Some(terminal.progress("sending", length)), None);
     let body = streams::from_fn(move |buffer| {
-        let Tally { bytes, broken } = &mut *tally.borrow_mut();
-        let count = reader.read(buffer).map_err(|error| streams::set_aside(error, broken))?;
+        let UploadReadState { bytes, read_error } = &mut *tally.borrow_mut();
+        let count = reader.read(buffer).map_err(|error| streams::set_aside(error, read_error))?;
         if count == 0 && !buffer.is_empty() && length > Some(*bytes) {
             let short = io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter");
-            return Err(streams::set_aside(short, broken));
+            return Err(streams::set_aside(short, read_error));
         }
         progress.as_ref().inspect(|progress| progress.add(count as u64));
         *bytes += count as u64;
         if count == 0 || length == Some(*bytes) {
             drop(progress.take());
-            waiting.get_or_insert_with(|| terminal.waiting("the server checks it"));
+            waiting.get_or_insert_with(|| terminal.spinner("the server checks it"));
         }
         Ok(count)
     });

@@ -12,7 +12,7 @@ use rustyline::{Context, Helper};
 
 use super::commands::{self, COMMANDS};
 use super::options::MODES;
-use super::schema_cache::{Columns, Names};
+use super::schema_cache::{ColumnsByTable, SchemaNameCache};
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
 
@@ -32,21 +32,21 @@ const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTO
 const BEFORE_TABLES: [&str; 5] = ["FROM", "INTO", "JOIN", "TABLE", "UPDATE"];
 
 /// The `rustyline` helper.
-pub(super) struct Assistant {
-    pub(super) names: RefCell<Names>,
+pub(super) struct CompletionHelper {
+    pub(super) names: RefCell<SchemaNameCache>,
     /// The lines of the statement before the one that is being typed.
     pub(super) before: String,
     pub(super) is_line_empty: Cell<bool>,
 }
 
 /// The start offset in the line, and the candidates.
-type Offer = (usize, Vec<Pair>);
+type CompletionList = (usize, Vec<Pair>);
 
-impl Helper for Assistant {}
-impl Highlighter for Assistant {}
-impl Validator for Assistant {}
+impl Helper for CompletionHelper {}
+impl Highlighter for CompletionHelper {}
+impl Validator for CompletionHelper {}
 
-impl Hinter for Assistant {
+impl Hinter for CompletionHelper {
     type Hint = String;
 
     /// Returns no hint. Serves as a per-keystroke hook to update `is_line_empty`.
@@ -56,10 +56,10 @@ impl Hinter for Assistant {
     }
 }
 
-impl Completer for Assistant {
+impl Completer for CompletionHelper {
     type Candidate = Pair;
 
-    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<Offer> {
+    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<CompletionList> {
         let typed = &line[..at];
         if self.before.is_empty() && typed.trim_start().starts_with('.') {
             return Ok(self.command(typed));
@@ -71,8 +71,8 @@ impl Completer for Assistant {
     }
 }
 
-impl Assistant {
-    fn command(&self, typed: &str) -> Offer {
+impl CompletionHelper {
+    fn command(&self, typed: &str) -> CompletionList {
         let begin = typed.len() - typed.trim_start().len();
         let Some(space) = typed[begin..].find(char::is_whitespace) else {
             let names = COMMANDS.iter().map(|command| {
@@ -134,7 +134,7 @@ fn files(folder: &str) -> impl Iterator<Item = String> {
 
 /// Returns the number of bytes to replace before the cursor, and the candidates. `typed` is the
 /// text before the cursor and `sql` is the whole statement.
-fn complete_sql(typed: &str, sql: &str, columns: &Columns) -> (usize, Vec<String>) {
+fn complete_sql(typed: &str, sql: &str, columns: &ColumnsByTable) -> (usize, Vec<String>) {
     let tokens: Vec<Token<'_>> = Tokens::of(typed).collect();
     let (before, prefix) = match tokens.split_last() {
         Some((last, before)) if last.kind == Kind::Word => (before, last.text),
@@ -175,12 +175,12 @@ fn is_inside(last: &Token<'_>) -> bool {
     }
 }
 
-fn of_table<'c>(columns: &'c Columns, table: &str) -> Option<&'c [String]> {
+fn of_table<'c>(columns: &'c ColumnsByTable, table: &str) -> Option<&'c [String]> {
     let found = columns.iter().find(|(name, _)| name.eq_ignore_ascii_case(table));
     found.map(|(_, columns)| columns.as_slice())
 }
 
-fn all(columns: &Columns) -> Vec<String> {
+fn all(columns: &ColumnsByTable) -> Vec<String> {
     columns.values().flatten().cloned().collect()
 }
 
@@ -210,7 +210,7 @@ mod tests {
         let table = |name: &str, columns: &[&str]| {
             (name.to_owned(), columns.iter().map(|&column| column.to_owned()).collect())
         };
-        let columns = Columns::from([
+        let columns = ColumnsByTable::from([
             table("employees", &["id", "email", "order"]),
             table("Events", &["at"]),
         ]);

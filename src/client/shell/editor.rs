@@ -12,9 +12,9 @@ use rustyline::error::ReadlineError;
 use rustyline::history::MemHistory;
 use rustyline::{CompletionType, Config, Editor};
 
-use super::completion::Assistant;
-use super::line_history::History;
-use super::schema_cache::Names;
+use super::completion::CompletionHelper;
+use super::line_history::LineHistory;
+use super::schema_cache::SchemaNameCache;
 use super::{Shell, script};
 use crate::client::failure::Failure;
 use crate::client::interrupt;
@@ -25,18 +25,18 @@ use crate::db::splitter::Splitter;
 /// The continuation prompt, right-aligned.
 const CONTINUED: &str = "...> ";
 
-type Lines = Editor<Assistant, MemHistory>;
+type LineEditor = Editor<CompletionHelper, MemHistory>;
 
 /// Reads and runs input until the session ends.
 pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     interrupt::restore_terminal_at_end();
-    let history = History::of_environment();
+    let history = LineHistory::of_environment();
     let mut lines = open(shell, &history).map_err(|error| broken(&error))?;
     while !shell.is_over {
         shell.session.output.flush()?;
-        if let Some(assistant) = lines.helper_mut() {
+        if let Some(helper) = lines.helper_mut() {
             let is_stale = std::mem::take(&mut shell.is_schema_changed);
-            assistant.names.get_mut().follow(shell.session.client.node(), is_stale);
+            helper.names.get_mut().follow(shell.session.client.node(), is_stale);
         }
         let Some(text) = read(&mut lines, &shell.prompt())? else { break };
         let text = text.trim();
@@ -49,28 +49,28 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
         let answered = if text.contains('\n') {
             script::run(shell, &mut text.as_bytes(), "the input")
         } else {
-            shell.answer(text)
+            shell.run_line(text)
         };
-        if let Err(trouble) = answered {
-            shell.complain(trouble)?;
+        if let Err(shell_error) = answered {
+            shell.report_error(shell_error)?;
         }
     }
     Ok(())
 }
 
-fn open(shell: &Shell<'_>, history: &History) -> rustyline::Result<Lines> {
+fn open(shell: &Shell<'_>, history: &LineHistory) -> rustyline::Result<LineEditor> {
     let client = &shell.session.client;
-    let assistant = Assistant {
-        names: RefCell::new(Names::new(client.settings(), client.node())),
+    let helper = CompletionHelper {
+        names: RefCell::new(SchemaNameCache::new(client.settings(), client.node())),
         before: String::new(),
         is_line_empty: Cell::new(true),
     };
     let config = Config::builder().completion_type(CompletionType::List).build();
-    let mut lines = Lines::with_history(config, MemHistory::new())?;
+    let mut lines = LineEditor::with_history(config, MemHistory::new())?;
     lines.set_max_history_size(history.entries_max.max(1))?;
     // Serial consoles get no more control sequences than needed.
     lines.enable_synchronized_output(false);
-    lines.set_helper(Some(assistant));
+    lines.set_helper(Some(helper));
     for entry in history.entries() {
         lines.add_history_entry(entry)?;
     }
@@ -82,13 +82,13 @@ fn broken(error: &ReadlineError) -> Failure {
 }
 
 /// The next statement or dot-command; `None` ends the session.
-fn read(lines: &mut Lines, prompt: &str) -> Result<Option<String>, Failure> {
+fn read(lines: &mut LineEditor, prompt: &str) -> Result<Option<String>, Failure> {
     let continued = format!("{CONTINUED:>width$}", width = prompt.len());
     let mut text = String::new();
     loop {
-        if let Some(assistant) = lines.helper_mut() {
-            assistant.before.clone_from(&text);
-            assistant.is_line_empty.set(true);
+        if let Some(helper) = lines.helper_mut() {
+            helper.before.clone_from(&text);
+            helper.is_line_empty.set(true);
         }
         match lines.readline(if text.is_empty() { prompt } else { &continued }) {
             Ok(line) => {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::{Outcome, Shell, Trouble, script, usage};
+use super::{ShellResult, Shell, ShellError, script, usage};
 use crate::client::backup;
-use crate::client::connection::Effect;
+use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::client::restore::Source;
+use crate::client::restore::RestoreInput;
 use crate::client::restore::upload::transfer;
-use crate::client::results::{self, Received};
+use crate::client::results::{self, ResponseBody};
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
 use crate::db::upload;
@@ -23,13 +23,13 @@ const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// Maximum nesting of `.read`, which stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
 
-pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an output file for the backup")?;
     copy(shell, &path, None)?;
     shell.say("backup file written successfully")
 }
 
-pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let missing = "please specify an output file for the SQL text";
     let (name, tables) = argument.split_once(char::is_whitespace).unwrap_or((argument, ""));
     let path = file(name, missing)?;
@@ -38,7 +38,7 @@ pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     shell.say("SQL text file written successfully")
 }
 
-pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to restore from")?;
     let restored = load(shell, &path);
@@ -46,7 +46,7 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     restored
 }
 
-pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to boot with")?;
     let (source, start) = source(&path, shell.session)?;
@@ -56,15 +56,15 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     }
     let sent = transfer(shell.session, "boot", &source, b"");
     shell.is_schema_changed = true;
-    let answer = sent?.answer.worded(|line, text| match text {
+    let response = sent?.response.successful_with(|line, text| match text {
         "" => format!("boot failed, status code: {line}"),
         text => format!("boot failed, status code: {line}, {text}"),
     })?;
-    answer.bytes()?;
+    response.bytes()?;
     shell.say("Node booted successfully.")
 }
 
-pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an input file to read from")?;
     if shell.depth == READ_DEPTH_MAX {
         return Err(usage(format!("{}: .read is nested too deeply", path.display())));
@@ -92,12 +92,12 @@ fn is_by_line(path: &Path) -> io::Result<bool> {
     Ok(BufReader::new(File::open(path)?).bytes().find(ends).transpose()?.is_none())
 }
 
-fn file(argument: &str, missing: &str) -> Result<PathBuf, Trouble> {
+fn file(argument: &str, missing: &str) -> Result<PathBuf, ShellError> {
     if argument.is_empty() { Err(usage(missing)) } else { Ok(PathBuf::from(argument)) }
 }
 
 /// Writes a verified backup, or a dump if `sql_of` is set.
-fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Outcome {
+fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> ShellResult {
     let copied = backup::to_file(path, sql_of, shell.session);
     crate::client::interrupt::forget_published();
     let copied = copied.map_err(|failure| {
@@ -108,28 +108,28 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Outc
 }
 
 /// Opens the input and peeks at its first bytes.
-fn source(path: &Path, session: &Session) -> Result<(Source, Vec<u8>), Failure> {
+fn source(path: &Path, session: &Session) -> Result<(RestoreInput, Vec<u8>), Failure> {
     let unreadable = |error| Failure::local(path.display(), &error);
-    let source = Source::at(path).map_err(unreadable)?.decrypted(true, session)?;
+    let source = RestoreInput::at(path).map_err(unreadable)?.decrypted(true, session)?;
     let start = source.start(SQLITE_MAGIC.len() as u64).map_err(unreadable)?;
     Ok((source, start))
 }
 
-fn load(shell: &mut Shell<'_>, path: &Path) -> Outcome {
+fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     let (source, start) = source(path, shell.session)?;
     let is_text = !upload::may_be_file(&start);
     let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
     let sent = transfer(shell.session, "db/load", &source, &tail)?;
-    let answer = sent.answer.worded(|line, text| match text {
+    let response = sent.response.successful_with(|line, text| match text {
         "" => format!("server responded with: {line}"),
         text => format!("server responded with: {line}: {text}"),
     })?;
-    let received = Received::of_success(answer, Effect::Some)?;
-    let results = received.results().map_err(Trouble::Sql)?;
+    let received = ResponseBody::of_success(response, SideEffect::Some)?;
+    let results = received.results().map_err(ShellError::Sql)?;
     for outcome in &results.results {
         match outcome {
-            results::Outcome::Failed(text) => return Err(Trouble::Sql(Failure::refused(text))),
-            results::Outcome::Done(done) => {
+            results::StatementReply::Failed(text) => return Err(ShellError::Sql(Failure::refused(text))),
+            results::StatementReply::WriteCounts(done) => {
                 if let Some(id) = done.last_insert_id {
                     shell.say(&format!("last inserted ID: {id}"))?;
                 }
@@ -137,7 +137,7 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> Outcome {
                     shell.say(&format!("rows affected: {count}"))?;
                 }
             }
-            results::Outcome::Rows(_) => {}
+            results::StatementReply::Rows(_) => {}
         }
     }
     shell.say("Database restored successfully.")

@@ -23,30 +23,30 @@ const MODE: u32 = 0o600;
 
 /// The history file.
 #[derive(Debug)]
-pub(super) struct History {
+pub(super) struct LineHistory {
     /// `None` if history is disabled or `HOME` is not set.
     path: Option<PathBuf>,
     pub(super) entries_max: usize,
 }
 
-impl History {
+impl LineHistory {
     /// Returns the user's history. A size of zero removes the file.
-    pub(super) fn of_environment() -> History {
+    pub(super) fn of_environment() -> LineHistory {
         let given = ENTRIES_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
         let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
         let path = home.map(|home| PathBuf::from(home).join(FILE_NAME));
-        History::new(path, entries_max(given.as_deref()))
+        LineHistory::new(path, entries_max(given.as_deref()))
     }
 
-    fn new(path: Option<PathBuf>, entries_max: usize) -> History {
+    fn new(path: Option<PathBuf>, entries_max: usize) -> LineHistory {
         if entries_max > 0 {
-            return History { path, entries_max };
+            return LineHistory { path, entries_max };
         }
         if let Some(path) = path.filter(|path| path.is_file()) {
             // Removing it is best effort.
             fs::remove_file(path).ok();
         }
-        History { path: None, entries_max }
+        LineHistory { path: None, entries_max }
     }
 
     /// All entries, the oldest first; none where they cannot be read.
@@ -106,14 +106,14 @@ mod tests {
     fn the_newest_are_kept_once_each() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
-        let history = History::new(Some(path.clone()), 3);
+        let history = LineHistory::new(Some(path.clone()), 3);
         for line in ["a", "b", "SELECT '\\n',\n 1", "a", "c"] {
             history.add(line).unwrap();
         }
         assert_eq!(history.entries(), ["SELECT '\\n',\n 1", "a", "c"]);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, MODE);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
-        let none = History::new(Some(path.clone()), 0);
+        let none = LineHistory::new(Some(path.clone()), 0);
         none.add("d").unwrap();
         assert!(none.entries().is_empty() && !path.exists());
     }
@@ -123,7 +123,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         fs::create_dir(&path).unwrap();
-        assert!(History::new(Some(path), 3).add("a").is_err());
+        assert!(LineHistory::new(Some(path), 3).add("a").is_err());
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
@@ -139,7 +139,7 @@ mod tests {
         let (path, pipe) = (folder.path().join("history"), folder.path().join("pipe"));
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
         std::os::unix::fs::symlink(&pipe, &path).unwrap();
-        let history = History::new(Some(path), 3);
+        let history = LineHistory::new(Some(path), 3);
         assert!(history.add("a").is_err() && history.entries().is_empty());
         assert!(pipe.exists() && !pipe.is_file());
     }

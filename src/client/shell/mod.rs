@@ -38,27 +38,27 @@ mod statement;
 
 use std::io::{self, BufReader, IsTerminal as _, Write as _};
 
-use self::options::Options;
-use super::connection::{Answer, Body, Call, Effect};
+use self::options::ShellOptions;
+use super::connection::{ServerResponse, CallBody, ClientCall, SideEffect};
 use super::failure::{Failure, Status};
 use super::session::Session;
 use super::sql_text::SqlText;
-use super::stream::{Stream, Switch};
+use super::hrana::{HranaStream, ForeignKeysScope};
 use super::{screen, sql, terminal};
 
 /// The state of a shell session.
 struct Shell<'s> {
     session: &'s mut Session,
-    stream: Stream,
+    hrana: HranaStream,
     /// Whether a transaction could not begin, or an error has rolled it back. Its other statements
     /// are refused, because each would commit by itself.
     has_failed_transaction: bool,
     /// Whether the input that is being read is known to need no session.
     is_checked: bool,
     /// What the input so far says of `PRAGMA foreign_keys`.
-    switch: Switch,
-    options: Options,
-    manner: Manner,
+    foreign_keys_scope: ForeignKeysScope,
+    options: ShellOptions,
+    error_mode: ErrorMode,
     /// Set by `.quit`.
     is_over: bool,
     /// The nesting depth of `.read`.
@@ -71,7 +71,7 @@ struct Shell<'s> {
 
 /// How errors are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Manner {
+enum ErrorMode {
     /// Print the error as rqlite's shell does, and continue.
     Lenient,
     /// End the session.
@@ -80,7 +80,7 @@ enum Manner {
 
 /// The error of a statement or dot-command.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum ShellError {
     #[error(transparent)]
     Sql(Failure),
     #[error(transparent)]
@@ -91,18 +91,18 @@ enum Trouble {
 }
 
 /// The result of a statement or dot-command.
-type Outcome = Result<(), Trouble>;
+type ShellResult = Result<(), ShellError>;
 
 impl<'s> Shell<'s> {
-    fn new(session: &'s mut Session, manner: Manner) -> Shell<'s> {
+    fn new(session: &'s mut Session, error_mode: ErrorMode) -> Shell<'s> {
         Shell {
             session,
-            stream: Stream::worded(explain),
+            hrana: HranaStream::with_error_format(explain),
             has_failed_transaction: false,
             is_checked: false,
-            switch: Switch::default(),
-            options: Options::default(),
-            manner,
+            foreign_keys_scope: ForeignKeysScope::default(),
+            options: ShellOptions::default(),
+            error_mode,
             is_over: false,
             depth: 0,
             is_schema_changed: false,
@@ -136,7 +136,7 @@ impl<'s> Shell<'s> {
 
     /// Whether the statement was typed or piped in, and comes from no file or batch.
     fn is_at_prompt(&self) -> bool {
-        self.manner == Manner::Lenient && self.depth == 0
+        self.error_mode == ErrorMode::Lenient && self.depth == 0
     }
 
     /// The prompt names the current node, which changes on failover. An open transaction comes
@@ -147,28 +147,28 @@ impl<'s> Shell<'s> {
     }
 
     /// Runs a dot-command or a statement. The semicolon is optional.
-    fn answer(&mut self, line: &str) -> Outcome {
+    fn run_line(&mut self, line: &str) -> ShellResult {
         let line = line.trim();
         let Some((command, argument)) = commands::find(line) else {
             return statement::run(self, line);
         };
         if !matches!(command.name, ".read" | ".quit") {
-            self.switch = Switch::ForInput;
+            self.foreign_keys_scope = ForeignKeysScope::ForInput;
         }
         (command.run)(self, argument)
     }
 
     /// Prints an error as rqlite's shell does, or returns it in strict mode.
-    fn complain(&mut self, trouble: Trouble) -> Result<(), Failure> {
-        if self.manner == Manner::Strict {
-            return Err(trouble.into());
+    fn report_error(&mut self, shell_error: ShellError) -> Result<(), Failure> {
+        if self.error_mode == ErrorMode::Strict {
+            return Err(shell_error.into());
         }
         let has_colours = self.session.terminal.has_colours();
         let (before, after) = if has_colours { (screen::RED, screen::PLAIN) } else { ("", "") };
         let mark = format!("{before}ERR!{after}");
-        let text = match trouble {
-            Trouble::Sql(failure) => format!("Error: {failure}"),
-            Trouble::Other(failure) if failure.status == Status::Unreachable => {
+        let text = match shell_error {
+            ShellError::Sql(failure) => format!("Error: {failure}"),
+            ShellError::Other(failure) if failure.status == Status::Unreachable => {
                 self.session.output.flush()?;
                 self.session.terminal.remark(failure);
                 format!("{mark} no host available to perform the request")
@@ -179,27 +179,27 @@ impl<'s> Shell<'s> {
     }
 
     /// Sends a GET request and fails on an error status.
-    fn get(&mut self, target: &str) -> Result<Answer, Failure> {
+    fn get(&mut self, target: &str) -> Result<ServerResponse, Failure> {
         let answer = self.session.client.get(target)?;
         if answer.status == 401 {
             return Err(Failure::new(Status::Unauthorised, "unauthorized"));
         }
-        answer.worded(explain)
+        answer.successful_with(explain)
     }
 
     /// Sends a state-changing request with an optional JSON body.
-    fn order(
+    fn send_change(
         &mut self,
         method: &'static str,
         target: &str,
         json: &[u8],
-    ) -> Result<Answer, Failure> {
-        let body = if json.is_empty() { Body::Empty } else { Body::Json(json) };
-        self.session.client.send(Call { method, ..Call::post(target, body, Effect::Some) })
+    ) -> Result<ServerResponse, Failure> {
+        let body = if json.is_empty() { CallBody::Empty } else { CallBody::Json(json) };
+        self.session.client.send(ClientCall { method, ..ClientCall::post(target, body, SideEffect::Some) })
     }
 
     /// Prints a line on standard output.
-    fn say(&mut self, text: &str) -> Outcome {
+    fn say(&mut self, text: &str) -> ShellResult {
         Ok(writeln!(self.session.output, "{text}")?)
     }
 }
@@ -216,38 +216,38 @@ fn explain(line: &str, text: &str) -> String {
     format!("server responded with {line}: {text}")
 }
 
-impl Trouble {
+impl ShellError {
     /// Prefixes the message with a location.
-    fn at(self, place: &str) -> Trouble {
+    fn at(self, place: &str) -> ShellError {
         let placed = |Failure { status, text }| Failure::new(status, format!("{place}: {text}"));
         match self {
-            Trouble::Sql(failure) => Trouble::Sql(placed(failure)),
-            Trouble::Unchecked => self,
+            ShellError::Sql(failure) => ShellError::Sql(placed(failure)),
+            ShellError::Unchecked => self,
             // A silent failure stays silent.
-            Trouble::Other(failure) if failure.text.is_empty() => Trouble::Other(failure),
-            Trouble::Other(failure) => Trouble::Other(placed(failure)),
+            ShellError::Other(failure) if failure.text.is_empty() => ShellError::Other(failure),
+            ShellError::Other(failure) => ShellError::Other(placed(failure)),
         }
     }
 }
 
-impl From<io::Error> for Trouble {
-    fn from(error: io::Error) -> Trouble {
-        Trouble::Other(error.into())
+impl From<io::Error> for ShellError {
+    fn from(error: io::Error) -> ShellError {
+        ShellError::Other(error.into())
     }
 }
 
-impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Failure {
-        match trouble {
-            Trouble::Sql(failure) | Trouble::Other(failure) => failure,
-            Trouble::Unchecked => Failure::refused(trouble.to_string()),
+impl From<ShellError> for Failure {
+    fn from(shell_error: ShellError) -> Failure {
+        match shell_error {
+            ShellError::Sql(failure) | ShellError::Other(failure) => failure,
+            ShellError::Unchecked => Failure::refused(shell_error.to_string()),
         }
     }
 }
 
 /// An argument that is missing or wrong, in rqlite's words.
-fn usage(text: impl Into<String>) -> Trouble {
-    Trouble::Other(Failure::usage(text))
+fn usage(text: impl Into<String>) -> ShellError {
+    ShellError::Other(Failure::usage(text))
 }
 
 /// Runs the shell when no command is given.
@@ -255,23 +255,23 @@ pub(super) fn run_default(is_batch: bool, session: &mut Session) -> Result<(), F
     if is_batch {
         return batch(session);
     }
-    if has_person() { on_terminal(session) } else { piped(session) }
+    if is_on_terminal() { on_terminal(session) } else { piped(session) }
 }
 
 /// `quorlite shell`.
 pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
-    if has_person() { on_terminal(session) } else { batch(session) }
+    if is_on_terminal() { on_terminal(session) } else { batch(session) }
 }
 
-fn has_person() -> bool {
+fn is_on_terminal() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
 fn on_terminal(session: &mut Session) -> Result<(), Failure> {
-    let mut shell = Shell::new(session, Manner::Lenient);
+    let mut shell = Shell::new(session, ErrorMode::Lenient);
     if let Err(failure) = shell.welcome() {
         let status = failure.status;
-        shell.complain(Trouble::Other(failure))?;
+        shell.report_error(ShellError::Other(failure))?;
         return Err(Failure::silent(status));
     }
     editor::run(&mut shell)?;
@@ -279,19 +279,19 @@ fn on_terminal(session: &mut Session) -> Result<(), Failure> {
 }
 
 fn piped(session: &mut Session) -> Result<(), Failure> {
-    let mut shell = Shell::new(session, Manner::Lenient);
+    let mut shell = Shell::new(session, ErrorMode::Lenient);
     if let Err(failure) = shell.welcome() {
-        return shell.complain(Trouble::Other(failure));
+        return shell.report_error(ShellError::Other(failure));
     }
-    let mut lines = script::Lines::of_stdin();
+    let mut lines = script::LineJoiner::of_stdin();
     while !shell.is_over {
         let prompt = shell.prompt();
         shell.session.output.write_all(prompt.as_bytes())?;
         shell.session.output.flush()?;
         let next = lines.next().map_err(|error| sql::unreadable("standard input", &error))?;
         let Some((_, text)) = next else { break };
-        if let Err(trouble) = shell.answer(&text) {
-            shell.complain(trouble)?;
+        if let Err(shell_error) = shell.run_line(&text) {
+            shell.report_error(shell_error)?;
         }
     }
     shell.farewell()?;
@@ -300,7 +300,7 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
 }
 
 fn batch(session: &mut Session) -> Result<(), Failure> {
-    let mut shell = Shell::new(session, Manner::Strict);
+    let mut shell = Shell::new(session, ErrorMode::Strict);
     let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
     shell.run_input(|shell| script::run(shell, &mut input, "standard input"))?;
     shell.leave().map_or(Ok(()), |text| Err(Failure::refused(text)))

@@ -9,8 +9,8 @@ use std::io::{self, BufWriter, Write};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::{Outcome, Shell, Trouble, explain, usage};
-use crate::client::connection::{Audience, BadAddress, Client, Scheme, Settings, read_url};
+use super::{ShellResult, Shell, ShellError, explain, usage};
+use crate::client::connection::{PasswordScope, BadAddress, Client, Scheme, ConnectionSettings, read_url};
 use crate::client::failure::{Failure, Status};
 
 /// The endpoints that `.sysdump` fetches from every node.
@@ -19,29 +19,29 @@ const SYSDUMP_TARGETS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "
 /// The separator above each response.
 const SYSDUMP_RULE: &str = "=========================================";
 
-pub(super) fn status(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn status(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     print(shell, "status")
 }
 
-pub(super) fn expvar(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn expvar(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     print(shell, "debug/vars")
 }
 
-pub(super) fn nodes(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn nodes(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     print(shell, if argument.eq_ignore_ascii_case("all") { "nodes?nonvoters" } else { "nodes" })
 }
 
-fn print(shell: &mut Shell<'_>, target: &str) -> Outcome {
+fn print(shell: &mut Shell<'_>, target: &str) -> ShellResult {
     let bytes = shell.get(target)?.bytes()?;
-    let members: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
+    let members: JsonMembers<'_> = serde_json::from_slice(&bytes).map_err(malformed)?;
     Ok(write_tree(&mut shell.session.output, &members, 0)?)
 }
 
-pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let bytes = shell.get("nodes?nonvoters")?.bytes()?;
-    let mut nodes: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
+    let mut nodes: JsonMembers<'_> = serde_json::from_slice(&bytes).map_err(malformed)?;
     nodes.retain(|_, node| {
-        let members: Option<Members<'_>> = serde_json::from_str(node.get()).ok();
+        let members: Option<JsonMembers<'_>> = serde_json::from_str(node.get()).ok();
         members.is_some_and(|all| all.get("leader").is_some_and(|is| is.get() == "true"))
     });
     if nodes.is_empty() {
@@ -50,73 +50,73 @@ pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> Outcome {
     Ok(write_tree(&mut shell.session.output, &nodes, 0)?)
 }
 
-pub(super) fn ready(shell: &mut Shell<'_>, _: &str) -> Outcome {
-    let answer = shell.session.client.get("readyz")?;
-    match answer.status {
+pub(super) fn ready(shell: &mut Shell<'_>, _: &str) -> ShellResult {
+    let response = shell.session.client.get("readyz")?;
+    match response.status {
         200 => shell.say("ready"),
         401 => Err(Failure::new(Status::Unauthorised, "unauthorized").into()),
         _ => shell.say("not ready"),
     }
 }
 
-pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let bytes = shell.get("status?key=extensions")?.bytes()?;
-    let members: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
+    let members: JsonMembers<'_> = serde_json::from_slice(&bytes).map_err(malformed)?;
     let Some(names) = members.get("names") else { return Ok(()) };
     // A server without extensions may return null.
-    let names: Option<Vec<String>> = serde_json::from_str(names.get()).map_err(odd)?;
+    let names: Option<Vec<String>> = serde_json::from_str(names.get()).map_err(malformed)?;
     names.iter().flatten().try_for_each(|name| shell.say(name))
 }
 
-pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
         return Err(usage("please specify the ID of the node to remove"));
     }
     let json = json!({ "id": argument }).to_string();
-    shell.order("DELETE", "remove", json.as_bytes())?.worded(explain)?.bytes()?;
+    shell.send_change("DELETE", "remove", json.as_bytes())?.successful_with(explain)?.bytes()?;
     Ok(())
 }
 
-pub(super) fn snapshot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn snapshot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let invalid = |_| usage(format!("invalid trailing logs value: {argument}"));
     let target = match argument {
         "" => "snapshot".to_owned(),
         count => format!("snapshot?trailing_logs={}", count.parse::<u64>().map_err(invalid)?),
     };
-    shell.order("POST", &target, b"")?.worded(explain)?.bytes()?;
+    shell.send_change("POST", &target, b"")?.successful_with(explain)?.bytes()?;
     Ok(())
 }
 
-pub(super) fn reap(shell: &mut Shell<'_>, _: &str) -> Outcome {
-    let bytes = shell.order("POST", "reap", b"")?.worded(explain)?.bytes()?;
-    let reaped: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
+pub(super) fn reap(shell: &mut Shell<'_>, _: &str) -> ShellResult {
+    let bytes = shell.send_change("POST", "reap", b"")?.successful_with(explain)?.bytes()?;
+    let reaped: JsonMembers<'_> = serde_json::from_slice(&bytes).map_err(malformed)?;
     let count = |name| reaped.get(name).map_or("0", |count| count.get());
     let (snapshots, wals) = (count("snapshots_reaped"), count("wals_checkpointed"));
     let text = format!("snapshots reaped: {snapshots}, WALs checkpointed: {wals}");
     shell.say(&text)
 }
 
-pub(super) fn stepdown(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn stepdown(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let json =
         if argument.is_empty() { String::new() } else { json!({ "id": argument }).to_string() };
-    let answer = shell.order("POST", "leader?wait", json.as_bytes())?;
-    answer.worded(|line, _| format!("server responded with {line}"))?.bytes()?;
+    let response = shell.send_change("POST", "leader?wait", json.as_bytes())?;
+    response.successful_with(|line, _| format!("server responded with {line}"))?.bytes()?;
     Ok(())
 }
 
-pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
         return Err(usage("please specify an output file for the sysdump"));
     }
     let bytes = shell.get("nodes?nonvoters")?.bytes()?;
-    let nodes: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
+    let nodes: JsonMembers<'_> = serde_json::from_slice(&bytes).map_err(malformed)?;
     let failed = |error| Failure::local(argument, &error);
     let mut file = BufWriter::new(File::create(argument).map_err(failed)?);
     for node in nodes.values() {
-        let members: Members<'_> = serde_json::from_str(node.get()).map_err(odd)?;
+        let members: JsonMembers<'_> = serde_json::from_str(node.get()).map_err(malformed)?;
         // An unreachable node has no API address.
         let Some(url) = members.get("api_addr") else { continue };
-        let url: String = serde_json::from_str(url.get()).map_err(odd)?;
+        let url: String = serde_json::from_str(url.get()).map_err(malformed)?;
         let settings = match settings_of(&shell.session.client, &url) {
             Ok(settings) => settings,
             Err(why) => {
@@ -134,16 +134,16 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 /// Returns the current settings for the node at `url`, or the reason to skip it.
-fn settings_of(client: &Client, url: &str) -> Result<Settings, BadAddress> {
+fn settings_of(client: &Client, url: &str) -> Result<ConnectionSettings, BadAddress> {
     let used = client.settings();
-    let (scheme, node) = place(used.scheme, url)?;
+    let (scheme, node) = parse_node_url(used.scheme, url)?;
     // As with a redirect, a node that has the password may name others that get it.
     let user = used.user_for(client.node()).cloned();
-    Ok(Settings { scheme, nodes: vec![node], user, audience: Audience::Any, ..used.clone() })
+    Ok(ConnectionSettings { scheme, nodes: vec![node], user, password_scope: PasswordScope::Any, ..used.clone() })
 }
 
 /// Parses a node's URL. Refuses a downgrade from https, which could expose the password.
-fn place(used: Scheme, url: &str) -> Result<(Scheme, String), BadAddress> {
+fn parse_node_url(used: Scheme, url: &str) -> Result<(Scheme, String), BadAddress> {
     let (scheme, node) = read_url(url)?;
     match (used, scheme.unwrap_or(used)) {
         (Scheme::Https, Scheme::Http) => Err(BadAddress::Downgrade),
@@ -155,13 +155,13 @@ fn place(used: Scheme, url: &str) -> Result<(Scheme, String), BadAddress> {
 fn dump(client: &mut Client, url: &str, target: &str, file: &mut dyn Write) -> io::Result<()> {
     let prefix = client.settings().prefix.clone();
     writeln!(file, "\n{SYSDUMP_RULE}\nURL: {}{prefix}{target}", url.trim_end_matches('/'))?;
-    let mut answer = match client.get(target) {
-        Ok(answer) => answer,
+    let mut response = match client.get(target) {
+        Ok(response) => response,
         Err(failure) => return writeln!(file, "Status: {failure}\n"),
     };
-    writeln!(file, "Status: {}\n", answer.line())?;
-    if answer.status == 200 {
-        match io::copy(&mut answer.reader(), file) {
+    writeln!(file, "Status: {}\n", response.status_line())?;
+    if response.status == 200 {
+        match io::copy(&mut response.reader(), file) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(error),
             Err(error) => write!(file, "\n{error}")?,
@@ -170,16 +170,16 @@ fn dump(client: &mut Client, url: &str, target: &str, file: &mut dyn Write) -> i
     writeln!(file)
 }
 
-fn odd(_: serde_json::Error) -> Trouble {
+fn malformed(_: serde_json::Error) -> ShellError {
     let text = "the answer is not what a server of this API gives";
     Failure::refused(text).into()
 }
 
 /// An object's members. Values stay raw to keep all digits.
-pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
+pub(super) type JsonMembers<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Writes one line per member and indents nested objects. Omits null members.
-fn write_tree(output: &mut dyn Write, members: &Members<'_>, indent: usize) -> io::Result<()> {
+fn write_tree(output: &mut dyn Write, members: &JsonMembers<'_>, indent: usize) -> io::Result<()> {
     for (key, value) in members {
         if value.get().starts_with('{') {
             writeln!(output, "{:indent$}{key}:", "")?;
@@ -201,7 +201,7 @@ fn flat(value: &RawValue) -> serde_json::Result<String> {
             format!("[{}]", values.collect::<serde_json::Result<Vec<_>>>()?.join(" "))
         }
         Some(b'{') => {
-            let members: Members<'_> = serde_json::from_str(text)?;
+            let members: JsonMembers<'_> = serde_json::from_str(text)?;
             let pairs = members.iter().map(|(key, raw)| Ok(format!("{key}:{}", flat(raw)?)));
             format!("map[{}]", pairs.collect::<serde_json::Result<Vec<_>>>()?.join(" "))
         }
@@ -222,11 +222,11 @@ mod tests {
             (https, "https://a:1", https),
             (https, "//a:1", https),
         ] {
-            assert_eq!(place(used, url), Ok((scheme, "a:1".to_owned())), "{url}");
+            assert_eq!(parse_node_url(used, url), Ok((scheme, "a:1".to_owned())), "{url}");
         }
-        let refused = place(https, "http://a:1").unwrap_err().to_string();
+        let refused = parse_node_url(https, "http://a:1").unwrap_err().to_string();
         assert!(refused.contains("not asked in clear"), "{refused}");
-        assert!(place(https, "http://u:p@a:1").is_err() && place(http, "a:1").is_err());
+        assert!(parse_node_url(https, "http://u:p@a:1").is_err() && parse_node_url(http, "a:1").is_err());
     }
 
     #[test]

@@ -6,20 +6,20 @@ use std::path::PathBuf;
 
 use clap::ValueEnum as _;
 
-use super::{Outcome, Shell, usage};
+use super::{ShellResult, Shell, usage};
 use crate::client::failure::Failure;
-use crate::client::output::{Format, Style};
-use crate::client::sql::Level;
+use crate::client::output::{RowFormat, RowStyle};
+use crate::client::sql::LevelOption;
 use crate::client::values::name_of;
 
 /// The settings that `.show` prints.
 #[derive(Default)]
-pub(super) struct Options {
+pub(super) struct ShellOptions {
     pub(super) blobarray: bool,
     pub(super) changes: bool,
-    pub(super) consistency: Level,
+    pub(super) consistency: LevelOption,
     pub(super) forcewrites: bool,
-    pub(super) mode: Format,
+    pub(super) mode: RowFormat,
     /// The file that gets the rows instead of standard output.
     output: Option<(PathBuf, BufWriter<File>)>,
     pub(super) timer: bool,
@@ -27,32 +27,32 @@ pub(super) struct Options {
 
 /// The names that `.mode` accepts. The first four are rqlite's. A format is shown by its first
 /// name.
-pub(super) const MODES: [(&str, Format); 9] = [
-    ("column", Format::Table),
-    ("csv", Format::Csv),
-    ("json", Format::Json),
-    ("line", Format::Line),
-    ("insert", Format::Insert),
-    ("jsonl", Format::Jsonl),
-    ("list", Format::List),
-    ("tsv", Format::Tsv),
-    ("table", Format::Table),
+pub(super) const MODES: [(&str, RowFormat); 9] = [
+    ("column", RowFormat::Table),
+    ("csv", RowFormat::Csv),
+    ("json", RowFormat::Json),
+    ("line", RowFormat::Line),
+    ("insert", RowFormat::Insert),
+    ("jsonl", RowFormat::Jsonl),
+    ("list", RowFormat::List),
+    ("tsv", RowFormat::Tsv),
+    ("table", RowFormat::Table),
 ];
 
 /// The table that rows are inserted into in mode `insert`, as sqlite3 calls it.
 const INSERT_TABLE: &str = "table";
 
-impl Options {
+impl ShellOptions {
     /// Returns the output style. The arguments describe standard output.
-    pub(super) fn style(&self, is_terminal: bool, has_colours: bool) -> Style {
+    pub(super) fn style(&self, is_terminal: bool, has_colours: bool) -> RowStyle {
         let is_standard = self.output.is_none();
-        Style {
+        RowStyle {
             format: self.mode,
             table: INSERT_TABLE.to_owned(),
             is_rqlite: true,
             is_terminal: is_terminal && is_standard,
             has_colours: has_colours && is_standard,
-            ..Style::default()
+            ..RowStyle::default()
         }
     }
 
@@ -61,7 +61,7 @@ impl Options {
         &mut self,
         standard: &mut dyn Write,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> Outcome {
+    ) -> ShellResult {
         let Some((path, file)) = &mut self.output else { return Ok(write(standard)?) };
         let written = write(file).and_then(|()| file.flush());
         Ok(written.map_err(|error| Failure::local(path.display(), &error))?)
@@ -77,7 +77,7 @@ fn on_off(is_on: bool) -> &'static str {
 }
 
 /// Shows or sets an on/off option.
-fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut Options) -> &mut bool) -> Outcome {
+fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut ShellOptions) -> &mut bool) -> ShellResult {
     let option = of(&mut shell.options);
     match argument {
         "" => writeln!(shell.session.output, "{}", on_off(*option))?,
@@ -89,27 +89,27 @@ fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut Options) -> &mut bo
     Ok(())
 }
 
-pub(super) fn blobarray(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn blobarray(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     toggle(shell, argument, |options| &mut options.blobarray)
 }
 
-pub(super) fn changes(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn changes(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     toggle(shell, argument, |options| &mut options.changes)
 }
 
-pub(super) fn forcewrites(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn forcewrites(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     toggle(shell, argument, |options| &mut options.forcewrites)
 }
 
-pub(super) fn timer(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn timer(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     toggle(shell, argument, |options| &mut options.timer)
 }
 
-pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
         return shell.say(&name_of(&shell.options.consistency));
     }
-    shell.options.consistency = Level::from_str(argument, false).map_err(|_| {
+    shell.options.consistency = LevelOption::from_str(argument, false).map_err(|_| {
         usage(format!(
             "invalid consistency '{argument}'. Use 'none', 'weak', 'linearizable', or 'strong'"
         ))
@@ -117,7 +117,7 @@ pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     Ok(())
 }
 
-pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
         return shell.say(shell.options.mode_name());
     }
@@ -128,7 +128,7 @@ pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     Ok(())
 }
 
-pub(super) fn output(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+pub(super) fn output(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() || argument == "stdout" {
         shell.options.output = None;
         return Ok(());
@@ -139,7 +139,7 @@ pub(super) fn output(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     Ok(())
 }
 
-pub(super) fn show(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn show(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let options = &shell.options;
     let output = options.output.as_ref().map(|(path, _)| path.to_string_lossy());
     for (name, value) in [

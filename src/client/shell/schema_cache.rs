@@ -5,20 +5,20 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::client::connection::{Client, Effect, Settings};
+use crate::client::connection::{Client, SideEffect, ConnectionSettings};
 use crate::client::failure::Failure;
 use crate::client::results::Results;
 use crate::client::terminal::Terminal;
 
 /// Short, because the user is waiting after pressing TAB.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cache lifetime. Other clients may change the schema.
-const FRESH: Duration = Duration::from_secs(10);
+const CACHE_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Queries for table columns, view columns and view names. They are separate because a view on a
 /// dropped table makes its column query fail.
-const QUESTIONS: [&str; 3] = [
+const QUERIES: [&str; 3] = [
     "SELECT s.name, c.name FROM sqlite_schema AS s, pragma_table_info(s.name) AS c \
      WHERE s.type = 'table' AND s.name NOT LIKE 'sqlite\\_%' ESCAPE '\\' LIMIT 20000",
     "SELECT s.name, c.name FROM sqlite_schema AS s, pragma_table_info(s.name) AS c \
@@ -27,23 +27,23 @@ const QUESTIONS: [&str; 3] = [
 ];
 
 /// The columns of every table and view.
-pub(super) type Columns = BTreeMap<String, Vec<String>>;
+pub(super) type ColumnsByTable = BTreeMap<String, Vec<String>>;
 
 /// The cached names of a database.
-pub(super) struct Names {
-    settings: Settings,
-    columns: Columns,
+pub(super) struct SchemaNameCache {
+    settings: ConnectionSettings,
+    columns: ColumnsByTable,
     /// The time of the last fetch, successful or not.
     asked: Option<Instant>,
 }
 
-impl Names {
-    pub(super) fn new(settings: &Settings, node: &str) -> Names {
-        let (nodes, timeout) = (vec![node.to_owned()], ANSWER_MAX.min(settings.timeout));
+impl SchemaNameCache {
+    pub(super) fn new(settings: &ConnectionSettings, node: &str) -> SchemaNameCache {
+        let (nodes, timeout) = (vec![node.to_owned()], RESPONSE_TIMEOUT.min(settings.timeout));
         // Messages would disturb the line being edited.
         let terminal = Terminal { is_quiet: true };
-        let settings = Settings { nodes, timeout, terminal, ..settings.clone() };
-        Names { settings, columns: Columns::new(), asked: None }
+        let settings = ConnectionSettings { nodes, timeout, terminal, ..settings.clone() };
+        SchemaNameCache { settings, columns: ColumnsByTable::new(), asked: None }
     }
 
     /// Switches to `node`. Invalidates the cache if that is another one, or if it `is_stale`.
@@ -54,8 +54,8 @@ impl Names {
     }
 
     /// Returns the names, fetching them if the cache has expired.
-    pub(super) fn columns(&mut self) -> &Columns {
-        if self.asked.is_none_or(|asked| asked.elapsed() > FRESH) {
+    pub(super) fn columns(&mut self) -> &ColumnsByTable {
+        if self.asked.is_none_or(|asked| asked.elapsed() > CACHE_LIFETIME) {
             self.columns = fetch(self.settings.clone()).unwrap_or_default();
             self.asked = Some(Instant::now());
         }
@@ -63,12 +63,12 @@ impl Names {
     }
 }
 
-fn fetch(settings: Settings) -> Result<Columns, Failure> {
+fn fetch(settings: ConnectionSettings) -> Result<ColumnsByTable, Failure> {
     let mut client = Client::new(settings)?;
-    let json = serde_json::to_vec(&QUESTIONS).expect("a text is JSON");
-    let answer = client.post("db/query?level=none", &json, Effect::None)?.successful()?;
-    let bytes = answer.bytes()?;
-    let mut columns = Columns::new();
+    let json = serde_json::to_vec(&QUERIES).expect("a text is JSON");
+    let response = client.post("db/query?level=none", &json, SideEffect::None)?.successful()?;
+    let bytes = response.bytes()?;
+    let mut columns = ColumnsByTable::new();
     for row in Results::parse(&bytes)?.rows().flat_map(|rows| rows.values.iter()) {
         let mut cells = row.iter().map(|it| serde_json::from_str::<Option<String>>(it.get()));
         if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {

@@ -1,6 +1,6 @@
 //! Splits input into dot-commands and statements, and runs them.
 //!
-//! [`Pieces`] ends a statement at its semicolon. [`Lines`] reads input that may lack semicolons.
+//! [`InputSplitter`] ends a statement at its semicolon. [`LineJoiner`] reads input that may lack semicolons.
 //!
 //! rqlite's shell runs each line at once, even a `DELETE` in a trigger body. Here an incomplete
 //! statement waits for the next line. A complete one without a semicolon may also continue, for
@@ -15,11 +15,11 @@ use std::io::{self, BufRead, BufReader, Read, Write as _};
 use rustix::event::Timespec;
 
 use super::statement::{self, NO_SESSIONS};
-use super::{Manner, Outcome, Shell, Trouble, commands};
+use super::{ErrorMode, ShellResult, Shell, ShellError, commands};
 use crate::client::failure::Failure;
 use crate::client::sql::{is_stdin_ready, unreadable};
 use crate::client::sql_text::SqlText;
-use crate::client::stream::{Spool, Statement};
+use crate::client::hrana::{InputSpool, InputStatement};
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Token, solid};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
@@ -40,14 +40,14 @@ const BEGINNINGS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH
 
 /// A part of the input.
 #[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum Piece {
+enum InputItem {
     Statement(String),
     /// A line that is a dot-command, or `quit` or `exit`.
     Command(String),
 }
 
 /// Splits the input, buffering one statement at a time.
-struct Pieces<'r> {
+struct InputSplitter<'r> {
     source: &'r mut dyn BufRead,
     splitter: Splitter,
     /// The input buffer.
@@ -60,27 +60,27 @@ struct Pieces<'r> {
 }
 
 /// The pieces of an input, with their lines.
-type Input<'i> = Box<dyn Iterator<Item = Result<(usize, Piece), Failure>> + 'i>;
+type InputItems<'i> = Box<dyn Iterator<Item = Result<(usize, InputItem), Failure>> + 'i>;
 
 /// Runs `source`, called `name` in errors. Only strict mode stops at the first error.
-pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> Outcome {
-    let mut pieces = Pieces::new(source);
+pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> ShellResult {
+    let mut pieces = InputSplitter::new(source);
     let next = || pieces.next().map_err(|error| unreadable(name, &error)).transpose();
     run_all(shell, Box::new(std::iter::from_fn(next)), name)
 }
 
 /// Runs statements that have no semicolons: each ends where the next one begins.
-pub(super) fn run_lines(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> Outcome {
-    let mut lines = Lines::of(source);
+pub(super) fn run_lines(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> ShellResult {
+    let mut lines = LineJoiner::of(source);
     let next = || lines.next().map_err(|error| unreadable(name, &error)).transpose();
     let piece = |(number, text): (usize, String)| match commands::find(text.trim()) {
-        Some(_) => (number, Piece::Command(text)),
-        None => (number, Piece::Statement(text)),
+        Some(_) => (number, InputItem::Command(text)),
+        None => (number, InputItem::Statement(text)),
     };
     run_all(shell, Box::new(std::iter::from_fn(next).map(|line| line.map(piece))), name)
 }
 
-fn run_all(shell: &mut Shell<'_>, mut input: Input<'_>, name: &str) -> Outcome {
+fn run_all(shell: &mut Shell<'_>, mut input: InputItems<'_>, name: &str) -> ShellResult {
     let mut is_checked = false;
     while !shell.is_over {
         // A program may wait for a result before it sends its COMMIT.
@@ -88,19 +88,19 @@ fn run_all(shell: &mut Shell<'_>, mut input: Input<'_>, name: &str) -> Outcome {
         let Some((line, piece)) = input.next().transpose()? else { break };
         shell.is_checked = is_checked;
         let outcome = match &piece {
-            Piece::Statement(sql) => statement::run(shell, sql.trim()),
-            Piece::Command(line) => shell.answer(line),
+            InputItem::Statement(sql) => statement::run(shell, sql.trim()),
+            InputItem::Command(line) => shell.run_line(line),
         };
         match outcome {
             Ok(()) => {}
-            Err(Trouble::Unchecked) => {
+            Err(ShellError::Unchecked) => {
                 input = checked(std::iter::once(Ok((line, piece))).chain(input), name)?;
                 is_checked = true;
             }
-            Err(trouble) if shell.manner == Manner::Strict => {
-                return Err(trouble.at(&format!("{name}, line {line}")));
+            Err(shell_error) if shell.error_mode == ErrorMode::Strict => {
+                return Err(shell_error.at(&format!("{name}, line {line}")));
             }
-            Err(trouble) => shell.complain(trouble)?,
+            Err(shell_error) => shell.report_error(shell_error)?,
         }
     }
     Ok(())
@@ -108,17 +108,17 @@ fn run_all(shell: &mut Shell<'_>, mut input: Input<'_>, name: &str) -> Outcome {
 
 /// Reads all of the input, and refuses it if it needs a session.
 fn checked(
-    input: impl Iterator<Item = Result<(usize, Piece), Failure>>,
+    input: impl Iterator<Item = Result<(usize, InputItem), Failure>>,
     name: &str,
-) -> Result<Input<'static>, Failure> {
-    let mut spool = Spool::new()?;
+) -> Result<InputItems<'static>, Failure> {
+    let mut spool = InputSpool::new()?;
     for next in input {
         let next = next?;
         spool.push(&next)?;
-        let (line, Piece::Statement(sql)) = next else { continue };
-        let what = match Statement::new(sql, 1) {
-            Statement { need: Some(need), .. } => need.in_words(),
-            Statement { class, .. } if class.begins() => "a transaction",
+        let (line, InputItem::Statement(sql)) = next else { continue };
+        let what = match InputStatement::new(sql, 1) {
+            InputStatement { need: Some(need), .. } => need.in_words(),
+            InputStatement { class, .. } if class.begins() => "a transaction",
             _ => continue,
         };
         return Err(Failure::refused(format!("{name}, line {line}: {what} {NO_SESSIONS}")));
@@ -126,37 +126,37 @@ fn checked(
     Ok(Box::new(spool.read()?))
 }
 
-impl<'r> Pieces<'r> {
+impl<'r> InputSplitter<'r> {
     fn new(source: &'r mut dyn BufRead) -> Self {
-        Pieces { source, splitter: Splitter::new(), text: Vec::new(), begin: 0, seen: 0, lines: 0 }
+        InputSplitter { source, splitter: Splitter::new(), text: Vec::new(), begin: 0, seen: 0, lines: 0 }
     }
 
     /// Returns the next piece and its line number. The last statement needs no semicolon.
-    fn next(&mut self) -> io::Result<Option<(usize, Piece)>> {
+    fn next(&mut self) -> io::Result<Option<(usize, InputItem)>> {
         loop {
             while self.seen < self.text.len() {
                 self.seen += 1;
                 if self.splitter.ends_at(self.text[self.seen - 1]) {
-                    return self.take(self.seen).map(|(at, sql)| Some((at, Piece::Statement(sql))));
+                    return self.take(self.seen).map(|(at, sql)| Some((at, InputItem::Statement(sql))));
                 }
             }
             self.text.drain(..self.begin);
             (self.begin, self.seen) = (0, self.text.len());
             let is_between = self.splitter.is_between();
             let end = self.seen;
-            let room = (STATEMENT_BYTES_MAX - end.min(STATEMENT_BYTES_MAX)) as u64;
-            if self.source.take(room).read_until(b'\n', &mut self.text)? == 0 {
+            let bytes_left = (STATEMENT_BYTES_MAX - end.min(STATEMENT_BYTES_MAX)) as u64;
+            if self.source.take(bytes_left).read_until(b'\n', &mut self.text)? == 0 {
                 if end >= STATEMENT_BYTES_MAX {
                     return Err(invalid("a statement is too long"));
                 }
                 let (at, sql) = self.take(end)?;
-                return Ok((!sql.trim().is_empty()).then_some((at, Piece::Statement(sql))));
+                return Ok((!sql.trim().is_empty()).then_some((at, InputItem::Statement(sql))));
             }
             if is_between && is_command(&self.text[end..]) {
                 // Discard whitespace and comments before the command.
                 self.take(end)?;
                 self.seen = self.text.len();
-                return self.take(self.seen).map(|(at, line)| Some((at, Piece::Command(line))));
+                return self.take(self.seen).map(|(at, line)| Some((at, InputItem::Command(line))));
             }
         }
     }
@@ -182,7 +182,7 @@ fn is_command(line: &[u8]) -> bool {
 }
 
 /// The lines of an input.
-pub(super) struct Lines<'r> {
+pub(super) struct LineJoiner<'r> {
     source: BufReader<SqlText<Box<dyn Read + 'r>>>,
     /// Polls for more input. `None` if reading never blocks.
     is_coming: Option<fn() -> bool>,
@@ -192,17 +192,17 @@ pub(super) struct Lines<'r> {
     count: usize,
 }
 
-impl<'r> Lines<'r> {
+impl<'r> LineJoiner<'r> {
     /// Reads from a source that does not block, such as a file.
-    pub(super) fn of(source: impl Read + 'r) -> Lines<'r> {
+    pub(super) fn of(source: impl Read + 'r) -> LineJoiner<'r> {
         let source: Box<dyn Read + 'r> = Box::new(source);
         let source = BufReader::with_capacity(BUFFER_BYTES, SqlText::new(source));
-        Lines { source, is_coming: None, ahead: VecDeque::new(), count: 0 }
+        LineJoiner { source, is_coming: None, ahead: VecDeque::new(), count: 0 }
     }
 
     /// Reads from standard input, whose writer may be waiting for results.
-    pub(super) fn of_stdin() -> Lines<'r> {
-        Lines { is_coming: Some(|| is_stdin_ready(&GRACE)), ..Lines::of(io::stdin().lock()) }
+    pub(super) fn of_stdin() -> LineJoiner<'r> {
+        LineJoiner { is_coming: Some(|| is_stdin_ready(&GRACE)), ..LineJoiner::of(io::stdin().lock()) }
     }
 
     /// Returns the next statement, dot-command or empty line with its line number. Fails if a
@@ -343,12 +343,12 @@ mod tests {
         let mut source: &[u8] =
             b"-- a\n.tables\nSELECT 1,\n.5; SELECT 2;\n/* \n.no\n*/ .mode csv\n\
             ;\nCREATE TRIGGER r AFTER INSERT ON t BEGIN\n SELECT 1;\nEND;\n QUIT \nSELECT '\n.a";
-        let mut pieces = Pieces::new(&mut source);
+        let mut pieces = InputSplitter::new(&mut source);
         let mut found = Vec::new();
         while let Some((at, piece)) = pieces.next().unwrap() {
             found.push(match piece {
-                Piece::Statement(text) => format!("{at} S {}", text.trim()),
-                Piece::Command(text) => format!("{at} C {}", text.trim()),
+                InputItem::Statement(text) => format!("{at} S {}", text.trim()),
+                InputItem::Command(text) => format!("{at} C {}", text.trim()),
             });
         }
         let wanted = [
@@ -363,13 +363,13 @@ mod tests {
         assert_eq!(found, wanted);
     }
 
-    fn statements(mut lines: Lines<'_>) -> Vec<(usize, String)> {
+    fn statements(mut lines: LineJoiner<'_>) -> Vec<(usize, String)> {
         std::iter::from_fn(|| lines.next().unwrap()).collect()
     }
 
     #[test]
     fn the_line_ends_of_a_text_are_its_own() {
-        let found = statements(Lines::of(&b"SELECT 'a\r\nb';\r\n\r\nSELECT 1\r\n"[..]));
+        let found = statements(LineJoiner::of(&b"SELECT 'a\r\nb';\r\n\r\nSELECT 1\r\n"[..]));
         let found: Vec<(usize, &str)> = found.iter().map(|(at, sql)| (*at, sql.as_str())).collect();
         assert_eq!(found, [(1, "SELECT 'a\r\nb';"), (3, ""), (4, "SELECT 1")]);
     }
@@ -392,7 +392,7 @@ mod tests {
             "SELECT 1 -- a,",
         ] {
             let both = format!("{text}\nSELECT 2\n.tables\n\nDROP TABLE x");
-            let found = statements(Lines::of(both.as_bytes()));
+            let found = statements(LineJoiner::of(both.as_bytes()));
             let rest = text.lines().count();
             let wanted = [(1, text), (rest + 1, "SELECT 2"), (rest + 2, ".tables")];
             let wanted = wanted.map(|(at, text)| (at, text.to_owned()));
@@ -414,13 +414,13 @@ mod tests {
         ] {
             assert!(chooses_rows(sql), "{sql}");
         }
-        let silent = Lines { is_coming: Some(|| false), ..Lines::of("SELECT 1".as_bytes()) };
+        let silent = LineJoiner { is_coming: Some(|| false), ..LineJoiner::of("SELECT 1".as_bytes()) };
         assert_eq!(statements(silent), [(1, "SELECT 1".to_owned())]);
     }
 
     #[test]
     fn text_of_an_unknown_encoding_is_refused() {
-        let mut lines = Lines::of(&b"SELECT 1;\nSELECT 'K\xfcche';"[..]);
+        let mut lines = LineJoiner::of(&b"SELECT 1;\nSELECT 'K\xfcche';"[..]);
         assert!(lines.next().is_ok());
         assert_eq!(lines.next().unwrap_err().to_string(), "line 2 is not UTF-8");
     }
@@ -431,7 +431,7 @@ mod tests {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), &utf16] {
             let wanted = [(1, "SELECT 'K\u{fc}che'\nFROM t;".to_owned())];
-            assert_eq!(statements(Lines::of(bytes)), wanted);
+            assert_eq!(statements(LineJoiner::of(bytes)), wanted);
         }
     }
 }

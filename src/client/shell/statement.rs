@@ -2,14 +2,14 @@
 
 use std::io::Write as _;
 
-use super::{Manner, Outcome, Shell, Trouble, explain};
-use crate::client::connection::{Body, Call, Effect, Patience, with_query};
+use super::{ErrorMode, ShellResult, Shell, ShellError, explain};
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{self, Format, Loss, Printer};
-use crate::client::parts::Parts;
-use crate::client::results::{self, Done, Received, Rows};
-use crate::client::sql::Level;
-use crate::client::stream::{self, Nesting, OnError, Statement, Step, StreamError, Switch};
+use crate::client::output::{self, RowFormat, ExportLoss, Printer};
+use crate::client::parts::ResponseParts;
+use crate::client::results::{self, WriteCounts, ResponseBody, Rows};
+use crate::client::sql::LevelOption;
+use crate::client::hrana::{self, Nesting, OnError, InputStatement, HranaOutcome, HranaStreamError, ForeignKeysScope};
 use crate::client::terminal;
 use crate::client::values::name_of;
 use crate::db::class::Class;
@@ -22,7 +22,7 @@ pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none:
                                       nodes, or use `quorlite script --transaction`";
 
 /// Runs `sql` and prints the result of its last statement, as rqlite's shell does.
-pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> Outcome {
+pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> ShellResult {
     if Tokens::of(sql).all(|token| token.kind == Kind::Blank) {
         return Ok(());
     }
@@ -30,46 +30,46 @@ pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> Outcome {
     send(shell, path, sql)
 }
 
-pub(super) fn tables(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn tables(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let sql = "SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name";
     send(shell, "db/query", sql)
 }
 
-pub(super) fn indexes(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn indexes(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     send(shell, "db/query", "SELECT sql FROM sqlite_master WHERE type = 'index'")
 }
 
-pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> Outcome {
+pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     send(shell, "db/query", "SELECT sql FROM sqlite_master")
 }
 
 /// Runs `sql` in the session, or else sends it to `path`.
-fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> Outcome {
-    let piece = |piece: &str| Statement::new(piece.to_owned(), 1);
-    let statements: Vec<Statement> = Splitter::pieces(sql).into_iter().map(piece).collect();
+fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> ShellResult {
+    let piece = |piece: &str| InputStatement::new(piece.to_owned(), 1);
+    let statements: Vec<InputStatement> = Splitter::pieces(sql).into_iter().map(piece).collect();
     let is_read = statements.iter().all(|it| it.class.is_read());
     // Set even on error, because the write may have been applied.
     shell.is_schema_changed |= !is_read;
     // For other statements the server repeats the counts of the previous write.
     let counts = statements.last().is_some_and(|last| last.class.changes_rows());
-    let asked = parameters(shell);
+    let url_parameters = parameters(shell);
     let is_for_cluster = shell.is_at_prompt()
         && !shell.is_in_transaction()
-        && matches!(statements[..], [Statement { class: Class::ForeignKeys(_), .. }]);
-    statements.iter().for_each(|statement| shell.switch.follow(statement));
+        && matches!(statements[..], [InputStatement { class: Class::ForeignKeys(_), .. }]);
+    statements.iter().for_each(|statement| shell.foreign_keys_scope.follow(statement));
     if is_for_cluster {
-        send_plain(shell, &with_query(path, &asked), sql, Effect::Some, counts)?;
+        send_plain(shell, &with_query(path, &url_parameters), sql, SideEffect::Some, counts)?;
         // A session has the setting that the cluster had when it began.
-        let has_begun = shell.stream.has_begun();
+        let has_begun = shell.hrana.has_begun();
         return if has_begun { shell.run_in_session(&statements, &[]).map(drop) } else { Ok(()) };
     }
-    match shell.run_in_session(&statements, &asked)? {
-        Some(Step::Rows(received)) => print(shell, [Ok(received)].into_iter(), counts),
-        Some(Step::Done(done)) => print_done(shell, done, counts),
-        Some(Step::Failed(failure)) => Err(Trouble::Sql(failure)),
+    match shell.run_in_session(&statements, &url_parameters)? {
+        Some(HranaOutcome::Rows(received)) => print(shell, [Ok(received)].into_iter(), counts),
+        Some(HranaOutcome::Done(done)) => print_done(shell, done, counts),
+        Some(HranaOutcome::Failed(failure)) => Err(ShellError::Sql(failure)),
         None => {
-            let effect = if is_read { Effect::None } else { Effect::Some };
-            send_plain(shell, &with_query(path, &asked), sql, effect, counts)
+            let effect = if is_read { SideEffect::None } else { SideEffect::Some };
+            send_plain(shell, &with_query(path, &url_parameters), sql, effect, counts)
         }
     }
 }
@@ -78,11 +78,11 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
     let mut parameters = Vec::new();
     let options = &shell.options;
     // Omit the default level, as rqlite's shell does.
-    if options.consistency != Level::Weak && !options.forcewrites {
+    if options.consistency != LevelOption::Weak && !options.forcewrites {
         parameters.push(format!("level={}", name_of(&options.consistency)));
     }
     parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
-    parameters.extend((options.mode == Format::Insert).then(|| output::LOSSLESS.to_owned()));
+    parameters.extend((options.mode == RowFormat::Insert).then(|| output::LOSSLESS.to_owned()));
     parameters.extend(options.timer.then(|| "timings".to_owned()));
     parameters
 }
@@ -92,14 +92,14 @@ fn send_plain(
     shell: &mut Shell<'_>,
     target: &str,
     sql: &str,
-    effect: Effect,
+    effect: SideEffect,
     counts: bool,
-) -> Outcome {
+) -> ShellResult {
     let json = serde_json::to_vec(&[sql]).expect("a text is JSON");
-    let call = Call::post(target, Body::Json(&json), effect).waiting(Patience::Printing);
-    let answer = shell.session.client.send(call)?.worded(explain)?;
-    print(shell, Parts::of_success(answer, effect), counts).inspect_err(|trouble| {
-        if let Trouble::Sql(failure) | Trouble::Other(failure) = trouble
+    let call = ClientCall::post(target, CallBody::Json(&json), effect).with_timeout(TimeoutPolicy::Idle);
+    let response = shell.session.client.send(call)?.successful_with(explain)?;
+    print(shell, ResponseParts::of_success(response, effect), counts).inspect_err(|shell_error| {
+        if let ShellError::Sql(failure) | ShellError::Other(failure) = shell_error
             && failure.text.ends_with(results::INCOMPLETE)
         {
             shell.incomplete = Some(failure.status);
@@ -109,38 +109,38 @@ fn send_plain(
 
 fn print(
     shell: &mut Shell<'_>,
-    parts: impl Iterator<Item = Result<Received, Failure>>,
+    parts: impl Iterator<Item = Result<ResponseBody, Failure>>,
     counts: bool,
-) -> Outcome {
+) -> ShellResult {
     let mut printer = Printer::default();
     for part in parts {
         for outcome in &part?.results()?.results {
             match outcome {
-                results::Outcome::Rows(rows) => print_rows(shell, &mut printer, rows)?,
-                results::Outcome::Done(done) => print_done(shell, *done, counts)?,
-                results::Outcome::Failed(text) => return Err(Trouble::Sql(Failure::refused(text))),
+                results::StatementReply::Rows(rows) => print_rows(shell, &mut printer, rows)?,
+                results::StatementReply::WriteCounts(done) => print_done(shell, *done, counts)?,
+                results::StatementReply::Failed(text) => return Err(ShellError::Sql(Failure::refused(text))),
             }
         }
     }
     Ok(())
 }
 
-fn print_rows(shell: &mut Shell<'_>, printer: &mut Printer, rows: &Rows<'_>) -> Outcome {
+fn print_rows(shell: &mut Shell<'_>, printer: &mut Printer, rows: &Rows<'_>) -> ShellResult {
     let has_colours = shell.session.terminal.has_colours();
     let style = shell.options.style(shell.session.output.is_terminal(), has_colours);
     let standard = &mut shell.session.output;
     shell.options.write_rows(standard, |sink| printer.write(sink, &style, rows))?;
-    if let Some(loss) = printer.new_loss(&style, rows).filter(Loss::breaks_promise) {
+    if let Some(loss) = printer.new_loss(&style, rows).filter(ExportLoss::was_exact_requested) {
         terminal::warn(loss);
     }
-    if shell.options.timer && !rows.goes_on {
+    if shell.options.timer && !rows.has_more {
         let seconds = rows.seconds.unwrap_or_default();
         writeln!(shell.session.output, "Run Time: {seconds:.6} seconds")?;
     }
     Ok(())
 }
 
-fn print_done(shell: &mut Shell<'_>, done: Done, counts: bool) -> Outcome {
+fn print_done(shell: &mut Shell<'_>, done: WriteCounts, counts: bool) -> ShellResult {
     let count = if counts { done.rows_affected.unwrap_or_default() } else { 0 };
     let rows = if count > 1 { "rows" } else { "row" };
     let output = &mut shell.session.output;
@@ -158,86 +158,86 @@ fn print_done(shell: &mut Shell<'_>, done: Done, counts: bool) -> Outcome {
 impl Shell<'_> {
     /// Whether the user has begun a transaction and not ended it.
     pub(super) fn is_in_transaction(&self) -> bool {
-        self.stream.is_open || self.has_failed_transaction
+        self.hrana.is_open || self.has_failed_transaction
     }
 
     /// Returns the result of the last statement that has run, or `None` if the statements must go
     /// outside the session.
     fn run_in_session(
         &mut self,
-        statements: &[Statement],
-        asked: &[String],
-    ) -> Result<Option<Step>, Trouble> {
+        statements: &[InputStatement],
+        url_parameters: &[String],
+    ) -> Result<Option<HranaOutcome>, ShellError> {
         if self.has_failed_transaction {
-            return self.refuse(statements).map(|()| Some(Step::Done(Done::default())));
+            return self.refuse(statements).map(|()| Some(HranaOutcome::Done(WriteCounts::default())));
         }
-        if statements.iter().all(|it| self.stream.can_spare(it)) {
+        if statements.iter().all(|it| self.hrana.can_run_outside(it)) {
             return Ok(None);
         }
-        let was_open = self.stream.is_open;
-        let ran = if self.stream.is_missing {
-            Err(StreamError::Missing)
+        let was_open = self.hrana.is_open;
+        let ran = if self.hrana.is_unsupported {
+            Err(HranaStreamError::Unsupported)
         } else {
-            self.stream.run(&mut self.session.client, statements, OnError::Stop, asked)
+            self.hrana.run(&mut self.session.client, statements, OnError::Stop, url_parameters)
         };
         let stays_open = stays_open(statements);
         let has_begin = statements.iter().any(|it| it.class.begins());
-        let trouble = match ran.map(|mut steps| steps.pop()) {
-            Ok(Some(Step::Failed(failure))) => Trouble::Sql(failure),
+        let shell_error = match ran.map(|mut steps| steps.pop()) {
+            Ok(Some(HranaOutcome::Failed(failure))) => ShellError::Sql(failure),
             Ok(step) => return Ok(step),
-            Err(StreamError::Missing) if self.manner == Manner::Strict && !self.is_checked => {
-                return Err(Trouble::Unchecked);
+            Err(HranaStreamError::Unsupported) if self.error_mode == ErrorMode::Strict && !self.is_checked => {
+                return Err(ShellError::Unchecked);
             }
-            Err(StreamError::Missing) if !stays_open => {
+            Err(HranaStreamError::Unsupported) if !stays_open => {
                 return self.carry_foreign_keys().map(|()| None);
             }
-            Err(StreamError::Missing) => {
-                Trouble::Sql(Failure::refused(format!("a transaction {NO_SESSIONS}")))
+            Err(HranaStreamError::Unsupported) => {
+                ShellError::Sql(Failure::refused(format!("a transaction {NO_SESSIONS}")))
             }
-            Err(StreamError::TooLarge(failure) | StreamError::Failed(failure)) => {
+            Err(HranaStreamError::TooLarge(failure) | HranaStreamError::Failed(failure)) => {
                 return Err(self.recover(statements, failure));
             }
         };
-        if !was_open && has_begin && !stays_open && self.stream.is_open {
+        if !was_open && has_begin && !stays_open && self.hrana.is_open {
             // The line was a whole transaction, so the lines after it must not join its remains.
-            let rollback = [Statement::new("ROLLBACK".to_owned(), 1)];
+            let rollback = [InputStatement::new("ROLLBACK".to_owned(), 1)];
             self.run_in_session(&rollback, &[])?;
         }
         let ends = statements.iter().any(|it| it.class.is_end());
         // The lines after a failed COMMIT may rely on what it should have written.
-        let is_due = stays_open || (was_open && (!ends || self.stream.has_met_loss));
-        self.has_failed_transaction = is_due && !self.stream.is_open;
-        Err(trouble)
+        let is_due = stays_open || (was_open && (!ends || self.hrana.has_lost_transaction));
+        self.has_failed_transaction = is_due && !self.hrana.is_open;
+        Err(shell_error)
     }
 
     /// A cluster with a node of release 0.1.0 takes the pragma in a session, but no write. So the
     /// pragma is sent again, as it is to any server without sessions.
-    fn carry_foreign_keys(&mut self) -> Outcome {
-        let Some(is_on) = self.stream.foreign_keys else { return Ok(()) };
-        stream::set_cluster_keys(&mut self.session.client, is_on)?;
-        self.stream.foreign_keys = None;
+    fn carry_foreign_keys(&mut self) -> ShellResult {
+        let Some(is_on) = self.hrana.foreign_keys else { return Ok(()) };
+        hrana::set_cluster_keys(&mut self.session.client, is_on)?;
+        self.hrana.foreign_keys = None;
         Ok(())
     }
 
     /// Runs a whole input. One with nothing but `PRAGMA foreign_keys` sets the cluster.
-    pub(super) fn run_input(&mut self, run: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
-        self.switch = Switch::default();
+    pub(super) fn run_input(&mut self, run: impl FnOnce(&mut Self) -> ShellResult) -> ShellResult {
+        self.foreign_keys_scope = ForeignKeysScope::default();
         run(self)?;
-        match self.switch {
-            Switch::ForCluster(is_on) if !self.is_in_transaction() => {
-                Ok(stream::switch_cluster(self.session, is_on)?)
+        match self.foreign_keys_scope {
+            ForeignKeysScope::ForCluster(is_on) if !self.is_in_transaction() => {
+                Ok(hrana::set_cluster_keys_and_report(self.session, is_on)?)
             }
             _ => Ok(()),
         }
     }
 
     /// Lets the user go on after a whole request has failed, but never in autocommit by mistake.
-    fn recover(&mut self, statements: &[Statement], mut failure: Failure) -> Trouble {
+    fn recover(&mut self, statements: &[InputStatement], mut failure: Failure) -> ShellError {
         let is_unknown = failure.status == Status::Unknown;
-        let code = self.stream.last_error;
+        let code = self.hrana.last_error;
         let is_gone = matches!(code, Some(ErrorCode::SessionLost | ErrorCode::TemporaryTablesLost));
         let is_over = match statements.last().map(|it| it.class) {
-            _ if !self.stream.is_open => is_gone,
+            _ if !self.hrana.is_open => is_gone,
             Some(Class::Rollback) => true,
             Some(Class::Commit) => is_unknown,
             _ => false,
@@ -245,17 +245,17 @@ impl Shell<'_> {
         // A statement that was meant for a temporary table could meet a lasting one of that name.
         let lacks_tables = is_over && code == Some(ErrorCode::TemporaryTablesLost);
         if is_over {
-            self.stream.close(&mut self.session.client);
+            self.hrana.close(&mut self.session.client);
             let next = if lacks_tables { "ROLLBACK" } else { "the next statement" };
             failure.text.push_str(&format!("; {next} begins a new session"));
         }
         self.has_failed_transaction =
-            lacks_tables || (stays_open(statements) && !self.stream.is_open);
-        Trouble::Other(failure)
+            lacks_tables || (stays_open(statements) && !self.hrana.is_open);
+        ShellError::Other(failure)
     }
 
     /// Answers statements that the user meant for a transaction which is not open.
-    fn refuse(&mut self, statements: &[Statement]) -> Outcome {
+    fn refuse(&mut self, statements: &[InputStatement]) -> ShellResult {
         let class = statements.last().map(|it| it.class);
         self.has_failed_transaction = !matches!(class, Some(Class::Commit | Class::Rollback));
         let text = match class {
@@ -263,26 +263,26 @@ impl Shell<'_> {
             Some(Class::Commit) => "nothing was committed, because the transaction has failed",
             _ => "not run, because the transaction has failed: end it with a ROLLBACK by itself",
         };
-        Err(Trouble::Sql(Failure::refused(text)))
+        Err(ShellError::Sql(Failure::refused(text)))
     }
 
     /// Refuses a command that would write outside the open transaction.
-    pub(super) fn check_no_transaction(&self) -> Outcome {
+    pub(super) fn check_no_transaction(&self) -> ShellResult {
         let text = "a transaction cannot take this back: end it with COMMIT or ROLLBACK first";
-        if self.is_in_transaction() { Err(Trouble::Sql(Failure::refused(text))) } else { Ok(()) }
+        if self.is_in_transaction() { Err(ShellError::Sql(Failure::refused(text))) } else { Ok(()) }
     }
 
     /// Ends the session. Returns what to tell the user if that has rolled a transaction back.
     pub(super) fn leave(&mut self) -> Option<&'static str> {
         let was_open = self.is_in_transaction();
-        self.stream.close(&mut self.session.client);
+        self.hrana.close(&mut self.session.client);
         self.has_failed_transaction = false;
         was_open.then_some("the transaction was not committed, so it was rolled back")
     }
 }
 
 /// Whether the statements begin a transaction and do not end it.
-fn stays_open(statements: &[Statement]) -> bool {
+fn stays_open(statements: &[InputStatement]) -> bool {
     let mut nesting = Nesting::default();
     statements.iter().for_each(|it| nesting.follow(it.class, &it.sql));
     nesting.is_open()

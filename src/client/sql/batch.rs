@@ -3,13 +3,13 @@
 use std::io::{self, Read as _};
 use std::panic::resume_unwind;
 
-use super::once::Once;
+use super::once::OnceOptions;
 use crate::api::query_file;
-use crate::client::connection::{Body, Call, Effect, Patience, with_query};
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::Failure;
-use crate::client::local::Local;
-use crate::client::parts::Parts;
-use crate::client::results::Received;
+use crate::client::local::LocalDatabase;
+use crate::client::parts::ResponseParts;
+use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::os;
 
@@ -18,13 +18,13 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct SqlBatch {
     body: Vec<u8>,
     /// The line of each statement in its file.
     lines: Vec<u64>,
 }
 
-impl Batch {
+impl SqlBatch {
     /// Adds a statement; `parameters` is JSON that follows it, each value with a comma before it.
     pub(super) fn push(&mut self, sql: &str, parameters: &str, line: u64) {
         self.body.push(if self.lines.is_empty() { b'[' } else { b',' });
@@ -45,8 +45,8 @@ impl Batch {
     }
 
     /// Returns the line of the statement at `index`, or of the last one if out of range.
-    pub(super) fn line(&self, place: usize) -> u64 {
-        self.lines.get(place).or(self.lines.last()).copied().unwrap_or(1)
+    pub(super) fn line(&self, index: usize) -> u64 {
+        self.lines.get(index).or(self.lines.last()).copied().unwrap_or(1)
     }
 
     pub(super) fn into_body(mut self) -> Vec<u8> {
@@ -60,11 +60,11 @@ impl Batch {
         session: &mut Session,
         path: &str,
         parameters: &[String],
-        effect: Effect,
-    ) -> Result<Received, Failure> {
+        effect: SideEffect,
+    ) -> Result<ResponseBody, Failure> {
         self.body.push(b']');
-        let answer = session.client.post(&with_query(path, parameters), &self.body, effect)?;
-        Received::of(answer, effect)
+        let response = session.client.post(&with_query(path, parameters), &self.body, effect)?;
+        ResponseBody::of(response, effect)
     }
 
     /// Like `send`, for results of any length.
@@ -73,12 +73,12 @@ impl Batch {
         session: &mut Session,
         path: &str,
         parameters: &[String],
-        effect: Effect,
-    ) -> Result<Parts, Failure> {
+        effect: SideEffect,
+    ) -> Result<ResponseParts, Failure> {
         self.body.push(b']');
         let target = with_query(path, parameters);
-        let call = Call::post(&target, Body::Json(&self.body), effect).waiting(Patience::Printing);
-        Ok(Parts::of_success(session.client.send(call)?.successful()?, effect))
+        let call = ClientCall::post(&target, CallBody::Json(&self.body), effect).with_timeout(TimeoutPolicy::Idle);
+        Ok(ResponseParts::of_success(session.client.send(call)?.successful()?, effect))
     }
 
     /// Like `stream`, for a write that may have a key.
@@ -87,17 +87,17 @@ impl Batch {
         session: &mut Session,
         path: &str,
         parameters: &[String],
-        once: &Once,
-    ) -> Result<Parts, Failure> {
+        once: &OnceOptions,
+    ) -> Result<ResponseParts, Failure> {
         if !once.is_on() {
-            return self.stream(session, path, parameters, Effect::Some);
+            return self.stream(session, path, parameters, SideEffect::Some);
         }
         self.body.push(b']');
         once.send(session, &with_query(path, parameters), &self.body)
     }
 
     /// Like `stream`, but a thread runs the batch as queries of a file.
-    pub(super) fn query(&mut self, file: &Local, parameters: &[String]) -> Result<Parts, Failure> {
+    pub(super) fn query(&mut self, file: &LocalDatabase, parameters: &[String]) -> Result<ResponseParts, Failure> {
         self.body.push(b']');
         let (path, query, body) = (file.path.clone(), parameters.join("&"), self.body.clone());
         let failed = |error: io::Error| Failure::local("cannot run the query", &error);
@@ -114,6 +114,6 @@ impl Batch {
             let ran = ended.join().unwrap_or_else(|panic| resume_unwind(panic));
             ran.map(|()| 0).map_err(|why| Failure::bad_file(format!("{name}: {why}")))
         };
-        Ok(Parts::new(Box::new(source), Effect::None))
+        Ok(ResponseParts::new(Box::new(source), SideEffect::None))
     }
 }

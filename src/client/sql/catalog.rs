@@ -4,11 +4,11 @@ use std::io::Write as _;
 
 use serde_json::value::RawValue;
 
-use super::batch::Batch;
-use super::level::Levels;
-use crate::client::connection::Effect;
+use super::batch::SqlBatch;
+use super::level::ReadLevelOptions;
+use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::results::Outcome;
+use crate::client::results::StatementReply;
 use crate::client::session::Session;
 use crate::db::dump::{Shadows, literal};
 
@@ -20,21 +20,21 @@ const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' \
     AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name";
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Schema {
+pub(in crate::client) struct SchemaCommand {
     /// Only these tables, indexes, views and triggers, and what belongs to these tables
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    levels: Levels,
+    levels: ReadLevelOptions,
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Tables {
+pub(in crate::client) struct TablesCommand {
     #[command(flatten)]
-    levels: Levels,
+    levels: ReadLevelOptions,
 }
 
-impl Schema {
+impl SchemaCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let rows = ask(session, SCHEMA, &self.levels)?;
         let wanted: Vec<String> = self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
@@ -58,7 +58,7 @@ impl Schema {
     }
 }
 
-impl Tables {
+impl TablesCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         for row in ask(session, TABLES, &self.levels)? {
             writeln!(session.output, "{}", row[0])?;
@@ -74,23 +74,23 @@ pub(super) fn columns(
 ) -> Result<Vec<(String, String)>, Failure> {
     let sql = format!("SELECT name, type FROM pragma_table_info({})", literal::literal_of(table));
     let pair = |row: Vec<String>| <[String; 2]>::try_from(row).ok().map(<(String, String)>::from);
-    Ok(ask(session, &sql, &Levels::default())?.into_iter().filter_map(pair).collect())
+    Ok(ask(session, &sql, &ReadLevelOptions::default())?.into_iter().filter_map(pair).collect())
 }
 
 /// Returns the rows of a query, with all values as text.
-fn ask(session: &mut Session, sql: &str, levels: &Levels) -> Result<Vec<Vec<String>>, Failure> {
-    let mut batch = Batch::default();
+fn ask(session: &mut Session, sql: &str, levels: &ReadLevelOptions) -> Result<Vec<Vec<String>>, Failure> {
+    let mut batch = SqlBatch::default();
     batch.push(sql, "", 1);
-    let received = batch.send(session, "db/query", &levels.parameters()?, Effect::None)?;
+    let received = batch.send(session, "db/query", &levels.parameters()?, SideEffect::None)?;
     let results = received.results_of(1)?;
     match results.results.first() {
-        Some(Outcome::Rows(rows)) => {
+        Some(StatementReply::Rows(rows)) => {
             let text = |raw: &&RawValue| {
                 serde_json::from_str(raw.get()).unwrap_or_else(|_| raw.to_string())
             };
             Ok(rows.values.iter().map(|row| row.iter().map(text).collect()).collect())
         }
-        Some(Outcome::Failed(why)) => Err(Failure::refused(why)),
-        Some(Outcome::Done(_)) | None => Ok(Vec::new()),
+        Some(StatementReply::Failed(why)) => Err(Failure::refused(why)),
+        Some(StatementReply::WriteCounts(_)) | None => Ok(Vec::new()),
     }
 }

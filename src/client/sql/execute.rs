@@ -3,13 +3,13 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::once::Once;
-use super::parameters::Parameters;
-use super::printing::{self, Printing};
+use super::once::OnceOptions;
+use super::parameters::ParameterOptions;
+use super::printing::{self, PrintOptions};
 use super::query;
 use crate::client::failure::Failure;
-use crate::client::output::Format;
-use crate::client::results::{Done, Results};
+use crate::client::output::RowFormat;
+use crate::client::results::{WriteCounts, Results};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::db::class::Class;
@@ -27,16 +27,16 @@ Several statements run one after the other, also after one that failed, unless -
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(in crate::client) struct Execute {
+pub(in crate::client) struct ExecuteCommand {
     /// The statement; - or nothing reads it from standard input
     sql: Option<String>,
     #[command(flatten)]
-    parameters: Parameters,
+    parameters: ParameterOptions,
     /// Run all statements or none of them
     #[arg(long)]
     transaction: bool,
     #[command(flatten)]
-    once: Once,
+    once: OnceOptions,
     /// Queue the write and return before it is applied; SQL errors are reported only with --wait
     #[arg(long, conflicts_with_all = ["transaction", "once"])]
     queue: bool,
@@ -50,10 +50,10 @@ pub(in crate::client) struct Execute {
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]
-    printing: Printing,
+    printing: PrintOptions,
 }
 
-impl Execute {
+impl ExecuteCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         self.once.check(self.sql.as_deref(), !self.parameters.is_empty())?;
         self.send(session).map_err(|failure| self.once.advise(failure))
@@ -61,35 +61,35 @@ impl Execute {
 
     fn send(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = Vec::new();
-        self.printing.add_to(&style, &mut asked);
+        let mut url_parameters = Vec::new();
+        self.printing.add_to(&style, &mut url_parameters);
         let flags = [
             (self.transaction, "transaction"),
             (self.queue, "queue"),
             (self.wait, "wait"),
             (self.use_reserve, "use_reserve"),
         ];
-        asked.extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
+        url_parameters.extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
         if let Some(timeout) = self.timeout {
-            asked.push(format!("timeout={}ns", timeout.as_nanos()));
+            url_parameters.push(format!("timeout={}ns", timeout.as_nanos()));
         }
         let (mut batch, statements) = query::batch(self.sql.as_deref(), &self.parameters)?;
-        let parts = batch.write(session, "db/execute", &asked, &self.once)?;
+        let parts = batch.write(session, "db/execute", &url_parameters, &self.once)?;
         let check = |session: &mut Session, results: &Results<'_>| {
             if let Some(number) = results.sequence_number {
                 let object = format!("{{\"sequence_number\":{number}}}");
                 return say(session, style.format, &format!("sequence number {number}"), &object);
             }
             if self.transaction
-                && let Some((place, why)) = results.failure()
+                && let Some((index, why)) = results.failure()
             {
-                let text = format!("statement {}: {why} (nothing was done)", place + 1);
+                let text = format!("statement {}: {why} (nothing was done)", index + 1);
                 return Err(Failure::refused(text));
             }
             Ok(())
         };
-        printing::print_all(session, &style, (parts, batch.len()), check, |session, place, done| {
-            let sql = statements.get(place).map_or("", String::as_str);
+        printing::print_all(session, &style, (parts, batch.len()), check, |session, index, done| {
+            let sql = statements.get(index).map_or("", String::as_str);
             say(session, style.format, &sentence(sql, done), &object(sql, done))?;
             if Class::of(sql) == Class::Query {
                 session.terminal.remark("its rows are printed by \"quorlite query\"");
@@ -101,12 +101,12 @@ impl Execute {
 }
 
 /// Prints the change summary, on stderr if it would corrupt the output format.
-fn say(session: &mut Session, format: Format, sentence: &str, object: &str) -> Result<(), Failure> {
+fn say(session: &mut Session, format: RowFormat, sentence: &str, object: &str) -> Result<(), Failure> {
     match format {
-        Format::Json | Format::Jsonl => writeln!(session.output, "{object}")?,
-        Format::Table | Format::Line if session.terminal.is_quiet => {}
-        Format::Table | Format::Line => writeln!(session.output, "{sentence}")?,
-        Format::Csv | Format::Tsv | Format::List | Format::Insert => {
+        RowFormat::Json | RowFormat::Jsonl => writeln!(session.output, "{object}")?,
+        RowFormat::Table | RowFormat::Line if session.terminal.is_quiet => {}
+        RowFormat::Table | RowFormat::Line => writeln!(session.output, "{sentence}")?,
+        RowFormat::Csv | RowFormat::Tsv | RowFormat::List | RowFormat::Insert => {
             session.terminal.remark(sentence);
         }
     }
@@ -115,20 +115,20 @@ fn say(session: &mut Session, format: Format, sentence: &str, object: &str) -> R
 
 /// Returns the affected rows and the last insert id. `None` unless the statement changes rows,
 /// because the server then repeats the counts of the previous write.
-fn changes(sql: &str, done: Done) -> Option<(i64, Option<i64>)> {
+fn changes(sql: &str, done: WriteCounts) -> Option<(i64, Option<i64>)> {
     let (class, rows) = (Class::of(sql), done.rows_affected.unwrap_or(0));
     let id = if class == Class::Insert && rows > 0 { done.last_insert_id } else { None };
     class.changes_rows().then_some((rows, id))
 }
 
-fn sentence(sql: &str, done: Done) -> String {
+fn sentence(sql: &str, done: WriteCounts) -> String {
     let Some((rows, id)) = changes(sql, done) else { return "done".to_owned() };
     let plural = if rows == 1 { "" } else { "s" };
     let id = id.map_or_else(String::new, |id| format!(", last insert ID {id}"));
     format!("{rows} row{plural} affected{id}")
 }
 
-fn object(sql: &str, done: Done) -> String {
+fn object(sql: &str, done: WriteCounts) -> String {
     let Some((rows, id)) = changes(sql, done) else { return "{}".to_owned() };
     let id = id.map_or_else(String::new, |id| format!("\"last_insert_id\":{id},"));
     format!("{{{id}\"rows_affected\":{rows}}}")
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn what_was_changed_is_a_sentence() {
-        let done = |id, rows| Done { last_insert_id: id, rows_affected: rows, seconds: None };
+        let done = |id, rows| WriteCounts { last_insert_id: id, rows_affected: rows, seconds: None };
         let both = done(Some(4), Some(1));
         assert_eq!(sentence("/* */ insert into t", both), "1 row affected, last insert ID 4");
         assert_eq!(sentence("UPDATE t", both), "1 row affected");

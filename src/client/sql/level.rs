@@ -6,10 +6,10 @@ use crate::client::failure::Failure;
 use crate::client::values::{name_of, read_duration};
 
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct Levels {
+pub(super) struct ReadLevelOptions {
     /// The read consistency level [default: weak; none on a read replica]
     #[arg(long, value_name = "LEVEL")]
-    level: Option<Level>,
+    level: Option<LevelOption>,
     /// With --level none: how old the data may be
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     freshness: Option<Duration>,
@@ -19,7 +19,7 @@ pub(super) struct Levels {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(in crate::client) enum Level {
+pub(in crate::client) enum LevelOption {
     /// Read this node's data, which may be stale
     None,
     /// Read from the node that believes it is the leader
@@ -31,7 +31,7 @@ pub(in crate::client) enum Level {
     Strong,
 }
 
-impl Levels {
+impl ReadLevelOptions {
     /// Validates the options and returns their query parameters.
     pub(super) fn parameters(&self) -> Result<Vec<String>, Failure> {
         let Some(level) = self.level else {
@@ -43,7 +43,7 @@ impl Levels {
         let name = name_of(&level);
         let mut parameters = vec![format!("level={name}")];
         if let Some(age) = self.freshness {
-            if level != Level::None {
+            if level != LevelOption::None {
                 return Err(Failure::usage(format!(
                     "--freshness is for reads of level none: those of level {name} are never older"
                 )));

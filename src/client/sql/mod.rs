@@ -28,11 +28,11 @@ mod script;
 mod source;
 mod watch;
 
-pub(super) use catalog::{Schema, Tables};
-pub(super) use execute::Execute;
-pub(super) use import::Import;
-pub(super) use level::Level;
-pub(super) use query::Query;
-pub(super) use script::Script;
+pub(super) use catalog::{SchemaCommand, TablesCommand};
+pub(super) use execute::ExecuteCommand;
+pub(super) use import::ImportCommand;
+pub(super) use level::LevelOption;
+pub(super) use query::QueryCommand;
+pub(super) use script::ScriptCommand;
 pub(super) use source::{is_stdin_ready, unreadable};
-pub(super) use watch::{Question, Watch};
+pub(super) use watch::{WatchRequest, WatchCommand};

@@ -3,11 +3,11 @@
 use std::io::{Cursor, Read as _};
 use std::time::{Duration, Instant};
 
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
-use crate::client::parts::Parts;
-use crate::client::results::{Place, Received};
+use crate::client::parts::ResponseParts;
+use crate::client::results::{PartPosition, ResponseBody};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::db::once::{KEY_RULE, is_key};
@@ -29,7 +29,7 @@ const KEY_APART: &str = "the word after --once is not taken as its key: write --
                          --once just before the SQL";
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Once {
+pub(super) struct OnceOptions {
     /// Write exactly once: repeat until the outcome is known. A later run with the same KEY changes
     /// nothing, and prints the first result
     #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true, value_parser = read_key)]
@@ -45,7 +45,7 @@ fn read_key(text: &str) -> Result<String, &'static str> {
     is_key(text).then(|| text.to_owned()).ok_or(KEY_RULE)
 }
 
-impl Once {
+impl OnceOptions {
     pub(super) fn is_on(&self) -> bool {
         self.once.is_some()
     }
@@ -78,10 +78,10 @@ impl Once {
         session: &mut Session,
         target: &str,
         body: &[u8],
-    ) -> Result<Parts, Failure> {
+    ) -> Result<ResponseParts, Failure> {
         let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
         let advice = format!("to settle it, repeat the command with --once={key}");
-        interrupt::note_written(advice.clone());
+        interrupt::set_progress_message(advice.clone());
         // A server without keys knows no such path, and so cannot ignore the header.
         let target = target.replacen("db/", "db/once/", 1);
         let headers = [("Idempotency-Key", format!("\"{key}\""))];
@@ -89,23 +89,23 @@ impl Once {
         loop {
             let left = self.once_for.saturating_sub(began.elapsed()).max(ATTEMPT_MIN);
             let is_hurried = left < session.client.settings().timeout;
-            let patience = if is_hurried { Patience::Within(left) } else { Patience::Whole };
-            let call = Call::post(&target, Body::Json(body), Effect::Some);
+            let timeout_policy = if is_hurried { TimeoutPolicy::Within(left) } else { TimeoutPolicy::Configured };
+            let call = ClientCall::post(&target, CallBody::Json(body), SideEffect::Some);
             let (failure, is_settled) =
-                match attempt(session, call.with(&headers).waiting(patience)) {
+                match attempt(session, call.with_headers(&headers).with_timeout(timeout_policy)) {
                     Ok(parts) => return Ok(parts),
                     Err(failed) => failed,
                 };
             is_in_doubt = !is_settled && (is_in_doubt || failure.status == Status::Unknown);
             let left = self.once_for.saturating_sub(began.elapsed());
-            if !is_in_doubt && (left.is_zero() || !failure.may_pass()) {
+            if !is_in_doubt && (left.is_zero() || !failure.is_retryable()) {
                 return Err(failure);
             } else if left.is_zero() {
                 let time = duration::print(self.once_for);
                 let text = format!("the outcome is unknown after {time} ({failure}); {advice}");
                 return Err(Failure::new(Status::Unknown, text));
             }
-            session.client.move_on();
+            session.client.next_node();
             std::thread::sleep(os::backoff(PAUSES.0, PAUSES.1, failures).min(left));
             failures += 1;
         }
@@ -113,22 +113,22 @@ impl Once {
 }
 
 /// Returns the whole answer, or the failure and whether it settles the earlier attempts too.
-fn attempt(session: &mut Session, call: Call<'_>) -> Result<Parts, (Failure, bool)> {
+fn attempt(session: &mut Session, call: ClientCall<'_>) -> Result<ResponseParts, (Failure, bool)> {
     let effect = call.effect;
-    let answer = session.client.send(call).map_err(|failure| (failure, false))?;
-    if answer.lacks_route() {
+    let response = session.client.send(call).map_err(|failure| (failure, false))?;
+    if response.lacks_route() {
         return Err((Failure::refused(NO_KEYS), false));
     }
-    let is_settled = answer.status == KEY_TAKEN;
-    let is_repeat = answer.header("idempotent-replayed").is_some();
-    let whole = answer.successful().and_then(|answer| {
-        let bytes = answer.bytes()?;
-        Received::of_part(bytes.clone(), effect, Place::default()).results()?;
+    let is_settled = response.status == KEY_TAKEN;
+    let is_repeat = response.header("idempotent-replayed").is_some();
+    let whole = response.successful().and_then(|response| {
+        let bytes = response.bytes()?;
+        ResponseBody::of_part(bytes.clone(), effect, PartPosition::default()).results()?;
         Ok(bytes)
     });
     let mut bytes = Cursor::new(whole.map_err(|failure| (failure, is_settled))?);
     if is_repeat {
         session.terminal.remark("quorlite: this key has run before; here is its first result");
     }
-    Ok(Parts::new(Box::new(move |buffer| Ok(bytes.read(buffer)?)), effect))
+    Ok(ResponseParts::new(Box::new(move |buffer| Ok(bytes.read(buffer)?)), effect))
 }

@@ -12,7 +12,7 @@ use crate::command::hex_literal;
 use crate::db::lexer::{Kind, Tokens};
 
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct Parameters {
+pub(super) struct ParameterOptions {
     /// Values for the parameters of the statement: a number as SQLite writes it (3, -1.5) is a number,
     /// all else (01234, 1.50, 1e5) is text
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
@@ -28,7 +28,7 @@ pub(super) struct Parameters {
     named: bool,
 }
 
-impl Parameters {
+impl ParameterOptions {
     pub(super) fn is_empty(&self) -> bool {
         self.given.is_empty()
     }
@@ -46,25 +46,25 @@ impl Parameters {
 
     /// Checks that no value is missing or surplus.
     pub(super) fn check(&self, sql: &str) -> Result<(), Failure> {
-        let wanted = Wanted::by(sql);
-        let fault = if self.named { self.misnamed(&wanted) } else { self.miscounted(&wanted) };
+        let placeholders = Placeholders::by(sql);
+        let fault = if self.named { self.misnamed(&placeholders) } else { self.miscounted(&placeholders) };
         fault.map(Failure::usage).map_or(Ok(()), Err)
     }
 
-    fn misnamed(&self, wanted: &Wanted<'_>) -> Option<String> {
+    fn misnamed(&self, placeholders: &Placeholders<'_>) -> Option<String> {
         let given: Vec<&str> = self.given.iter().map(|given| name(given)).collect();
-        if let Some(name) = given.iter().find(|name| !wanted.names.contains(name)) {
+        if let Some(name) = given.iter().find(|name| !placeholders.names.contains(name)) {
             return Some(format!("the SQL has no parameter {name:?}"));
         }
-        if wanted.has_unnamed {
+        if placeholders.has_unnamed {
             return Some("the SQL has a ?, for which --named has no value".to_owned());
         }
-        let missing = wanted.names.iter().find(|name| !given.contains(name))?;
+        let missing = placeholders.names.iter().find(|name| !given.contains(name))?;
         Some(format!("there is no value for the parameter {missing:?}"))
     }
 
-    fn miscounted(&self, wanted: &Wanted<'_>) -> Option<String> {
-        let (given, positions) = (self.given.len(), wanted.positions);
+    fn miscounted(&self, placeholders: &Placeholders<'_>) -> Option<String> {
+        let (given, positions) = (self.given.len(), placeholders.positions);
         if given > positions {
             let surplus = &self.given[positions];
             return Some(format!("{surplus:?} is a PARAM too many: the SQL has {positions}"));
@@ -112,7 +112,7 @@ impl Parameters {
 
 /// The parameters that a statement has, as SQLite numbers them.
 #[derive(Debug, Default, PartialEq)]
-struct Wanted<'a> {
+struct Placeholders<'a> {
     /// The highest number.
     positions: usize,
     /// The names of `:x`, `@x` and `$x` without the prefix, in order.
@@ -121,27 +121,27 @@ struct Wanted<'a> {
     has_unnamed: bool,
 }
 
-impl<'a> Wanted<'a> {
-    fn by(sql: &'a str) -> Wanted<'a> {
-        let mut wanted = Wanted::default();
+impl<'a> Placeholders<'a> {
+    fn by(sql: &'a str) -> Placeholders<'a> {
+        let mut placeholders = Placeholders::default();
         let mut seen = Vec::new();
         for token in Tokens::of(sql).filter(|token| token.kind == Kind::Value) {
             let text = token.text;
             if let Some(number) = text.strip_prefix('?') {
                 // SQLite rejects an invalid number.
-                let next = wanted.positions + usize::from(number.is_empty());
-                wanted.positions = next.max(number.parse().unwrap_or(0));
-                wanted.has_unnamed = true;
+                let next = placeholders.positions + usize::from(number.is_empty());
+                placeholders.positions = next.max(number.parse().unwrap_or(0));
+                placeholders.has_unnamed = true;
             } else if text.starts_with([':', '@', '$']) && !seen.contains(&text) {
                 // `:a` and `@a` have separate positions but share a named value.
                 seen.push(text);
-                wanted.positions += 1;
-                if !wanted.names.contains(&bare(text)) {
-                    wanted.names.push(bare(text));
+                placeholders.positions += 1;
+                if !placeholders.names.contains(&bare(text)) {
+                    placeholders.names.push(bare(text));
                 }
             }
         }
-        wanted
+        placeholders
     }
 }
 
@@ -193,7 +193,7 @@ mod tests {
 
     fn json(given: &[&str], json_params: bool, named: bool) -> Result<String, Failure> {
         let given = given.iter().map(|&text| text.to_owned()).collect();
-        Parameters { given, text_params: false, json_params, named }.json()
+        ParameterOptions { given, text_params: false, json_params, named }.json()
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
         {
             assert_eq!(json(&[given], false, false).unwrap(), format!(",{given}"));
             let given = vec![given.to_owned()];
-            let text = Parameters { given, text_params: true, ..Parameters::default() };
+            let text = ParameterOptions { given, text_params: true, ..ParameterOptions::default() };
             assert_eq!(text.json().unwrap(), format!(",\"{}\"", text.given[0]));
         }
         for given in [
@@ -276,7 +276,7 @@ mod tests {
             ("SELECT :a, @a, :b", &["a=1", "b=2"], true, None),
         ] {
             let given = given.iter().map(|&text| text.to_owned()).collect();
-            let found = Parameters { given, named, ..Parameters::default() }.check(sql);
+            let found = ParameterOptions { given, named, ..ParameterOptions::default() }.check(sql);
             let found = found.map_err(|failure| failure.text);
             match says {
                 None => assert_eq!(found, Ok(()), "{sql}"),

@@ -3,21 +3,21 @@
 use std::io::Write as _;
 
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{Format, Printer, Style};
-use crate::client::parts::Parts;
-use crate::client::results::{Done, Outcome, Results, Rows};
+use crate::client::output::{RowFormat, Printer, RowStyle};
+use crate::client::parts::ResponseParts;
+use crate::client::results::{WriteCounts, StatementReply, Results, Rows};
 use crate::client::session::Session;
-use crate::client::terminal::{self, complain};
+use crate::client::terminal::{self, print_error};
 
 /// The server's error for a write sent to `/db/query`.
 const WRITE_IN_QUERY: &str = "attempt to change database via query operation";
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Output")]
-pub(super) struct Printing {
+pub(super) struct PrintOptions {
     /// How rows are printed
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
-    format: Format,
+    format: RowFormat,
     /// Print the names of the columns, also with list and insert
     #[arg(long, overrides_with = "no_headers")]
     headers: bool,
@@ -43,18 +43,18 @@ pub(super) struct Printing {
     timings: bool,
 }
 
-impl Printing {
+impl PrintOptions {
     /// Validates the options and returns the style.
-    pub(super) fn style(&self, session: &Session) -> Result<Style, Failure> {
-        let is_insert = self.format == Format::Insert;
-        let has_names = matches!(self.format, Format::Json | Format::Jsonl | Format::Line);
-        let has_null = matches!(self.format, Format::Json | Format::Jsonl | Format::Insert);
+    pub(super) fn style(&self, session: &Session) -> Result<RowStyle, Failure> {
+        let is_insert = self.format == RowFormat::Insert;
+        let has_names = matches!(self.format, RowFormat::Json | RowFormat::Jsonl | RowFormat::Line);
+        let has_null = matches!(self.format, RowFormat::Json | RowFormat::Jsonl | RowFormat::Insert);
         let problem = match &self.table {
             None if is_insert => {
                 Some("--format insert needs --table NAME, the table to insert into")
             }
             Some(_) if !is_insert => Some("--table is for --format insert"),
-            _ if self.no_formulas && self.format != Format::Csv => {
+            _ if self.no_formulas && self.format != RowFormat::Csv => {
                 Some("--no-formulas is for --format csv")
             }
             _ if self.no_headers && has_names => Some("--no-headers is not for this format"),
@@ -65,7 +65,7 @@ impl Printing {
             return Err(Failure::usage(problem));
         }
         let headers = (self.headers || self.no_headers).then_some(self.headers);
-        Ok(Style {
+        Ok(RowStyle {
             format: self.format,
             headers,
             null: self.null.clone(),
@@ -79,7 +79,7 @@ impl Printing {
     }
 
     /// Adds the query parameters that the output needs.
-    pub(super) fn add_to(&self, style: &Style, parameters: &mut Vec<String>) {
+    pub(super) fn add_to(&self, style: &RowStyle, parameters: &mut Vec<String>) {
         if self.timings {
             parameters.push("timings".to_owned());
         }
@@ -91,19 +91,19 @@ impl Printing {
 pub(super) fn print_rows(
     session: &mut Session,
     printer: &mut Printer,
-    style: &Style,
+    style: &RowStyle,
     rows: &Rows<'_>,
 ) -> Result<(), Failure> {
     printer.write(&mut session.output, style, rows)?;
     session.output.flush()?;
-    tell_of(session, printer, style, rows);
+    report_loss_and_timing(session, printer, style, rows);
     Ok(())
 }
 
 /// Says what the output of rows has lost, and their timing if requested.
-pub(super) fn tell_of(session: &Session, printer: &mut Printer, style: &Style, rows: &Rows<'_>) {
+pub(super) fn report_loss_and_timing(session: &Session, printer: &mut Printer, style: &RowStyle, rows: &Rows<'_>) {
     match printer.new_loss(style, rows) {
-        Some(loss) if loss.breaks_promise() => terminal::warn(loss),
+        Some(loss) if loss.was_exact_requested() => terminal::warn(loss),
         Some(loss) => session.terminal.remark(loss),
         None => {}
     }
@@ -121,10 +121,10 @@ pub(super) fn print_seconds(session: &Session, seconds: Option<f64>) {
 /// statement, its error is returned instead. `check` sees each part before it is printed.
 pub(super) fn print_all(
     session: &mut Session,
-    style: &Style,
-    (parts, count): (Parts, usize),
+    style: &RowStyle,
+    (parts, count): (ResponseParts, usize),
     check: impl Fn(&mut Session, &Results<'_>) -> Result<(), Failure>,
-    mut print_done: impl FnMut(&mut Session, usize, Done) -> Result<(), Failure>,
+    mut print_done: impl FnMut(&mut Session, usize, WriteCounts) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut has_failed = false;
     let mut printer = Printer::default();
@@ -136,15 +136,15 @@ pub(super) fn print_all(
         if is_queued {
             continue;
         }
-        for (place, outcome) in results.numbered() {
+        for (index, outcome) in results.numbered() {
             match outcome {
-                Outcome::Rows(rows) => print_rows(session, &mut printer, style, rows)?,
-                Outcome::Done(done) => print_done(session, place, *done)?,
-                Outcome::Failed(why) if count == 1 => return Err(Failure::refused(hinted(why))),
-                Outcome::Failed(why) => {
+                StatementReply::Rows(rows) => print_rows(session, &mut printer, style, rows)?,
+                StatementReply::WriteCounts(done) => print_done(session, index, *done)?,
+                StatementReply::Failed(why) if count == 1 => return Err(Failure::refused(hinted(why))),
+                StatementReply::Failed(why) => {
                     let why = hinted(why);
                     session.output.flush()?;
-                    complain(format_args!("statement {}: {why}", place + 1));
+                    print_error(format_args!("statement {}: {why}", index + 1));
                     has_failed = true;
                 }
             }

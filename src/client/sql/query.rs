@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use super::batch::Batch;
-use super::level::Levels;
-use super::parameters::Parameters;
-use super::printing::{self, Printing};
+use super::batch::SqlBatch;
+use super::level::ReadLevelOptions;
+use super::parameters::ParameterOptions;
+use super::printing::{self, PrintOptions};
 use super::source;
-use crate::client::connection::Effect;
+use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::local::Local;
-use crate::client::output::{Loss, Style};
-use crate::client::point_in_time::Past;
+use crate::client::local::LocalDatabase;
+use crate::client::output::{ExportLoss, RowStyle};
+use crate::client::point_in_time::PastStateOptions;
 use crate::client::results::Results;
 use crate::client::session::Session;
 
@@ -31,37 +31,37 @@ Several statements are printed one after the other; PARAM is for a single one.
 #[command(after_help = DETAILS)]
 #[command(group = clap::ArgGroup::new("local").args(["file", "at", "before"])
     .conflicts_with_all(["level", "freshness", "freshness_strict"]))]
-pub(in crate::client) struct Query {
+pub(in crate::client) struct QueryCommand {
     /// The statement; - or nothing reads it from standard input
     sql: Option<String>,
     /// Query this backup instead of a server: a SQLite file or a dump, packed or not
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    past: Past,
+    past: PastStateOptions,
     #[command(flatten)]
-    parameters: Parameters,
+    parameters: ParameterOptions,
     #[command(flatten)]
-    levels: Levels,
+    levels: ReadLevelOptions,
     #[command(flatten)]
-    printing: Printing,
+    printing: PrintOptions,
 }
 
-impl Query {
+impl QueryCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = self.levels.parameters()?;
-        self.printing.add_to(&style, &mut asked);
+        let mut url_parameters = self.levels.parameters()?;
+        self.printing.add_to(&style, &mut url_parameters);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
         let state = self.past.locate(session)?;
         let local = match (&self.file, &state) {
-            (_, Some(state)) => Some(Local::past(state)?),
-            (Some(file), None) => Some(Local::unverified(file, session)?),
+            (_, Some(state)) => Some(LocalDatabase::past(state)?),
+            (Some(file), None) => Some(LocalDatabase::unverified(file, session)?),
             (None, None) => None,
         };
         let parts = match &local {
-            Some(file) => batch.query(file, &asked)?,
-            None => batch.stream(session, "db/query", &asked, Effect::None)?,
+            Some(file) => batch.query(file, &url_parameters)?,
+            None => batch.stream(session, "db/query", &url_parameters, SideEffect::None)?,
         };
         let check = |_: &mut Session, results: &Results<'_>| check_exact(&style, results);
         printing::print_all(session, &style, (parts, batch.len()), check, |session, _, done| {
@@ -72,23 +72,23 @@ impl Query {
 }
 
 /// Fails if the style promises the stored text, and the server has not given it.
-pub(super) fn check_exact(style: &Style, results: &Results<'_>) -> Result<(), Failure> {
-    let mut losses = results.rows().filter_map(|rows| Loss::of(style, rows));
-    let Some(loss) = losses.find(|loss| matches!(loss, Loss::Bytes(_))) else { return Ok(()) };
-    Err(results.place.explain(Failure::refused(loss.to_string())))
+pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(), Failure> {
+    let mut losses = results.rows().filter_map(|rows| ExportLoss::of(style, rows));
+    let Some(loss) = losses.find(|loss| matches!(loss, ExportLoss::Bytes(_))) else { return Ok(()) };
+    Err(results.position.explain(Failure::refused(loss.to_string())))
 }
 
 /// Returns the batch for the given SQL and parameters, and the individual statements.
 pub(super) fn batch(
     sql: Option<&str>,
-    parameters: &Parameters,
-) -> Result<(Batch, Vec<String>), Failure> {
+    parameters: &ParameterOptions,
+) -> Result<(SqlBatch, Vec<String>), Failure> {
     let values = parameters.json()?;
     let statements = source::statements(sql)?;
     if statements.len() > 1 && !parameters.is_empty() {
         return Err(Failure::usage("parameters are for a single statement, and there are several"));
     }
-    let mut batch = Batch::default();
+    let mut batch = SqlBatch::default();
     for statement in &statements {
         parameters.check(statement)?;
         batch.push(statement, &values, 1);

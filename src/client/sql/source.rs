@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::client::failure::{Failure, Status};
 use crate::client::sql_text::SqlText;
-use crate::client::terminal::{Progress, Terminal};
+use crate::client::terminal::{ProgressMeter, Terminal};
 use crate::db::splitter::Statements;
 
 /// Size limit of SQL held in memory. `script` has no such limit.
@@ -21,15 +21,15 @@ const SQL_BYTES_MAX: u64 = 64 << 20;
 /// Splits the given SQL into at least one statement.
 pub(super) fn statements(sql: Option<&str>) -> Result<Vec<String>, Failure> {
     match sql {
-        Some(sql) if sql != "-" => cut(&mut sql.as_bytes()),
+        Some(sql) if sql != "-" => split_statements(&mut sql.as_bytes()),
         None if io::stdin().is_terminal() => {
             Err(Failure::usage("there is no SQL: give it as an argument, or on standard input"))
         }
-        Some(_) | None => cut(&mut SqlText::new(io::stdin().lock())),
+        Some(_) | None => split_statements(&mut SqlText::new(io::stdin().lock())),
     }
 }
 
-fn cut(source: &mut dyn Read) -> Result<Vec<String>, Failure> {
+fn split_statements(source: &mut dyn Read) -> Result<Vec<String>, Failure> {
     // The extra byte detects input over the limit.
     let mut limited = source.take(SQL_BYTES_MAX + 1);
     let mut found = Vec::new();
@@ -73,7 +73,7 @@ pub(in crate::client) fn is_stdin_ready(time: &Timespec) -> bool {
 }
 
 /// An open file, or standard input.
-pub(super) struct Source {
+pub(super) struct InputFile {
     /// The name used in messages.
     pub(super) name: String,
     /// The size, for a regular file.
@@ -81,19 +81,19 @@ pub(super) struct Source {
     /// Whether a read may have to wait for a writer now.
     pub(super) may_wait: fn() -> bool,
     reader: Box<dyn Read>,
-    progress: Shown,
+    progress: SharedProgress,
 }
 
 /// A shared progress bar. The caller removes it before printing rows to the same terminal.
-pub(super) type Shown = Rc<RefCell<Option<Progress>>>;
+pub(super) type SharedProgress = Rc<RefCell<Option<ProgressMeter>>>;
 
-impl Source {
+impl InputFile {
     /// Opens `path`, or standard input for `-`.
-    pub(super) fn open(path: &str) -> Result<Source, Failure> {
+    pub(super) fn open(path: &str) -> Result<InputFile, Failure> {
         if path == "-" {
             let (name, reader) = ("stdin".to_owned(), Box::new(io::stdin()));
             let may_wait = || !is_stdin_ready(&Timespec::default());
-            return Ok(Source { name, bytes: None, may_wait, reader, progress: Shown::default() });
+            return Ok(InputFile { name, bytes: None, may_wait, reader, progress: SharedProgress::default() });
         }
         let name = path.to_owned();
         let file = File::open(path)
@@ -101,17 +101,17 @@ impl Source {
         let bytes =
             file.metadata().ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
         let may_wait = if bytes.is_some() { || false } else { || true };
-        Ok(Source { name, bytes, may_wait, reader: Box::new(file), progress: Shown::default() })
+        Ok(InputFile { name, bytes, may_wait, reader: Box::new(file), progress: SharedProgress::default() })
     }
 
     /// Starts a progress bar for the bytes read.
-    pub(super) fn show(&self, terminal: Terminal, what: &'static str) -> Shown {
+    pub(super) fn show(&self, terminal: Terminal, what: &'static str) -> SharedProgress {
         *self.progress.borrow_mut() = Some(terminal.progress(what, self.bytes));
         Rc::clone(&self.progress)
     }
 }
 
-impl Read for Source {
+impl Read for InputFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.reader.read(buffer)?;
         if let Some(progress) = self.progress.borrow().as_ref() {

@@ -8,16 +8,16 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::batch::Batch;
-use super::level::Levels;
-use super::parameters::Parameters;
-use super::printing::{self, Printing};
+use super::batch::SqlBatch;
+use super::level::ReadLevelOptions;
+use super::parameters::ParameterOptions;
+use super::printing::{self, PrintOptions};
 use super::{query, source};
-use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
-use crate::client::output::{Printer, Style};
-use crate::client::results::{Received, Results, Rows};
+use crate::client::output::{Printer, RowStyle};
+use crate::client::results::{ResponseBody, Results, Rows};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::duration;
@@ -32,7 +32,7 @@ const GRACE: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Least time between two results.
-const NEWS_EVERY: Duration = Duration::from_millis(100);
+const RESULT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -50,7 +50,7 @@ Exits with 0 when --once or --until is met, and with 10 if --timeout passes firs
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(in crate::client) struct Watch {
+pub(in crate::client) struct WatchCommand {
     /// The statement; - reads it from standard input
     #[arg(required_unless_present = "until")]
     sql: Option<String>,
@@ -67,35 +67,35 @@ pub(in crate::client) struct Watch {
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]
-    parameters: Parameters,
+    parameters: ParameterOptions,
     #[command(flatten)]
-    levels: Levels,
+    levels: ReadLevelOptions,
     #[command(flatten)]
-    printing: Printing,
+    printing: PrintOptions,
 }
 
 /// The request that is repeated.
-pub(in crate::client) struct Question {
+pub(in crate::client) struct WatchRequest {
     target: String,
     body: Vec<u8>,
     /// The tag of the last result.
     tag: Option<String>,
 }
 
-impl Watch {
+impl WatchCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut style = self.printing.style(session)?;
         if self.exec.is_some() {
             (style.is_terminal, style.has_colours) = (false, false);
         }
-        let (mut question, count) = self.question(&style)?;
+        let (mut request, count) = self.request(&style)?;
         let began = Instant::now();
         let left =
             || self.timeout.map_or(Duration::MAX, |time| time.saturating_sub(began.elapsed()));
         let (mut shown, mut is_away) = (None, false);
         loop {
-            let (asked, is_first) = (Instant::now(), question.tag.is_none());
-            let answered = question.ask(session, left());
+            let (asked, is_first) = (Instant::now(), request.tag.is_none());
+            let answered = request.poll(session, left());
             let was_away = std::mem::replace(&mut is_away, answered.is_err());
             let is_news = matches!(answered, Ok(Some(_)));
             match answered {
@@ -107,17 +107,17 @@ impl Watch {
                     }
                 }
                 Err(failure) => {
-                    if is_first || !failure.may_pass() || left() <= ASK_EVERY {
+                    if is_first || !failure.is_retryable() || left() <= ASK_EVERY {
                         return Err(failure);
                     }
                     if !was_away {
                         session.terminal.remark(format_args!("quorlite: {failure}; still trying"));
                     }
-                    session.client.move_on();
+                    session.client.next_node();
                 }
             }
             // A result such as that of random() is new each time.
-            let pause = if is_news { NEWS_EVERY } else { ASK_EVERY };
+            let pause = if is_news { RESULT_INTERVAL_MIN } else { ASK_EVERY };
             sleep(pause.saturating_sub(asked.elapsed()).min(left()));
             if left().is_zero() {
                 return self.time_out();
@@ -126,32 +126,32 @@ impl Watch {
     }
 
     /// Returns the request, and the number of its statements. The condition is the last one.
-    fn question(&self, style: &Style) -> Result<(Question, usize), Failure> {
+    fn request(&self, style: &RowStyle) -> Result<(WatchRequest, usize), Failure> {
         let mut asked = vec!["transaction".to_owned()];
         asked.extend(self.levels.parameters()?);
         self.printing.add_to(style, &mut asked);
         let mut batch = match &self.sql {
             Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
-            None => Batch::default(),
+            None => SqlBatch::default(),
         };
         if let Some(until) = &self.until {
             let [condition] = &source::statements(Some(until))?[..] else {
                 return Err(Failure::usage("--until takes one statement"));
             };
-            Parameters::default().check(condition)?;
+            ParameterOptions::default().check(condition)?;
             // The line end closes a comment.
             let condition = condition.trim_end().trim_end_matches(';');
             batch.push(&format!("SELECT ({condition}\n) IS TRUE AS met"), "", 1);
         }
         let (target, count) = (format!("db/query?{}", asked.join("&")), batch.len());
-        Ok((Question::new(target, batch.into_body()), count))
+        Ok((WatchRequest::new(target, batch.into_body()), count))
     }
 
     /// Prints the rows unless they are those in `shown`. Returns whether the wait is over.
     fn show(
         &self,
         session: &mut Session,
-        style: &Style,
+        style: &RowStyle,
         results: &Results<'_>,
         shown: &mut Option<String>,
     ) -> Result<bool, Failure> {
@@ -164,22 +164,22 @@ impl Watch {
         let before = shown.replace(now);
         let is_due = before != *shown && (before.is_some() || !self.once);
         if is_due && !all.is_empty() {
-            self.hand_on(session, style, &all)?;
+            self.deliver(session, style, &all)?;
         }
         Ok(is_met || self.once && is_due)
     }
 
-    fn hand_on(
+    fn deliver(
         &self,
         session: &mut Session,
-        style: &Style,
+        style: &RowStyle,
         all: &[&Rows<'_>],
     ) -> Result<(), Failure> {
         let mut text = Vec::new();
         for rows in all {
             let mut printer = Printer::default();
             printer.write(&mut text, style, rows)?;
-            printing::tell_of(session, &mut printer, style, rows);
+            printing::report_loss_and_timing(session, &mut printer, style, rows);
         }
         let Some(command) = &self.exec else {
             // A reader must learn that the rows are gone, and some formats print nothing then.
@@ -205,44 +205,44 @@ impl Watch {
     }
 }
 
-impl Question {
+impl WatchRequest {
     /// `target` ends with a parameter.
     pub(in crate::client) fn new(target: String, body: Vec<u8>) -> Self {
         Self { target, body, tag: None }
     }
 
     /// Returns the result if it is new. It waits for that, but no longer than `left`.
-    pub(in crate::client) fn ask(
+    pub(in crate::client) fn poll(
         &mut self,
         session: &mut Session,
         left: Duration,
-    ) -> Result<Option<Received>, Failure> {
+    ) -> Result<Option<ResponseBody>, Failure> {
         let wait = left.min(WAIT_MAX);
         let time = wait.saturating_add(session.client.settings().timeout);
         let time = time.min(left.saturating_add(GRACE));
         let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
-        let patience = if time == Duration::MAX { Patience::Whole } else { Patience::Within(time) };
+        let timeout_policy = if time == Duration::MAX { TimeoutPolicy::Configured } else { TimeoutPolicy::Within(time) };
         let target = format!("{}&watch={}ns", self.target, wait.as_nanos());
-        let call = Call::post(&target, Body::Json(&self.body), Effect::None);
-        let answer = session.client.send(call.with(&headers).waiting(patience))?;
-        let is_proxy_alone = matches!(answer.status, 502 | 504);
-        let answer = answer.successful().map_err(|failure| {
+        let call = ClientCall::post(&target, CallBody::Json(&self.body), SideEffect::None);
+        let response = session.client.send(call.with_headers(&headers).with_timeout(timeout_policy))?;
+        let is_proxy_alone = matches!(response.status, 502 | 504);
+        let response = response.successful().map_err(|failure| {
             let sql_error = Results::parse(failure.text.as_bytes()).ok().and_then(|results| {
                 results.failure().map(|(_, why)| Failure::refused(printing::hinted(why)))
             });
             let status = if is_proxy_alone { Status::Unreachable } else { failure.status };
             sql_error.unwrap_or(Failure { status, ..failure })
         })?;
-        if answer.status == 304 {
+        if response.status == 304 {
             return Ok(None);
         }
-        let Some(tag) = answer.header("etag").map(str::to_owned) else {
+        let Some(tag) = response.header("etag").map(str::to_owned) else {
             return Err(Failure::refused(
                 "this server cannot wait for a change: watch needs Quorlite 0.3.0 or later; \
                  repeat \"quorlite query\" instead",
             ));
         };
-        let received = Received::of_success(answer, Effect::None)?;
+        let received = ResponseBody::of_success(response, SideEffect::None)?;
         let is_new = self.tag.replace(tag) != self.tag;
         Ok(is_new.then_some(received))
     }

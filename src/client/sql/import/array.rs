@@ -5,11 +5,11 @@
 use std::io::{self, BufRead};
 
 use super::csv::RECORD_BYTES_MAX;
-use super::options::Lines;
+use super::options::LineRanges;
 
 /// The place in the file.
 #[derive(Default)]
-pub(super) struct Array {
+pub(super) struct ArraySplitter {
     /// The open brackets, with that of the array itself.
     depth: usize,
     lines_ended: u64,
@@ -29,12 +29,12 @@ pub(super) enum BadArray {
     Long,
 }
 
-impl Array {
+impl ArraySplitter {
     /// Returns the text of the next element.
     pub(super) fn next(
         &mut self,
         source: impl BufRead,
-        skipped: &Lines,
+        skipped: &LineRanges,
     ) -> Result<Option<Vec<u8>>, BadArray> {
         let (mut text, mut is_quoted, mut is_escaped) = (Vec::new(), false, false);
         for byte in source.bytes() {

@@ -1,6 +1,6 @@
 //! Reads column names from the header line, and finds the columns that people mean by them.
 
-use super::csv::Record;
+use super::csv::CsvRecord;
 use super::options::not_utf8;
 
 /// A table has columns of these names without listing them.
@@ -18,16 +18,16 @@ pub(super) enum BadHeader {
 
 /// Returns the column names, and fails on missing or duplicate ones. Drops unnamed trailing
 /// columns, because spreadsheets export every column that was ever used.
-pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
+pub(super) fn names(header: &CsvRecord) -> Result<Vec<String>, BadHeader> {
     let mut names: Vec<String> = Vec::new();
     let fields: Vec<(&[u8], bool)> = header.fields().collect();
     let is_named =
         |(field, is_quoted): &(&[u8], bool)| *is_quoted || !field.trim_ascii().is_empty();
     let named = fields.iter().rposition(is_named).map_or(fields.len(), |last| last + 1);
-    for (place, field) in fields[..named].iter().enumerate() {
+    for (index, field) in fields[..named].iter().enumerate() {
         let name = std::str::from_utf8(field.0).or(Err(BadHeader::NotUtf8))?;
         if !is_named(field) {
-            return Err(BadHeader::Unnamed(place + 1));
+            return Err(BadHeader::Unnamed(index + 1));
         }
         let name = if field.1 { name } else { name.trim_matches([' ', '\t']) };
         // SQLite would silently use only one of the two.
@@ -41,7 +41,7 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
 
 /// Returns the column of this name, or else the only one that differs just in case, blanks, `-`
 /// and `_`.
-pub(super) fn meant<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str> {
+pub(super) fn find_column<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str> {
     let is_named = |column: &&str| column.eq_ignore_ascii_case(name);
     if let Some(exact) = columns.iter().copied().find(is_named) {
         return Some(exact);
@@ -60,12 +60,12 @@ pub(super) fn meant<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::sql::import::csv::{Form, Reader};
+    use crate::client::sql::import::csv::{CsvDialect, CsvReader};
 
     fn read(line: &str) -> Result<Vec<String>, BadHeader> {
-        let form = Form { separator: b',', is_tsv: false, ends_in_return: false, first_line: 1 };
-        let mut record = Record::default();
-        Reader::new(line.as_bytes(), form).next(&mut record).unwrap();
+        let form = CsvDialect { separator: b',', is_tsv: false, ends_in_return: false, first_line: 1 };
+        let mut record = CsvRecord::default();
+        CsvReader::new(line.as_bytes(), form).next(&mut record).unwrap();
         names(&record)
     }
 
@@ -90,7 +90,7 @@ mod tests {
             ("rowid", None),
             ("Price %", None),
         ] {
-            assert_eq!(meant(name, &columns), column, "{name}");
+            assert_eq!(find_column(name, &columns), column, "{name}");
         }
     }
 }

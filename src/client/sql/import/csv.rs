@@ -5,14 +5,14 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use super::options::Lines;
+use super::options::LineRanges;
 
 /// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
 /// One record.
 #[derive(Debug, Default)]
-pub(super) struct Record {
+pub(super) struct CsvRecord {
     /// All fields, concatenated.
     bytes: Vec<u8>,
     /// The end offset of each field, and whether it was quoted.
@@ -23,10 +23,10 @@ pub(super) struct Record {
 
 /// Why a record could not be read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Bad {
+pub(super) enum CsvError {
     /// A syntax error and its line.
     #[error("{1}")]
-    Record(u64, &'static str),
+    CsvRecord(u64, &'static str),
     /// The file cannot be read.
     #[error("{0}")]
     File(io::Error),
@@ -34,7 +34,7 @@ pub(super) enum Bad {
 
 /// The CSV dialect of a file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Form {
+pub(super) struct CsvDialect {
     pub(super) separator: u8,
     /// Whether quotes are ordinary characters, as in `query --format tsv`.
     pub(super) is_tsv: bool,
@@ -45,17 +45,17 @@ pub(super) struct Form {
 }
 
 /// Records of a file.
-pub(super) struct Reader<R> {
+pub(super) struct CsvReader<R> {
     source: BufReader<R>,
-    form: Form,
-    skipped: Lines,
+    dialect: CsvDialect,
+    skipped: LineRanges,
     /// The line that is read next.
     pub(super) line: u64,
 }
 
 /// Where in a field the parser is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Within {
+enum FieldState {
     /// At the first byte of a field.
     Start,
     /// After leading blanks. They belong to the field unless a quote follows.
@@ -70,16 +70,16 @@ enum Within {
     Return,
 }
 
-impl<R: Read> Reader<R> {
+impl<R: Read> CsvReader<R> {
     /// Creates a reader. `source` must have no byte order mark.
-    pub(super) fn new(source: R, form: Form) -> Reader<R> {
+    pub(super) fn new(source: R, dialect: CsvDialect) -> CsvReader<R> {
         let source = BufReader::with_capacity(64 << 10, source);
-        Reader { source, form, skipped: Lines::default(), line: form.first_line }
+        CsvReader { source, dialect, skipped: LineRanges::default(), line: dialect.first_line }
     }
 
     /// Leaves out these lines, which need not be CSV.
-    pub(super) fn without(self, skipped: &Lines) -> Reader<R> {
-        Reader { skipped: skipped.clone(), ..self }
+    pub(super) fn without(self, skipped: &LineRanges) -> CsvReader<R> {
+        CsvReader { skipped: skipped.clone(), ..self }
     }
 
     /// Whether all of the file was read.
@@ -88,37 +88,37 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the next record into `record`; false at the end.
-    pub(super) fn next(&mut self, record: &mut Record) -> Result<bool, Bad> {
+    pub(super) fn next(&mut self, record: &mut CsvRecord) -> Result<bool, CsvError> {
         record.bytes.clear();
         record.ends.clear();
-        let line_end = if self.form.ends_in_return { b'\r' } else { b'\n' };
+        let line_end = if self.dialect.ends_in_return { b'\r' } else { b'\n' };
         while self.skipped.has(self.line)
-            && self.source.skip_until(line_end).map_err(Bad::File)? > 0
+            && self.source.skip_until(line_end).map_err(CsvError::File)? > 0
         {
             self.line += 1;
         }
         record.line = self.line;
-        let mut state = Within::Start;
+        let mut state = FieldState::Start;
         loop {
             let chunk = match self.source.fill_buf() {
                 Ok(chunk) => chunk,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(Bad::File(error)),
+                Err(error) => return Err(CsvError::File(error)),
             };
             if chunk.is_empty() {
                 return end(record, state);
             }
             let length = chunk.len();
             for (at, &read) in chunk.iter().enumerate() {
-                let is_end = self.form.ends_in_return && read == b'\r' && state != Within::Quoted;
+                let is_end = self.dialect.ends_in_return && read == b'\r' && state != FieldState::Quoted;
                 let byte = if is_end { b'\n' } else { read };
                 self.line += u64::from(byte == b'\n');
-                state = if self.form.is_tsv {
+                state = if self.dialect.is_tsv {
                     step_tsv(record, state, byte)
                 } else {
-                    step(record, state, byte, self.form.separator)?
+                    step(record, state, byte, self.dialect.separator)?
                 };
-                if byte == b'\n' && state == Within::Start {
+                if byte == b'\n' && state == FieldState::Start {
                     self.source.consume(at + 1);
                     return Ok(true);
                 }
@@ -127,92 +127,92 @@ impl<R: Read> Reader<R> {
             if record.size() > RECORD_BYTES_MAX {
                 let why = "a record takes more than 64 MiB: a quote has no end, or the file is no \
                            CSV";
-                return Err(Bad::Record(record.line, why));
+                return Err(CsvError::CsvRecord(record.line, why));
             }
         }
     }
 }
 
 /// Consumes one byte. `Start` after a newline means that the record is complete.
-fn step(record: &mut Record, state: Within, byte: u8, separator: u8) -> Result<Within, Bad> {
+fn step(record: &mut CsvRecord, state: FieldState, byte: u8, separator: u8) -> Result<FieldState, CsvError> {
     let next = match (state, byte) {
-        (Within::Start, b'"') => Within::Quoted,
-        (Within::Blank, b'"') => {
+        (FieldState::Start, b'"') => FieldState::Quoted,
+        (FieldState::Blank, b'"') => {
             record.bytes.truncate(record.ends.last().map_or(0, |(end, _)| *end));
-            Within::Quoted
+            FieldState::Quoted
         }
-        (Within::Quoted, b'"') => Within::Quote,
-        (Within::Quoted, _) | (Within::Quote, b'"') => {
+        (FieldState::Quoted, b'"') => FieldState::Quote,
+        (FieldState::Quoted, _) | (FieldState::Quote, b'"') => {
             record.bytes.push(byte);
-            Within::Quoted
+            FieldState::Quoted
         }
         (_, b'\n') => {
             record.end_field(state);
-            Within::Start
+            FieldState::Start
         }
-        (Within::Start | Within::Blank | Within::Bare, b'\r') => Within::Return,
-        (Within::Start | Within::Blank | Within::Bare | Within::Quote | Within::After, _)
+        (FieldState::Start | FieldState::Blank | FieldState::Bare, b'\r') => FieldState::Return,
+        (FieldState::Start | FieldState::Blank | FieldState::Bare | FieldState::Quote | FieldState::After, _)
             if byte == separator =>
         {
             record.end_field(state);
             // A newline directly after the separator ends an empty field.
-            return Ok(Within::Start);
+            return Ok(FieldState::Start);
         }
-        (Within::Quote | Within::After, b'\r' | b' ' | b'\t') => Within::After,
-        (Within::Quote | Within::After, _) => {
+        (FieldState::Quote | FieldState::After, b'\r' | b' ' | b'\t') => FieldState::After,
+        (FieldState::Quote | FieldState::After, _) => {
             let why = "something follows the quote that ends a field; quotes inside are doubled";
-            return Err(Bad::Record(record.line, why));
+            return Err(CsvError::CsvRecord(record.line, why));
         }
-        (Within::Return, _) => {
+        (FieldState::Return, _) => {
             // The carriage return was data.
             record.bytes.push(b'\r');
-            return step(record, Within::Bare, byte, separator);
+            return step(record, FieldState::Bare, byte, separator);
         }
-        (Within::Start | Within::Blank, b' ' | b'\t') => {
+        (FieldState::Start | FieldState::Blank, b' ' | b'\t') => {
             record.bytes.push(byte);
-            Within::Blank
+            FieldState::Blank
         }
-        (Within::Start | Within::Blank | Within::Bare, _) => {
+        (FieldState::Start | FieldState::Blank | FieldState::Bare, _) => {
             record.bytes.push(byte);
-            Within::Bare
+            FieldState::Bare
         }
     };
     Ok(next)
 }
 
 /// Like `step` for TSV, where fields contain no raw tabs or newlines.
-fn step_tsv(record: &mut Record, state: Within, byte: u8) -> Within {
+fn step_tsv(record: &mut CsvRecord, state: FieldState, byte: u8) -> FieldState {
     match byte {
         b'\t' | b'\n' => {
             record.end_field(state);
-            return Within::Start;
+            return FieldState::Start;
         }
         // Part of a CRLF line ending.
         b'\r' => return state,
         _ => record.bytes.push(byte),
     }
-    Within::Bare
+    FieldState::Bare
 }
 
-fn end(record: &mut Record, state: Within) -> Result<bool, Bad> {
+fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
     match state {
-        Within::Quoted => Err(Bad::Record(record.line, "a quote that begins here has no end")),
-        Within::Start if record.ends.is_empty() => Ok(false),
-        Within::Start
-        | Within::Blank
-        | Within::Bare
-        | Within::Quote
-        | Within::After
-        | Within::Return => {
+        FieldState::Quoted => Err(CsvError::CsvRecord(record.line, "a quote that begins here has no end")),
+        FieldState::Start if record.ends.is_empty() => Ok(false),
+        FieldState::Start
+        | FieldState::Blank
+        | FieldState::Bare
+        | FieldState::Quote
+        | FieldState::After
+        | FieldState::Return => {
             record.end_field(state);
             Ok(true)
         }
     }
 }
 
-impl Record {
-    fn end_field(&mut self, state: Within) {
-        let is_quoted = matches!(state, Within::Quote | Within::After);
+impl CsvRecord {
+    fn end_field(&mut self, state: FieldState) {
+        let is_quoted = matches!(state, FieldState::Quote | FieldState::After);
         self.ends.push((self.bytes.len(), is_quoted));
     }
 
@@ -256,18 +256,18 @@ impl Record {
 mod tests {
     use super::*;
 
-    fn form(separator: u8) -> Form {
-        Form { separator, is_tsv: false, ends_in_return: false, first_line: 1 }
+    fn dialect(separator: u8) -> CsvDialect {
+        CsvDialect { separator, is_tsv: false, ends_in_return: false, first_line: 1 }
     }
 
     /// Each record as `line: field|'quoted field'`.
-    fn read(text: &str, separator: u8) -> Result<Vec<String>, Bad> {
-        read_form(text, form(separator))
+    fn read(text: &str, separator: u8) -> Result<Vec<String>, CsvError> {
+        read_form(text, dialect(separator))
     }
 
-    fn read_form(text: &str, form: Form) -> Result<Vec<String>, Bad> {
-        let mut reader = Reader::new(text.as_bytes(), form);
-        let mut record = Record::default();
+    fn read_form(text: &str, dialect: CsvDialect) -> Result<Vec<String>, CsvError> {
+        let mut reader = CsvReader::new(text.as_bytes(), dialect);
+        let mut record = CsvRecord::default();
         let mut records = Vec::new();
         while reader.next(&mut record)? {
             let field = |(bytes, is_quoted): (&[u8], bool)| {
@@ -299,14 +299,14 @@ mod tests {
 
     #[test]
     fn a_carriage_return_alone_can_end_lines() {
-        let form = Form { ends_in_return: true, ..form(b',') };
+        let form = CsvDialect { ends_in_return: true, ..dialect(b',') };
         let found = read_form("a,b\r1,\"x\ry\nz\"\r\r2,", form).unwrap();
         assert_eq!(found, ["1: a|b", "2: 1|'x\ry\nz'", "4: ", "5: 2|"]);
     }
 
     #[test]
     fn tsv_knows_no_quotes() {
-        let form = Form { is_tsv: true, ..form(b'\t') };
+        let form = CsvDialect { is_tsv: true, ..dialect(b'\t') };
         let found = read_form("\"a\"\t \"b\r\n\t\\N\n", form).unwrap();
         assert_eq!(found, ["1: \"a\"| \"b", "2: |\\N"]);
     }
@@ -315,15 +315,15 @@ mod tests {
     fn a_record_is_bounded_in_bytes_and_in_fields() {
         for (byte, count) in [(b',', RECORD_BYTES_MAX / 8), (b'x', RECORD_BYTES_MAX * 2)] {
             let source = io::repeat(byte).take(count as u64);
-            let found = Reader::new(source, form(b',')).next(&mut Record::default());
-            assert!(matches!(found, Err(Bad::Record(1, _))), "{byte}");
+            let found = CsvReader::new(source, dialect(b',')).next(&mut CsvRecord::default());
+            assert!(matches!(found, Err(CsvError::CsvRecord(1, _))), "{byte}");
         }
     }
 
     #[test]
     fn what_is_no_csv_is_named_by_its_line() {
         for (text, line) in [("a\n\"b\nc\n", 2), ("a\nb\n\"c\"d\n", 3)] {
-            let Err(Bad::Record(found, _)) = read(text, b',') else { panic!("{text}") };
+            let Err(CsvError::CsvRecord(found, _)) = read(text, b',') else { panic!("{text}") };
             assert_eq!(found, line, "{text}");
         }
     }

@@ -10,28 +10,28 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::array::{Array, BadArray};
+use super::array::{ArraySplitter, BadArray};
 use super::csv::RECORD_BYTES_MAX;
-use super::form::Text;
-use super::numbers::Numbers;
-use super::options::{Import, Lines};
-use super::rows::{self, Input, Start};
-use super::types::{Types, loses_digits};
+use super::detect::DecodedText;
+use super::numbers::NumberParser;
+use super::options::{ImportCommand, LineRanges};
+use super::rows::{self, RowReader, ImportHeader};
+use super::types::{ValueConverter, loses_digits};
 use crate::client::failure::Failure;
-use crate::client::output::{Cell, insert_head};
+use crate::client::output::{CellValue, insert_head};
 use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::db::dump::literal;
 
 /// The rows of a JSON file.
-pub(super) struct Objects {
-    source: BufReader<Text>,
-    array: Option<Array>,
+pub(super) struct JsonRows {
+    source: BufReader<DecodedText>,
+    array: Option<ArraySplitter>,
     /// The file name for messages.
     name: String,
     table: String,
-    types: Types,
-    skipped: Lines,
+    types: ValueConverter,
+    skipped: LineRanges,
     line: u64,
     /// The keys of the latest object.
     names: Vec<String>,
@@ -41,15 +41,15 @@ pub(super) struct Objects {
     first: Option<(Vec<u8>, u64)>,
 }
 
-impl Objects {
+impl JsonRows {
     /// Reads the types of the columns and the first object.
     pub(super) fn open(
-        import: &Import,
+        import: &ImportCommand,
         session: &mut Session,
         name: &str,
-        text: Text,
-        array: Option<Array>,
-    ) -> Result<(Objects, Start), Failure> {
+        text: DecodedText,
+        array: Option<ArraySplitter>,
+    ) -> Result<(JsonRows, ImportHeader), Failure> {
         if let Some(option) = import.csv_option() {
             let what = if array.is_some() { "a JSON array" } else { "JSON Lines" };
             return Err(Failure::usage(format!(
@@ -57,9 +57,9 @@ impl Objects {
                  CSV with --separator"
             )));
         }
-        let mut types = Types::new(Numbers::new(None, true), import.misfits);
-        types.ask(session, &import.table)?;
-        let mut objects = Objects {
+        let mut types = ValueConverter::new(NumberParser::new(None, true), import.misfits);
+        types.fetch_columns(session, &import.table)?;
+        let mut objects = JsonRows {
             source: BufReader::new(text),
             array,
             name: name.to_owned(),
@@ -75,15 +75,15 @@ impl Objects {
         if import.create && objects.names.is_empty() {
             return Err(objects.bad("--create needs the names of the columns in the first object"));
         }
-        let (names, odd) = (objects.names.clone(), objects.types.odd());
-        let start = Start { names, line: objects.line, odd, doubt: None };
+        let (names, notes) = (objects.names.clone(), objects.types.notes());
+        let start = ImportHeader { names, line: objects.line, notes, header_warning: None };
         Ok((objects, start))
     }
 
     fn statement(&mut self, line: &[u8]) -> Result<Vec<u8>, Failure> {
         let line = std::str::from_utf8(line)
             .map_err(|_| self.bad(super::options::not_utf8("the line is")))?;
-        let Object { keys, values } =
+        let JsonRow { keys, values } =
             serde_json::from_str(line.trim_end()).map_err(|error| self.no_object(&error))?;
         if keys.is_empty() {
             let table = literal::quote_name(&self.table);
@@ -93,9 +93,9 @@ impl Objects {
             self.choose(keys)?;
         }
         let mut statement = self.head.clone();
-        for (place, raw) in values.into_iter().enumerate() {
-            statement.extend_from_slice(if place == 0 { b"" } else { b"," });
-            self.cell(place, raw)?.push_literal(&mut statement);
+        for (index, raw) in values.into_iter().enumerate() {
+            statement.extend_from_slice(if index == 0 { b"" } else { b"," });
+            self.cell(index, raw)?.push_literal(&mut statement);
         }
         statement.extend_from_slice(b");\n");
         Ok(statement)
@@ -114,9 +114,9 @@ impl Objects {
     }
 
     fn choose(&mut self, keys: Vec<String>) -> Result<(), Failure> {
-        for (place, key) in keys.iter().enumerate() {
+        for (index, key) in keys.iter().enumerate() {
             // SQLite would silently use only one of the two.
-            if keys[..place].iter().any(|other| other.eq_ignore_ascii_case(key)) {
+            if keys[..index].iter().any(|other| other.eq_ignore_ascii_case(key)) {
                 return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
             }
         }
@@ -125,31 +125,31 @@ impl Objects {
         Ok(())
     }
 
-    fn cell<'r>(&self, place: usize, raw: &'r RawValue) -> Result<Cell<'r>, Failure> {
-        let (json, key) = (raw.get(), &self.names[place]);
+    fn cell<'r>(&self, index: usize, raw: &'r RawValue) -> Result<CellValue<'r>, Failure> {
+        let (json, key) = (raw.get(), &self.names[index]);
         // Only the API writes blobs as arrays. In a file, an array is a nested value.
-        let cell = if json.starts_with('[') { Cell::Other(json) } else { Cell::of(raw) };
+        let cell = if json.starts_with('[') { CellValue::Other(json) } else { CellValue::of(raw) };
         let text = match &cell {
             // SQLite would round the digits.
-            Cell::Number(digits) if self.types.is_text(place) => return Ok(Cell::Other(digits)),
-            Cell::Number(digits) if loses_digits(digits) => {
+            CellValue::Number(digits) if self.types.is_text(index) => return Ok(CellValue::Other(digits)),
+            CellValue::Number(digits) if loses_digits(digits) => {
                 return Err(self.bad(format!(
                     "{key:?} is an integer of more than 64 bits, and would lose digits: import it \
                      into a column of type TEXT"
                 )));
             }
-            Cell::Other(_) if json.starts_with('"') => {
+            CellValue::Other(_) if json.starts_with('"') => {
                 return Err(self.bad(format!("{key:?} has half of a surrogate pair: correct it")));
             }
-            Cell::Text(text) => text.as_ref(),
-            Cell::Other(text) => text,
-            Cell::Null | Cell::Boolean(_) | Cell::Number(_) | Cell::Bytes(_) | Cell::Blob(_) => {
+            CellValue::Text(text) => text.as_ref(),
+            CellValue::Other(text) => text,
+            CellValue::Null | CellValue::Boolean(_) | CellValue::Number(_) | CellValue::Bytes(_) | CellValue::Blob(_) => {
                 return Ok(cell);
             }
         };
         let is_kept =
-            self.types.keeps_string(place, text, self.line).map_err(|why| self.bad(why))?;
-        Ok(if is_kept { cell } else { Cell::Null })
+            self.types.keeps_string(index, text, self.line).map_err(|why| self.bad(why))?;
+        Ok(if is_kept { cell } else { CellValue::Null })
     }
 
     fn bad(&self, why: impl fmt::Display) -> Failure {
@@ -157,7 +157,7 @@ impl Objects {
     }
 }
 
-impl Input for Objects {
+impl RowReader for JsonRows {
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
@@ -192,25 +192,25 @@ impl Input for Objects {
 
 /// The members of a JSON object, in their order and with any duplicates.
 #[derive(Default)]
-struct Object<'a> {
+struct JsonRow<'a> {
     keys: Vec<String>,
     values: Vec<&'a RawValue>,
 }
 
-impl<'a> Deserialize<'a> for Object<'a> {
-    fn deserialize<D: Deserializer<'a>>(source: D) -> Result<Object<'a>, D::Error> {
-        source.deserialize_map(Object::default())
+impl<'a> Deserialize<'a> for JsonRow<'a> {
+    fn deserialize<D: Deserializer<'a>>(source: D) -> Result<JsonRow<'a>, D::Error> {
+        source.deserialize_map(JsonRow::default())
     }
 }
 
-impl<'a> Visitor<'a> for Object<'a> {
-    type Value = Object<'a>;
+impl<'a> Visitor<'a> for JsonRow<'a> {
+    type Value = JsonRow<'a>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<M: MapAccess<'a>>(mut self, mut members: M) -> Result<Object<'a>, M::Error> {
+    fn visit_map<M: MapAccess<'a>>(mut self, mut members: M) -> Result<JsonRow<'a>, M::Error> {
         while let Some((key, value)) = members.next_entry()? {
             self.keys.push(key);
             self.values.push(value);

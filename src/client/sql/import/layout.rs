@@ -2,10 +2,10 @@
 //!
 //! These are guesses. So no row is left out without an option that says so.
 
-use super::columns::meant;
-use super::csv::Record;
-use super::form::Sample;
-use super::options::{Import, Lines};
+use super::columns::find_column;
+use super::csv::CsvRecord;
+use super::detect::FileSample;
+use super::options::{ImportCommand, LineRanges};
 
 /// Records that are searched for the header. Reports rarely have a longer preamble.
 const TITLE_RECORDS_MAX: usize = 30;
@@ -38,12 +38,12 @@ pub(super) struct Title {
 }
 
 /// Finds a title. `columns` are those of the table, if they are known.
-pub(super) fn title(import: &Import, sample: &Sample, columns: &[&str]) -> Option<Title> {
+pub(super) fn title(import: &ImportCommand, sample: &FileSample, columns: &[&str]) -> Option<Title> {
     if import.no_header || import.tsv {
         return None;
     }
-    let is_column = |field: &[u8]| meant(&String::from_utf8_lossy(field), columns).is_some();
-    let is_header = |record: &Record| record.filled().all(is_column);
+    let is_column = |field: &[u8]| find_column(&String::from_utf8_lossy(field), columns).is_some();
+    let is_header = |record: &CsvRecord| record.filled().all(is_column);
     let mut readings = sample.readings();
     let own = readings.next()?;
     if is_header(own.first()?) {
@@ -54,26 +54,26 @@ pub(super) fn title(import: &Import, sample: &Sample, columns: &[&str]) -> Optio
     let may_be_column = is_even && own[0].len() == 1 && columns.is_empty();
     let others = if is_settled { None } else { Some(readings) };
     [own].into_iter().chain(others.into_iter().flatten()).find_map(|records| {
-        let is_it = |place: &usize| match (columns, &import.columns[..]) {
-            ([], []) => has_header_shape(&records, *place),
+        let is_it = |index: &usize| match (columns, &import.columns[..]) {
+            ([], []) => has_header_shape(&records, *index),
             // With --columns the first line may be anything, and one word below it may be a value.
             (_, given) => {
-                is_header(&records[*place])
-                    && (given.is_empty() || records[*place].filled().count() > 1)
+                is_header(&records[*index])
+                    && (given.is_empty() || records[*index].filled().count() > 1)
             }
         };
-        let place = (1..records.len().min(TITLE_RECORDS_MAX)).find(is_it)?;
-        Some(Title { line: records[0].line, header_line: records[place].line, may_be_column })
+        let index = (1..records.len().min(TITLE_RECORDS_MAX)).find(is_it)?;
+        Some(Title { line: records[0].line, header_line: records[index].line, may_be_column })
     })
 }
 
 /// Whether the record at `index` has only words, more than any above it, and is as wide as nearly
 /// all below it.
-fn has_header_shape(records: &[Record], place: usize) -> bool {
-    let (above, header, below) = (&records[..place], &records[place], &records[place + 1..]);
+fn has_header_shape(records: &[CsvRecord], index: usize) -> bool {
+    let (above, header, below) = (&records[..index], &records[index], &records[index + 1..]);
     let names = header.filled().count();
     let is_word = |field: &[u8]| number(field, b'.').is_none();
-    let is_title = |one: &Record| {
+    let is_title = |one: &CsvRecord| {
         one.filled().count() < names && (one.len() < header.len() || one.filled().count() == 1)
     };
     let as_wide = below.iter().filter(|one| one.len() == header.len()).count();
@@ -85,7 +85,7 @@ fn has_header_shape(records: &[Record], place: usize) -> bool {
 }
 
 impl Title {
-    pub(super) fn explain(&self, skipped: &Lines) -> String {
+    pub(super) fn explain(&self, skipped: &LineRanges) -> String {
         let Title { line, header_line, may_be_column } = *self;
         let skip = skipped.option_with(line..=header_line - 1);
         let other = if may_be_column { ", and --separator , reads a single column" } else { "" };
@@ -97,7 +97,7 @@ impl Title {
 }
 
 /// Whether the first field that holds something labels a total.
-pub(super) fn has_total_label(record: &Record) -> bool {
+pub(super) fn has_total_label(record: &CsvRecord) -> bool {
     record.filled().next().is_some_and(is_total_label)
 }
 
@@ -114,34 +114,34 @@ const DECIMAL_SIGNS: [u8; 2] = *b".,";
 
 /// The sums of the columns so far.
 #[derive(Debug, Default)]
-pub(super) struct Sums {
+pub(super) struct ColumnSums {
     /// For each column, a sum for each of `DECIMAL_SIGNS`.
-    columns: Vec<[Sum; 2]>,
+    columns: Vec<[ColumnSum; 2]>,
     rows: u64,
     /// Whether the first field of some row was empty.
     has_gap: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Sum {
+struct ColumnSum {
     all: f64,
     /// Of the rows since the last total.
     group: f64,
 }
 
-impl Sums {
+impl ColumnSums {
     pub(super) fn is_empty(&self) -> bool {
         self.rows == 0
     }
 
-    pub(super) fn add(&mut self, record: &Record) {
+    pub(super) fn add(&mut self, record: &CsvRecord) {
         self.rows += 1;
         self.has_gap |= begins_empty(record);
         self.columns.resize(record.len(), Default::default());
         for (sums, (field, _)) in self.columns.iter_mut().zip(record.fields()) {
             for (sum, sign) in sums.iter_mut().zip(DECIMAL_SIGNS) {
                 let Some(number) = number(field, sign) else { continue };
-                *sum = Sum { all: sum.all + number, group: sum.group + number };
+                *sum = ColumnSum { all: sum.all + number, group: sum.group + number };
             }
         }
     }
@@ -151,9 +151,9 @@ impl Sums {
     }
 
     /// Counts the fields that hold the sum of their column.
-    pub(super) fn count_in(&self, record: &Record) -> usize {
+    pub(super) fn count_in(&self, record: &CsvRecord) -> usize {
         let is_near = |number: f64, sum: f64| (number - sum).abs() < sum.abs() * ROUNDING;
-        let is_sum = |(sums, (field, _)): &(&[Sum; 2], (&[u8], bool))| {
+        let is_sum = |(sums, (field, _)): &(&[ColumnSum; 2], (&[u8], bool))| {
             sums.iter().zip(DECIMAL_SIGNS).any(|(sum, sign)| {
                 number(field, sign).is_some_and(|it| is_near(it, sum.all) || is_near(it, sum.group))
             })
@@ -162,14 +162,14 @@ impl Sums {
     }
 
     /// Whether the record holds nothing but sums, and is the first that begins with an empty field.
-    pub(super) fn is_bare_total(&self, record: &Record) -> bool {
+    pub(super) fn is_bare_total(&self, record: &CsvRecord) -> bool {
         // The second row may repeat the first by chance.
         let may_be = self.rows > 1 && !self.has_gap && begins_empty(record);
         may_be && self.count_in(record) == record.filled().count().max(1)
     }
 }
 
-fn begins_empty(record: &Record) -> bool {
+fn begins_empty(record: &CsvRecord) -> bool {
     record.fields().next().is_some_and(|(field, _)| field.is_empty())
 }
 

@@ -22,23 +22,23 @@
 mod array;
 mod columns;
 mod csv;
-mod form;
+mod detect;
 mod jsonl;
 mod layout;
 mod numbers;
 mod options;
 mod rows;
-mod sheet;
+mod csv_rows;
 mod stream;
 mod types;
 
 use std::rc::Rc;
 
-pub(in crate::client) use self::options::Import;
-use self::options::Misfits;
-use self::rows::{Gathered, Rows};
-use super::batch::Batch;
-use crate::client::connection::Effect;
+pub(in crate::client) use self::options::ImportCommand;
+use self::options::MismatchPolicy;
+use self::rows::{InsertBuffer, ImportRows};
+use super::batch::SqlBatch;
+use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::{interrupt, terminal};
@@ -49,11 +49,11 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Bytes of SQL in one request with `--batch`: a server takes no more than 256 MiB.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
-impl Import {
+impl ImportCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let rows = Rows::open(self, session)?;
-        let odd = Rc::clone(&rows.start.odd);
-        if let Some(doubt) = &rows.start.doubt {
+        let rows = ImportRows::open(self, session)?;
+        let notes = Rc::clone(&rows.start.notes);
+        if let Some(doubt) = &rows.start.header_warning {
             terminal::warn(doubt);
         }
         let count = match self.batch {
@@ -62,38 +62,38 @@ impl Import {
         }?;
         let plural = if count == 1 { "" } else { "s" };
         session.terminal.remark(format_args!("{count} row{plural} imported into {}", self.table));
-        let (odd, terminal) = (odd.borrow(), session.terminal);
-        if odd.is_unchecked {
+        let (notes, terminal) = (notes.borrow(), session.terminal);
+        if notes.is_unchecked {
             terminal.remark("the values were not checked: the column types cannot be read");
         }
-        if odd.nulls > 0 {
+        if notes.nulls > 0 {
             terminal
-                .remark(format_args!("values that were no numbers and became NULL: {}", odd.nulls));
+                .remark(format_args!("values that were no numbers and became NULL: {}", notes.nulls));
         }
-        if odd.totals > 0 {
-            terminal.remark(format_args!("totals that were left out: {}", odd.totals));
+        if notes.totals > 0 {
+            terminal.remark(format_args!("totals that were left out: {}", notes.totals));
         }
-        if let Some(line) = odd.labelled {
+        if let Some(line) = notes.labelled {
             terminal::warn(format_args!(
                 "the last row, on line {line}, is labelled like a total but holds no sum, so it was \
                  imported: delete it if it is one"
             ));
         }
         match self.misfits {
-            _ if odd.count == 0 => {}
-            Some(Misfits::Keep) => terminal.remark(odd),
-            Some(Misfits::Null) | None => terminal::warn(odd),
+            _ if notes.count == 0 => {}
+            Some(MismatchPolicy::Keep) => terminal.remark(notes),
+            Some(MismatchPolicy::Null) | None => terminal::warn(notes),
         }
         Ok(())
     }
 
     /// Imports all rows in one transaction and returns their count.
-    fn at_once(&self, session: &mut Session, mut rows: Rows) -> Result<u64, Failure> {
+    fn at_once(&self, session: &mut Session, mut rows: ImportRows) -> Result<u64, Failure> {
         let none = |failure: Failure| with(failure, "nothing was imported");
-        let mut gathered = Gathered::default();
-        while gathered.text.len() <= REQUEST_BYTES_MAX {
-            if !rows.next(&mut gathered).map_err(none)? {
-                match send(session, &rows, &gathered) {
+        let mut inserts = InsertBuffer::default();
+        while inserts.text.len() <= REQUEST_BYTES_MAX {
+            if !rows.next(&mut inserts).map_err(none)? {
+                match send(session, &rows, &inserts) {
                     // A small node takes as a stream what it cannot hold.
                     Err(Failure { status: Status::Refused, text })
                         if text.contains("-memory-max") =>
@@ -104,30 +104,30 @@ impl Import {
                 }
             }
         }
-        stream::send(session, self, rows, &gathered)
+        stream::send(session, self, rows, &inserts)
     }
 
-    fn in_batches(&self, session: &mut Session, mut rows: Rows, size: u32) -> Result<u64, Failure> {
+    fn in_batches(&self, session: &mut Session, mut rows: ImportRows, size: u32) -> Result<u64, Failure> {
         let mut done = 0_u64;
-        interrupt::note_written(format!("rows that are in {}: 0", self.table));
+        interrupt::set_progress_message(format!("rows that are in {}: 0", self.table));
         loop {
-            let mut gathered = Gathered::default();
+            let mut inserts = InsertBuffer::default();
             let so_far = |failure: Failure| with(failure, &format!("rows that are in: {done}"));
-            while gathered.count() < size.into() && rows.next(&mut gathered).map_err(so_far)? {
-                if gathered.text.len() > BATCH_BYTES_MAX {
+            while inserts.count() < size.into() && rows.next(&mut inserts).map_err(so_far)? {
+                if inserts.text.len() > BATCH_BYTES_MAX {
                     let limit = BATCH_BYTES_MAX >> 20;
                     let text = format!("{size} rows are more than {limit} MiB: lower --batch");
                     return Err(so_far(Failure::usage(text)));
                 }
             }
-            let all = done + gathered.count();
-            done += send(session, &rows, &gathered).map_err(|failure| match failure.status {
+            let all = done + inserts.count();
+            done += send(session, &rows, &inserts).map_err(|failure| match failure.status {
                 Status::Unknown => said(failure, &format!("rows that are in: {done} or {all}")),
                 _ => so_far(failure),
             })?;
-            interrupt::note_written(format!("rows that are in {}: {done}", self.table));
+            interrupt::set_progress_message(format!("rows that are in {}: {done}", self.table));
             rows.create = None;
-            if gathered.count() < size.into() {
+            if inserts.count() < size.into() {
                 return Ok(done);
             }
         }
@@ -135,12 +135,12 @@ impl Import {
 }
 
 /// Sends rows as one transaction and returns their count.
-fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, Failure> {
-    let mut batch = Batch::default();
+fn send(session: &mut Session, rows: &ImportRows, inserts: &InsertBuffer) -> Result<u64, Failure> {
+    let mut batch = SqlBatch::default();
     if let Some(create) = &rows.create {
         batch.push(create, "", 1);
     }
-    for (line, sql) in gathered.statements() {
+    for (line, sql) in inserts.statements() {
         batch.push(sql, "", line);
     }
     if let Some((line, sql)) = rows.trial() {
@@ -150,11 +150,11 @@ fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, 
         return Ok(0);
     }
     let asked = ["transaction".to_owned()];
-    let received = batch.send(session, "db/execute", &asked, Effect::Some)?;
-    if let Some((place, why)) = received.results_of(batch.len())?.failure() {
-        return Err(rows.at(batch.line(place), why));
+    let received = batch.send(session, "db/execute", &asked, SideEffect::Some)?;
+    if let Some((index, why)) = received.results_of(batch.len())?.failure() {
+        return Err(rows.at(batch.line(index), why));
     }
-    Ok(gathered.count())
+    Ok(inserts.count())
 }
 
 /// Appends the effect on the table to the message, unless the outcome is unknown.

@@ -20,7 +20,7 @@ const GROUPING: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}'];
 
 /// Reads the numbers of one file, all written in the same way.
 #[derive(Debug)]
-pub(super) struct Numbers {
+pub(super) struct NumberParser {
     decimal: Option<Decimal>,
     /// Whether `--decimal` was given.
     is_given: bool,
@@ -32,7 +32,7 @@ pub(super) struct Numbers {
 
 /// The decimal separator that a number's punctuation implies.
 #[derive(Debug, PartialEq, Eq)]
-enum Told {
+enum SeparatorHint {
     /// No punctuation, or not a number.
     Nothing,
     Decimal(Decimal),
@@ -62,15 +62,15 @@ pub(super) enum BadNumber {
     AgainstFile { text: String, this: &'static str, other: &'static str },
 }
 
-impl Numbers {
-    pub(super) fn new(decimal: Option<Decimal>, has_points: bool) -> Numbers {
-        Numbers { decimal, is_given: decimal.is_some(), has_points, has_small: false }
+impl NumberParser {
+    pub(super) fn new(decimal: Option<Decimal>, has_points: bool) -> NumberParser {
+        NumberParser { decimal, is_given: decimal.is_some(), has_points, has_small: false }
     }
 
     /// Infers the file's decimal separator from an unambiguous number.
     pub(super) fn learn(&mut self, text: &str) {
-        if let (Told::Decimal(told), None) = (tell(&ungrouped(text)), self.decimal) {
-            self.decimal = Some(told);
+        if let (SeparatorHint::Decimal(implied), None) = (separator_hint(&ungrouped(text)), self.decimal) {
+            self.decimal = Some(implied);
         }
     }
 
@@ -81,23 +81,23 @@ impl Numbers {
             return Ok(text.into());
         }
         let text = ungrouped(text);
-        let decimal = match (tell(&text), self.decimal) {
-            (Told::Nothing, _) => return Ok(text),
-            (Told::PointInDoubt, None) if self.has_points => {
+        let decimal = match (separator_hint(&text), self.decimal) {
+            (SeparatorHint::Nothing, _) => return Ok(text),
+            (SeparatorHint::PointInDoubt, None) if self.has_points => {
                 self.has_small = true;
                 return Ok(text);
             }
-            (Told::CommaInDoubt | Told::PointInDoubt, None) => {
+            (SeparatorHint::CommaInDoubt | SeparatorHint::PointInDoubt, None) => {
                 return Err(BadNumber::InDoubt(text.into()));
             }
-            (Told::CommaInDoubt | Told::PointInDoubt, Some(known)) => known,
-            (Told::Decimal(told), Some(known)) if told != known => {
-                return Err(self.contradiction(text.into(), told));
+            (SeparatorHint::CommaInDoubt | SeparatorHint::PointInDoubt, Some(known)) => known,
+            (SeparatorHint::Decimal(implied), Some(known)) if implied != known => {
+                return Err(self.contradiction(text.into(), implied));
             }
-            (Told::Decimal(Decimal::Comma), None) if self.has_small => {
+            (SeparatorHint::Decimal(Decimal::Comma), None) if self.has_small => {
                 return Err(BadNumber::InDoubt(text.into()));
             }
-            (Told::Decimal(told), _) => told,
+            (SeparatorHint::Decimal(implied), _) => implied,
         };
         self.decimal = Some(decimal);
         let plain = match decimal {
@@ -109,8 +109,8 @@ impl Numbers {
     }
 
     /// Returns the error for a number with the other decimal separator.
-    fn contradiction(&self, text: String, told: Decimal) -> BadNumber {
-        let (this, other) = match told {
+    fn contradiction(&self, text: String, implied: Decimal) -> BadNumber {
+        let (this, other) = match implied {
             Decimal::Comma => ("comma", "point"),
             Decimal::Point | Decimal::AsIs => ("point", "comma"),
         };
@@ -123,8 +123,8 @@ impl Numbers {
 }
 
 /// Whether a field may be a number that needs conversion.
-pub(super) fn is_foreign(field: &[u8], decimal: Option<Decimal>, has_points: bool) -> bool {
-    let mut numbers = Numbers::new(decimal, has_points);
+pub(super) fn needs_conversion(field: &[u8], decimal: Option<Decimal>, has_points: bool) -> bool {
+    let mut numbers = NumberParser::new(decimal, has_points);
     std::str::from_utf8(field)
         .is_ok_and(|text| numbers.read(text).map_or(true, |read| read != text))
 }
@@ -144,7 +144,7 @@ fn ungrouped(text: &str) -> Cow<'_, str> {
     }
 }
 
-fn tell(text: &str) -> Told {
+fn separator_hint(text: &str) -> SeparatorHint {
     let digits = text.trim_matches(' ');
     let digits = digits.strip_prefix(['-', '+']).unwrap_or(digits);
     let (digits, has_exponent) = match digits.split_once(['e', 'E']) {
@@ -154,24 +154,24 @@ fn tell(text: &str) -> Told {
     let is_digit = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_digit);
     let is_number = digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b',' | b'.'));
     if !is_number || !is_digit(digits.as_bytes().first()) || !is_digit(digits.as_bytes().last()) {
-        return Told::Nothing;
+        return SeparatorHint::Nothing;
     }
     let count = |sign| digits.matches(sign).count();
     match (count(','), count('.')) {
-        (0, 0) => Told::Nothing,
+        (0, 0) => SeparatorHint::Nothing,
         // A number with an exponent has no thousands separators.
-        (1, 0) if has_exponent => Told::Decimal(Decimal::Comma),
-        (0, 1) if has_exponent => Told::Decimal(Decimal::Point),
-        _ if has_exponent => Told::Nothing,
-        (1, 0) if is_grouped(digits, ',') => Told::CommaInDoubt,
-        (0, 1) if is_grouped(digits, '.') => Told::PointInDoubt,
-        (1, 0) => Told::Decimal(Decimal::Comma),
-        (0, 1) => Told::Decimal(Decimal::Point),
-        (0, _) if is_grouped(digits, '.') => Told::Decimal(Decimal::Comma),
-        (_, 0) if is_grouped(digits, ',') => Told::Decimal(Decimal::Point),
-        (1, _) if is_grouped(before(digits, ','), '.') => Told::Decimal(Decimal::Comma),
-        (_, 1) if is_grouped(before(digits, '.'), ',') => Told::Decimal(Decimal::Point),
-        _ => Told::Nothing,
+        (1, 0) if has_exponent => SeparatorHint::Decimal(Decimal::Comma),
+        (0, 1) if has_exponent => SeparatorHint::Decimal(Decimal::Point),
+        _ if has_exponent => SeparatorHint::Nothing,
+        (1, 0) if is_grouped(digits, ',') => SeparatorHint::CommaInDoubt,
+        (0, 1) if is_grouped(digits, '.') => SeparatorHint::PointInDoubt,
+        (1, 0) => SeparatorHint::Decimal(Decimal::Comma),
+        (0, 1) => SeparatorHint::Decimal(Decimal::Point),
+        (0, _) if is_grouped(digits, '.') => SeparatorHint::Decimal(Decimal::Comma),
+        (_, 0) if is_grouped(digits, ',') => SeparatorHint::Decimal(Decimal::Point),
+        (1, _) if is_grouped(before(digits, ','), '.') => SeparatorHint::Decimal(Decimal::Comma),
+        (_, 1) if is_grouped(before(digits, '.'), ',') => SeparatorHint::Decimal(Decimal::Point),
+        _ => SeparatorHint::Nothing,
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     fn read(decimal: Option<Decimal>, texts: &[&str]) -> Vec<Option<String>> {
-        let mut numbers = Numbers::new(decimal, true);
+        let mut numbers = NumberParser::new(decimal, true);
         texts.iter().map(|text| numbers.read(text).ok().map(Cow::into_owned)).collect()
     }
 
@@ -236,7 +236,7 @@ mod tests {
             assert_eq!(read(None, &[text]), [Some(expected.to_owned())], "{text}");
             assert_eq!(read(Some(Decimal::AsIs), &[text]), [Some(text.to_owned())]);
             let is_changed = text != expected;
-            assert_eq!(is_foreign(text.as_bytes(), None, true), is_changed, "{text}");
+            assert_eq!(needs_conversion(text.as_bytes(), None, true), is_changed, "{text}");
         }
     }
 
@@ -244,10 +244,10 @@ mod tests {
     fn what_can_be_two_is_told_by_the_others_or_by_the_caller() {
         let some = |text: &str| Some(text.to_owned());
         assert_eq!(read(None, &["1,234"]), [None]);
-        assert!(is_foreign(b"1,234", None, true));
-        assert!(is_foreign(b"1.000", Some(Decimal::Comma), true));
-        assert!(is_foreign(b"1.000", None, false));
-        assert!(!is_foreign(b"1,234", Some(Decimal::AsIs), false));
+        assert!(needs_conversion(b"1,234", None, true));
+        assert!(needs_conversion(b"1.000", Some(Decimal::Comma), true));
+        assert!(needs_conversion(b"1.000", None, false));
+        assert!(!needs_conversion(b"1,234", Some(Decimal::AsIs), false));
         assert_eq!(read(Some(Decimal::Comma), &["1,234", "1.234"]), [some("1.234"), some("1234")]);
         assert_eq!(read(Some(Decimal::Point), &["1,234", "1.234"]), [some("1234"), some("1.234")]);
         assert_eq!(read(None, &["2,50", "1,234", "1.234"]), ["2.50", "1.234", "1234"].map(some));
@@ -256,7 +256,7 @@ mod tests {
     }
     #[test]
     fn a_point_is_in_doubt_unless_the_form_or_another_number_tells() {
-        let mut numbers = Numbers::new(None, false);
+        let mut numbers = NumberParser::new(None, false);
         assert!(
             numbers
                 .read("1.000")
@@ -278,7 +278,7 @@ mod tests {
             (Decimal::Point, "2,5", "the number \"2,5\" contradicts --decimal point: it fits"),
             (Decimal::Comma, "2.5", "the number \"2.5\" contradicts --decimal comma: it fits"),
         ] {
-            let found = Numbers::new(Some(given), false).read(text).unwrap_err().to_string();
+            let found = NumberParser::new(Some(given), false).read(text).unwrap_err().to_string();
             assert!(found.starts_with(why), "{found}");
         }
     }

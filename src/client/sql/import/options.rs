@@ -32,7 +32,7 @@ Example: quorlite import --create sales.csv sales";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-pub(in crate::client) struct Import {
+pub(in crate::client) struct ImportCommand {
     /// The file; - is standard input
     #[arg(value_name = "FILE")]
     pub(super) file: String,
@@ -70,10 +70,10 @@ pub(in crate::client) struct Import {
     pub(super) total_rows: Option<TotalRows>,
     /// Leave out these lines of the file, such as a title or units: 1-3,5
     #[arg(long, value_name = "LINES")]
-    pub(super) skip_lines: Option<Lines>,
+    pub(super) skip_lines: Option<LineRanges>,
     /// How to treat text in a column of numbers, such as n/a or $5 [default: refuse it]
     #[arg(long, value_name = "WHAT")]
-    pub(super) misfits: Option<Misfits>,
+    pub(super) misfits: Option<MismatchPolicy>,
     /// The unquoted field that is NULL
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) null: String,
@@ -99,7 +99,7 @@ pub(super) enum TotalRows {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Misfits {
+pub(super) enum MismatchPolicy {
     /// Store NULL
     Null,
     /// Store the value as text
@@ -124,8 +124,8 @@ fn read_encoding(text: &str) -> Result<&'static Encoding, BadValue> {
     Encoding::for_label(text.as_bytes()).ok_or(BadValue::Encoding)
 }
 
-impl Import {
-    pub(super) fn skipped(&self) -> Lines {
+impl ImportCommand {
+    pub(super) fn skipped(&self) -> LineRanges {
         self.skip_lines.clone().unwrap_or_default()
     }
 
@@ -145,9 +145,9 @@ impl Import {
 
 /// Line numbers, written as in `1-3,5`. The first line is 1.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lines(Vec<RangeInclusive<u64>>);
+pub(super) struct LineRanges(Vec<RangeInclusive<u64>>);
 
-impl Lines {
+impl LineRanges {
     pub(super) fn has(&self, line: u64) -> bool {
         self.0.iter().any(|range| range.contains(&line))
     }
@@ -163,16 +163,16 @@ impl Lines {
     }
 }
 
-impl FromStr for Lines {
+impl FromStr for LineRanges {
     type Err = BadValue;
 
-    fn from_str(text: &str) -> Result<Lines, BadValue> {
+    fn from_str(text: &str) -> Result<LineRanges, BadValue> {
         let range = |text: &str| {
             let (first, last) = text.split_once('-').unwrap_or((text, text));
             let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
             (*range.start() > 0 && !range.is_empty()).then_some(range)
         };
         let ranges: Option<_> = text.split(',').map(range).collect();
-        ranges.map(Lines).ok_or(BadValue::Not("a list of lines such as 1-3,5; the first line is 1"))
+        ranges.map(LineRanges).ok_or(BadValue::Not("a list of lines such as 1-3,5; the first line is 1"))
     }
 }

@@ -4,37 +4,37 @@ use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
-use super::form::{self, Opened};
-use super::jsonl::Objects;
-use super::options::Import;
-use super::sheet::Sheet;
-use super::types::Odd;
+use super::detect::{self, DetectedFile};
+use super::jsonl::JsonRows;
+use super::options::ImportCommand;
+use super::csv_rows::CsvRows;
+use super::types::ImportNotes;
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::sql::source::Source;
+use crate::client::sql::source::InputFile;
 use crate::db::dump::literal;
 
 /// Reads the rows of one format.
-pub(super) trait Input {
+pub(super) trait RowReader {
     /// Returns the next row as a statement, with its line.
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure>;
 }
 
-/// What an [`Input`] finds out before the first row.
-pub(super) struct Start {
+/// What an [`RowReader`] finds out before the first row.
+pub(super) struct ImportHeader {
     /// The names of the columns, where they were given.
     pub(super) names: Vec<String>,
     /// The line of the names.
     pub(super) line: u64,
-    pub(super) odd: Rc<RefCell<Odd>>,
+    pub(super) notes: Rc<RefCell<ImportNotes>>,
     /// A warning that the line of the names looks like a row.
-    pub(super) doubt: Option<String>,
+    pub(super) header_warning: Option<String>,
 }
 
 /// The rows of a file.
-pub(super) struct Rows {
-    input: Box<dyn Input>,
-    pub(super) start: Start,
+pub(super) struct ImportRows {
+    input: Box<dyn RowReader>,
+    pub(super) start: ImportHeader,
     /// The file name for messages.
     pub(super) name: String,
     /// The quoted table name.
@@ -46,38 +46,38 @@ pub(super) struct Rows {
 
 /// A buffer of statements to send.
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct InsertBuffer {
     /// The statements, each ending in `;` and a newline.
     pub(super) text: String,
     /// The end offset and source line of each statement.
     ends: Vec<(usize, u64)>,
 }
 
-impl Rows {
+impl ImportRows {
     /// Opens the file and reads the names of its columns.
-    pub(super) fn open(import: &Import, session: &mut Session) -> Result<Rows, Failure> {
-        let source = Source::open(&import.file)?;
+    pub(super) fn open(import: &ImportCommand, session: &mut Session) -> Result<ImportRows, Failure> {
+        let source = InputFile::open(&import.file)?;
         source.show(session.terminal, "importing");
         let name = source.name.clone();
-        let (input, start, declared): (Box<dyn Input>, _, _) = match form::open(import, source)? {
-            Opened::Csv(reader, sample) => {
-                let (sheet, start) = Sheet::open(import, session, &name, reader, &sample)?;
+        let (input, start, declared): (Box<dyn RowReader>, _, _) = match detect::open(import, source)? {
+            DetectedFile::Csv(reader, sample) => {
+                let (sheet, start) = CsvRows::open(import, session, &name, reader, &sample)?;
                 (Box::new(sheet), start, " TEXT")
             }
             // JSON values have types, which only a column without a type keeps.
-            Opened::Json(text, array) => {
-                let (objects, start) = Objects::open(import, session, &name, text, array)?;
+            DetectedFile::Json(text, array) => {
+                let (objects, start) = JsonRows::open(import, session, &name, text, array)?;
                 (Box::new(objects), start, "")
             }
         };
         let table = literal::quote_name(&import.table);
         let create = import.create.then(|| create(&table, &start.names, declared));
-        Ok(Rows { input, start, name, table, create, has_rows: false })
+        Ok(ImportRows { input, start, name, table, create, has_rows: false })
     }
 
     /// For a file without rows, returns a no-op INSERT that validates the table and column names.
     pub(super) fn trial(&self) -> Option<(u64, String)> {
-        let Start { names, line, .. } = &self.start;
+        let ImportHeader { names, line, .. } = &self.start;
         if self.has_rows || names.is_empty() {
             return None;
         }
@@ -87,11 +87,11 @@ impl Rows {
     }
 
     /// Adds the next row; false at the end.
-    pub(super) fn next(&mut self, gathered: &mut Gathered) -> Result<bool, Failure> {
+    pub(super) fn next(&mut self, inserts: &mut InsertBuffer) -> Result<bool, Failure> {
         let Some((statement, line)) = self.input.next()? else { return Ok(false) };
         self.has_rows = true;
-        gathered.text.push_str(str::from_utf8(&statement).expect("every part of it is UTF-8"));
-        gathered.ends.push((gathered.text.len(), line));
+        inserts.text.push_str(str::from_utf8(&statement).expect("every part of it is UTF-8"));
+        inserts.ends.push((inserts.text.len(), line));
         Ok(true)
     }
 
@@ -106,7 +106,7 @@ impl Rows {
     }
 }
 
-impl Gathered {
+impl InsertBuffer {
     pub(super) fn count(&self) -> u64 {
         self.ends.len() as u64
     }

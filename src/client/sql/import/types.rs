@@ -13,16 +13,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::columns;
-use super::csv::Record;
-use super::numbers::{BadNumber, Numbers};
-use super::options::Misfits;
+use super::csv::CsvRecord;
+use super::numbers::{BadNumber, NumberParser};
+use super::options::MismatchPolicy;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::sql::catalog;
 
 /// What a column holds, by its declared type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ColumnKind {
     Number,
     /// A type that SQLite takes for numeric, but whose name does not promise numbers.
     Unknown,
@@ -35,39 +35,39 @@ enum Kind {
 
 /// Substrings of type names. The first match wins. Any other name is numeric for SQLite
 /// (<https://sqlite.org/datatype3.html>, section 3.1).
-const KINDS: [(&[&str], Kind); 9] = [
-    (&["POINT", "INTERVAL"], Kind::Unknown),
-    (&["INT"], Kind::Number),
-    (&["CHAR", "CLOB", "TEXT"], Kind::Text),
-    (&["BLOB"], Kind::Blob),
-    (&["REAL", "FLOA", "DOUB"], Kind::Number),
-    (&["BOOL"], Kind::Boolean),
-    (&["DATE", "TIMESTAMP"], Kind::Date),
-    (&["TIME", "ANY", "STRING", "JSON", "XML", "UUID", "GUID"], Kind::Other),
-    (&["NUMERIC", "NUMBER", "DECIMAL", "MONEY", "CURRENCY"], Kind::Number),
+const KINDS: [(&[&str], ColumnKind); 9] = [
+    (&["POINT", "INTERVAL"], ColumnKind::Unknown),
+    (&["INT"], ColumnKind::Number),
+    (&["CHAR", "CLOB", "TEXT"], ColumnKind::Text),
+    (&["BLOB"], ColumnKind::Blob),
+    (&["REAL", "FLOA", "DOUB"], ColumnKind::Number),
+    (&["BOOL"], ColumnKind::Boolean),
+    (&["DATE", "TIMESTAMP"], ColumnKind::Date),
+    (&["TIME", "ANY", "STRING", "JSON", "XML", "UUID", "GUID"], ColumnKind::Other),
+    (&["NUMERIC", "NUMBER", "DECIMAL", "MONEY", "CURRENCY"], ColumnKind::Number),
 ];
 
 /// Reads the values of one file.
 #[derive(Debug)]
-pub(super) struct Types {
+pub(super) struct ValueConverter {
     /// The columns of the table. It is empty if the table is missing or cannot be seen.
-    table: Vec<Column>,
+    table: Vec<ImportColumn>,
     /// The column of each field.
-    fields: Vec<Column>,
-    numbers: Numbers,
-    misfits: Option<Misfits>,
-    odd: Rc<RefCell<Odd>>,
+    fields: Vec<ImportColumn>,
+    numbers: NumberParser,
+    misfits: Option<MismatchPolicy>,
+    notes: Rc<RefCell<ImportNotes>>,
 }
 
 #[derive(Clone, Debug)]
-struct Column {
+struct ImportColumn {
     name: String,
-    kind: Kind,
+    kind: ColumnKind,
 }
 
 /// What is reported after the import.
 #[derive(Debug, Default)]
-pub(super) struct Odd {
+pub(super) struct ImportNotes {
     /// Values inserted unchanged although they do not fit the column type.
     pub(super) count: u64,
     first: String,
@@ -84,7 +84,7 @@ pub(super) struct Odd {
 
 /// Why a value is refused.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unfit {
+pub(super) enum ConversionError {
     /// A number is ambiguous, or written unlike the others.
     #[error("{0}")]
     Decimal(BadNumber),
@@ -107,20 +107,20 @@ pub(super) enum Unfit {
     Base64 { column: String },
 }
 
-impl Types {
+impl ValueConverter {
     /// Starts with no known column types.
-    pub(super) fn new(numbers: Numbers, misfits: Option<Misfits>) -> Types {
-        Types { table: Vec::new(), fields: Vec::new(), numbers, misfits, odd: Rc::default() }
+    pub(super) fn new(numbers: NumberParser, misfits: Option<MismatchPolicy>) -> ValueConverter {
+        ValueConverter { table: Vec::new(), fields: Vec::new(), numbers, misfits, notes: Rc::default() }
     }
 
     /// Fetches the columns of the table. A missing table is not an error. The inner failure is that
     /// of a user who may only write.
-    pub(super) fn ask(
+    pub(super) fn fetch_columns(
         &mut self,
         session: &mut Session,
         table: &str,
     ) -> Result<Option<Failure>, Failure> {
-        let column = |(name, declared): (String, String)| Column { name, kind: kind_of(&declared) };
+        let column = |(name, declared): (String, String)| ImportColumn { name, kind: kind_of(&declared) };
         match catalog::columns(session, table) {
             Ok(columns) => self.table = columns.into_iter().map(column).collect(),
             // The import itself would wait and fail in the same way.
@@ -128,7 +128,7 @@ impl Types {
                 return Err(it);
             }
             Err(failure) => {
-                self.odd.borrow_mut().is_unchecked = true;
+                self.notes.borrow_mut().is_unchecked = true;
                 return Ok(Some(failure));
             }
         }
@@ -144,16 +144,16 @@ impl Types {
     /// as SQL needs them.
     pub(super) fn choose(&mut self, names: &[String]) -> Vec<String> {
         let (mut names, all) = (names.to_vec(), self.names());
-        for place in 0..names.len() {
+        for index in 0..names.len() {
             // SQLite would silently use only one of two fields for a column.
             let is_free = |column: &&str| !names.iter().any(|it| it.eq_ignore_ascii_case(column));
-            if let Some(column) = columns::meant(&names[place], &all).filter(is_free) {
-                column.clone_into(&mut names[place]);
+            if let Some(column) = columns::find_column(&names[index], &all).filter(is_free) {
+                column.clone_into(&mut names[index]);
             }
         }
         let column = |name: &String| {
             let found = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
-            found.cloned().unwrap_or_else(|| Column { name: name.clone(), kind: Kind::Other })
+            found.cloned().unwrap_or_else(|| ImportColumn { name: name.clone(), kind: ColumnKind::Other })
         };
         self.fields = if names.is_empty() || self.table.is_empty() {
             self.table.clone()
@@ -163,14 +163,14 @@ impl Types {
         names
     }
 
-    fn kind(&self, place: usize) -> Option<Kind> {
-        self.fields.get(place).map(|column| column.kind)
+    fn kind(&self, index: usize) -> Option<ColumnKind> {
+        self.fields.get(index).map(|column| column.kind)
     }
 
     /// Infers the decimal separator from a row.
-    pub(super) fn learn(&mut self, row: &Record) {
-        for (place, (field, _)) in row.fields().enumerate() {
-            if self.is_number(place)
+    pub(super) fn learn(&mut self, row: &CsvRecord) {
+        for (index, (field, _)) in row.fields().enumerate() {
+            if self.is_number(index)
                 && let Ok(text) = std::str::from_utf8(field)
             {
                 self.numbers.learn(text);
@@ -179,27 +179,27 @@ impl Types {
     }
 
     /// Returns the running count of values that do not fit their column type.
-    pub(super) fn odd(&self) -> Rc<RefCell<Odd>> {
-        Rc::clone(&self.odd)
+    pub(super) fn notes(&self) -> Rc<RefCell<ImportNotes>> {
+        Rc::clone(&self.notes)
     }
 
     /// Whether the column at `index` is numeric.
-    pub(super) fn is_number(&self, place: usize) -> bool {
-        matches!(self.kind(place), Some(Kind::Number | Kind::Unknown))
+    pub(super) fn is_number(&self, index: usize) -> bool {
+        matches!(self.kind(index), Some(ColumnKind::Number | ColumnKind::Unknown))
     }
 
     /// Whether the column at `index` turns numbers into text.
-    pub(super) fn is_text(&self, place: usize) -> bool {
-        self.kind(place) == Some(Kind::Text)
+    pub(super) fn is_text(&self, index: usize) -> bool {
+        self.kind(index) == Some(ColumnKind::Text)
     }
 
     /// Whether `text` looks like data rather than a header. Unknown columns count as numeric.
-    pub(super) fn is_value(&self, place: usize, text: &str) -> bool {
-        match self.kind(place) {
-            Some(Kind::Other | Kind::Text | Kind::Blob) => false,
-            Some(Kind::Date) => is_date(text),
-            Some(Kind::Number | Kind::Unknown | Kind::Boolean) | None => {
-                let read = Numbers::new(None, true).read(text);
+    pub(super) fn is_value(&self, index: usize, text: &str) -> bool {
+        match self.kind(index) {
+            Some(ColumnKind::Other | ColumnKind::Text | ColumnKind::Blob) => false,
+            Some(ColumnKind::Date) => is_date(text),
+            Some(ColumnKind::Number | ColumnKind::Unknown | ColumnKind::Boolean) | None => {
+                let read = NumberParser::new(None, true).read(text);
                 read.map_or(true, |read| is_number(&read))
             }
         }
@@ -208,64 +208,64 @@ impl Types {
     /// Converts a CSV field for the column at `index`. `None` is NULL.
     pub(super) fn read<'t>(
         &mut self,
-        place: usize,
+        index: usize,
         text: &'t str,
         line: u64,
-    ) -> Result<Option<Cow<'t, str>>, Unfit> {
-        let (read, fits) = match self.kind(place).unwrap_or(Kind::Other) {
-            Kind::Other | Kind::Text => return Ok(Some(text.into())),
+    ) -> Result<Option<Cow<'t, str>>, ConversionError> {
+        let (read, fits) = match self.kind(index).unwrap_or(ColumnKind::Other) {
+            ColumnKind::Other | ColumnKind::Text => return Ok(Some(text.into())),
             // `query` writes infinity so.
-            Kind::Number if text == "Infinity" => ("9e999".into(), true),
-            Kind::Number if text == "-Infinity" => ("-9e999".into(), true),
-            Kind::Number | Kind::Unknown => {
-                let read = self.numbers.read(text).map_err(Unfit::Decimal)?;
+            ColumnKind::Number if text == "Infinity" => ("9e999".into(), true),
+            ColumnKind::Number if text == "-Infinity" => ("-9e999".into(), true),
+            ColumnKind::Number | ColumnKind::Unknown => {
+                let read = self.numbers.read(text).map_err(ConversionError::Decimal)?;
                 let fits = is_number(&read);
                 if fits && loses_digits(read.trim_ascii()) {
-                    return Err(Unfit::TooLong(shortened(text)));
+                    return Err(ConversionError::TooLong(shortened(text)));
                 }
                 (read, fits)
             }
-            Kind::Boolean => match text.trim() {
+            ColumnKind::Boolean => match text.trim() {
                 word if word.eq_ignore_ascii_case("true") => ("1".into(), true),
                 word if word.eq_ignore_ascii_case("false") => ("0".into(), true),
                 word => (text.into(), is_number(word)),
             },
-            Kind::Date => (text.into(), is_date(text)),
-            Kind::Blob => (text.into(), false),
+            ColumnKind::Date => (text.into(), is_date(text)),
+            ColumnKind::Blob => (text.into(), false),
         };
         if fits || text.is_empty() {
             return Ok(Some(read));
         }
-        Ok(self.keeps_misfit(place, text, line)?.then(|| text.into()))
+        Ok(self.keeps_misfit(index, text, line)?.then(|| text.into()))
     }
 
     /// Checks a JSON string, which is never converted. False means that it becomes NULL.
-    pub(super) fn keeps_string(&self, place: usize, text: &str, line: u64) -> Result<bool, Unfit> {
-        match self.kind(place) {
-            Some(Kind::Number) if !is_number(text) => self.keeps_misfit(place, text, line),
-            Some(Kind::Blob)
-                if self.misfits != Some(Misfits::Keep) && STANDARD.decode(text).is_ok() =>
+    pub(super) fn keeps_string(&self, index: usize, text: &str, line: u64) -> Result<bool, ConversionError> {
+        match self.kind(index) {
+            Some(ColumnKind::Number) if !is_number(text) => self.keeps_misfit(index, text, line),
+            Some(ColumnKind::Blob)
+                if self.misfits != Some(MismatchPolicy::Keep) && STANDARD.decode(text).is_ok() =>
             {
-                Err(Unfit::Base64 { column: self.fields[place].name.clone() })
+                Err(ConversionError::Base64 { column: self.fields[index].name.clone() })
             }
             _ => Ok(true),
         }
     }
 
     /// Refuses or counts a value that does not fit. False means that it becomes NULL.
-    fn keeps_misfit(&self, place: usize, text: &str, line: u64) -> Result<bool, Unfit> {
-        let Column { name, kind } = &self.fields[place];
-        if *kind == Kind::Number && self.misfits.is_none() {
-            return Err(Unfit::NoNumber { column: name.clone(), value: shortened(text) });
+    fn keeps_misfit(&self, index: usize, text: &str, line: u64) -> Result<bool, ConversionError> {
+        let ImportColumn { name, kind } = &self.fields[index];
+        if *kind == ColumnKind::Number && self.misfits.is_none() {
+            return Err(ConversionError::NoNumber { column: name.clone(), value: shortened(text) });
         }
-        let mut odd = self.odd.borrow_mut();
-        if *kind == Kind::Number && self.misfits == Some(Misfits::Null) {
-            odd.nulls += 1;
+        let mut notes = self.notes.borrow_mut();
+        if *kind == ColumnKind::Number && self.misfits == Some(MismatchPolicy::Null) {
+            notes.nulls += 1;
             return Ok(false);
         }
-        odd.count += 1;
-        if odd.count == 1 {
-            (odd.first, odd.line) = (shortened(text), line);
+        notes.count += 1;
+        if notes.count == 1 {
+            (notes.first, notes.line) = (shortened(text), line);
         }
         Ok(true)
     }
@@ -279,9 +279,9 @@ fn shortened(text: &str) -> String {
     end.map_or_else(|| text.to_owned(), |(end, _)| format!("{}...", &text[..end]))
 }
 
-impl fmt::Display for Odd {
+impl fmt::Display for ImportNotes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Odd { count, first, line, .. } = self;
+        let ImportNotes { count, first, line, .. } = self;
         let (values, went) = match count {
             1 => ("value does", "it stands"),
             _ => ("values do", "they stand"),
@@ -294,10 +294,10 @@ impl fmt::Display for Odd {
     }
 }
 
-fn kind_of(declared: &str) -> Kind {
+fn kind_of(declared: &str) -> ColumnKind {
     let declared = declared.to_ascii_uppercase();
     let known = KINDS.iter().find(|(parts, _)| parts.iter().any(|part| declared.contains(part)));
-    let rest = if declared.is_empty() { Kind::Other } else { Kind::Unknown };
+    let rest = if declared.is_empty() { ColumnKind::Other } else { ColumnKind::Unknown };
     known.map_or(rest, |(_, kind)| *kind)
 }
 
@@ -338,20 +338,20 @@ mod tests {
     #[test]
     fn types_are_known_by_their_names() {
         for (declared, kind) in [
-            ("INTEGER", Kind::Number),
-            ("double precision", Kind::Number),
-            ("DECIMAL(10,2)", Kind::Number),
-            ("boolean", Kind::Boolean),
-            ("DATETIME", Kind::Date),
-            ("VARCHAR(10)", Kind::Text),
-            ("STRING", Kind::Other),
-            ("TIME", Kind::Other),
-            ("", Kind::Other),
-            ("MONEY", Kind::Number),
-            ("currency", Kind::Number),
-            ("CHARINT", Kind::Number),
-            ("CLOB", Kind::Text),
-            ("ENUM", Kind::Unknown),
+            ("INTEGER", ColumnKind::Number),
+            ("double precision", ColumnKind::Number),
+            ("DECIMAL(10,2)", ColumnKind::Number),
+            ("boolean", ColumnKind::Boolean),
+            ("DATETIME", ColumnKind::Date),
+            ("VARCHAR(10)", ColumnKind::Text),
+            ("STRING", ColumnKind::Other),
+            ("TIME", ColumnKind::Other),
+            ("", ColumnKind::Other),
+            ("MONEY", ColumnKind::Number),
+            ("currency", ColumnKind::Number),
+            ("CHARINT", ColumnKind::Number),
+            ("CLOB", ColumnKind::Text),
+            ("ENUM", ColumnKind::Unknown),
         ] {
             assert_eq!(kind_of(declared), kind, "{declared}");
         }
@@ -359,10 +359,10 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_counted() {
-        let mut types = Types::new(Numbers::new(None, true), Some(Misfits::Keep));
-        let kinds = [Kind::Number, Kind::Boolean, Kind::Date];
-        types.fields = kinds.map(|kind| Column { name: String::new(), kind }).into();
-        for (line, place, text, expected) in [
+        let mut types = ValueConverter::new(NumberParser::new(None, true), Some(MismatchPolicy::Keep));
+        let kinds = [ColumnKind::Number, ColumnKind::Boolean, ColumnKind::Date];
+        types.fields = kinds.map(|kind| ImportColumn { name: String::new(), kind }).into();
+        for (line, index, text, expected) in [
             (1, 0, "2,50", "2.50"),
             (1, 0, "-1e5", "-1e5"),
             (1, 1, "TRUE", "1"),
@@ -373,21 +373,21 @@ mod tests {
             (1, 3, "$1", "$1"),
             (2, 0, "", ""),
         ] {
-            assert_eq!(types.read(place, text, line).unwrap().unwrap(), expected);
+            assert_eq!(types.read(index, text, line).unwrap().unwrap(), expected);
         }
-        assert_eq!(types.odd().borrow().count, 0);
+        assert_eq!(types.notes().borrow().count, 0);
         assert!(!is_date("43952") && is_date("2458849.5"));
-        for (line, place, text) in
+        for (line, index, text) in
             [(3, 0, "$2.50"), (4, 0, "NaN"), (5, 1, "yes"), (6, 2, "31.12.24")]
         {
-            assert_eq!(types.read(place, text, line).unwrap().unwrap(), text);
+            assert_eq!(types.read(index, text, line).unwrap().unwrap(), text);
         }
-        let said = types.odd().borrow().to_string();
+        let said = types.notes().borrow().to_string();
         assert!(said.starts_with("4 values do not fit"), "{said}");
         assert!(said.ends_with("the first is \"$2.50\" on line 3"), "{said}");
         assert!(types.is_value(0, "1,234") && types.is_value(2, "2020-01-02"));
         assert!(types.is_value(3, "1") && !types.is_value(0, "id") && !types.is_value(3, ""));
-        types.numbers = Numbers::new(None, true);
+        types.numbers = NumberParser::new(None, true);
         assert!(types.read(0, "1,234", 7).unwrap_err().to_string().contains("--decimal point"));
     }
 }

@@ -3,20 +3,20 @@
 //! Only one request is in memory at a time. It holds statements that commit one by one, or as much
 //! of one transaction as fits. This file gathers the requests, and `sending` sends them.
 
-mod brackets;
+mod file_transaction;
 mod sending;
 
-use self::brackets::Brackets;
-use super::level::Levels;
-use super::once::Once;
-use super::printing::Printing;
-use super::source::{self, Shown, Source};
+use self::file_transaction::FileTransaction;
+use super::level::ReadLevelOptions;
+use super::once::OnceOptions;
+use super::printing::PrintOptions;
+use super::source::{self, SharedProgress, InputFile};
 use crate::client::failure::{Failure, Status};
-use crate::client::output::Style;
+use crate::client::output::RowStyle;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
-use crate::client::stream::{self, Need, Nesting, Spool, Statement, Stream, Switch};
-use crate::client::terminal::complain;
+use crate::client::hrana::{self, SessionNeed, Nesting, InputSpool, InputStatement, HranaStream, ForeignKeysScope};
+use crate::client::terminal::print_error;
 use crate::db::class::Class;
 use crate::db::splitter::Statements;
 
@@ -28,8 +28,8 @@ const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 const TRANSACTION_STATEMENTS_MAX: usize = 1_000_000;
 
 /// Limits of a request outside a transaction. Larger requests are no faster.
-const SHARED_STATEMENTS_MAX: usize = 256;
-const SHARED_BYTES_MAX: usize = 1 << 20;
+const AUTOCOMMIT_STATEMENTS_MAX: usize = 256;
+const AUTOCOMMIT_BYTES_MAX: usize = 1 << 20;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -46,46 +46,46 @@ Example: quorlite script --transaction migration.sql";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS, mut_arg("once", |once| once.requires("transaction")))]
-pub(in crate::client) struct Script {
+pub(in crate::client) struct ScriptCommand {
     /// The file; - is standard input
     file: String,
     /// Run the file as one transaction, ignoring any BEGIN and COMMIT in it
     #[arg(long)]
     transaction: bool,
     #[command(flatten)]
-    once: Once,
+    once: OnceOptions,
     /// Continue after an error; the exit status is still 1
     #[arg(long, conflicts_with = "transaction")]
     keep_going: bool,
     #[command(flatten)]
-    levels: Levels,
+    levels: ReadLevelOptions,
     #[command(flatten)]
-    printing: Printing,
+    printing: PrintOptions,
 }
 
 /// Statements with their lines.
-type Input<'i> = dyn Iterator<Item = Result<(String, u64), Failure>> + 'i;
+type ScriptInput<'i> = dyn Iterator<Item = Result<(String, u64), Failure>> + 'i;
 
 /// The script's progress, reported on a signal.
 #[derive(Clone, Copy, Default)]
-struct Done {
+struct ScriptProgress {
     statements: usize,
     line: u64,
 }
 
 /// The state of a running script.
-struct Runner<'a> {
-    script: &'a Script,
+struct ScriptRunner<'a> {
+    script: &'a ScriptCommand,
     session: &'a mut Session,
-    input: Box<Input<'a>>,
+    input: Box<ScriptInput<'a>>,
     /// Whether reading the input may have to wait for its writer now.
     may_wait: fn() -> bool,
-    stream: Stream,
-    style: Style,
-    asked: Vec<String>,
+    hrana: HranaStream,
+    style: RowStyle,
+    url_parameters: Vec<String>,
     name: String,
     /// The statements that are not sent yet, and the length of their SQL.
-    pending: Vec<Statement>,
+    pending: Vec<InputStatement>,
     pending_bytes: usize,
     /// It shrinks when the server finds a request too large.
     request_statements_max: usize,
@@ -94,19 +94,19 @@ struct Runner<'a> {
     begun: Option<u64>,
     /// Whether that transaction has failed, so that its other statements are left out.
     is_skipping: bool,
-    done: Done,
+    done: ScriptProgress,
     /// `done` with the open transaction.
-    drafted: Done,
+    drafted: ScriptProgress,
     has_failed: bool,
-    progress: Shown,
+    progress: SharedProgress,
 }
 
-impl Script {
+impl ScriptCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
-        let mut asked = self.levels.parameters()?;
-        self.printing.add_to(&style, &mut asked);
-        let source = Source::open(&self.file)?;
+        let mut url_parameters = self.levels.parameters()?;
+        self.printing.add_to(&style, &mut url_parameters);
+        let source = InputFile::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
         let (name, may_wait) = (source.name.clone(), source.may_wait);
         let mut text = SqlText::new(source);
@@ -116,14 +116,14 @@ impl Script {
             let unreadable = |error| source::unreadable(&format!("{name}:{line}"), &error);
             Some(next.map(|sql| (sql, line)).map_err(unreadable))
         });
-        let mut runner = Runner {
+        let mut runner = ScriptRunner {
             script: self,
             session,
             input: Box::new(input),
             may_wait,
-            stream: Stream::default(),
+            hrana: HranaStream::default(),
             style,
-            asked,
+            url_parameters,
             name: name.clone(),
             pending: Vec::new(),
             pending_bytes: 0,
@@ -131,43 +131,43 @@ impl Script {
             nesting: Nesting::default(),
             begun: None,
             is_skipping: false,
-            done: Done::default(),
-            drafted: Done::default(),
+            done: ScriptProgress::default(),
+            drafted: ScriptProgress::default(),
             has_failed: false,
             progress,
         };
         // A key belongs to one request, so the transaction must not go to a session.
-        runner.stream.is_missing = self.once.is_on();
-        runner.stream.is_wrapped = self.transaction;
+        runner.hrana.is_unsupported = self.once.is_on();
+        runner.hrana.is_wrapped = self.transaction;
         let ran = runner.run().map_err(|failure| self.once.advise(failure));
-        runner.stream.close(&mut runner.session.client);
+        runner.hrana.close(&mut runner.session.client);
         ran
     }
 }
 
-impl Runner<'_> {
+impl ScriptRunner<'_> {
     fn run(&mut self) -> Result<(), Failure> {
-        let (mut last, mut switch) = (1, Switch::default());
-        let mut brackets = Brackets::default();
+        let (mut last, mut foreign_keys_scope) = (1, ForeignKeysScope::default());
+        let mut file_transaction = FileTransaction::default();
         while let Some(next) = self.input.next() {
             let (sql, line) = match next {
                 Ok(next) => next,
                 Err(failure) if self.begun.is_some() => return Err(failure),
                 Err(failure) => return self.send().and(Err(failure)),
             };
-            let statement = Statement::new(sql, line);
-            switch.follow(&statement);
+            let statement = InputStatement::new(sql, line);
+            foreign_keys_scope.follow(&statement);
             if self.script.transaction
-                && let Some(sql) = brackets.follow(statement.class)
+                && let Some(sql) = file_transaction.follow(statement.class)
             {
-                self.take(Statement::new(sql.to_owned(), line))?;
+                self.take(InputStatement::new(sql.to_owned(), line))?;
             }
             self.take(statement)?;
             last = line;
         }
         match self.begun {
             Some(_) if self.script.transaction => {
-                self.gather(Statement::new("COMMIT".to_owned(), last))?;
+                self.push_in_transaction(InputStatement::new("COMMIT".to_owned(), last))?;
             }
             Some(line) => {
                 let text = "this transaction has no COMMIT: nothing of it was done";
@@ -175,13 +175,13 @@ impl Runner<'_> {
             }
             None => self.send()?,
         }
-        if let Switch::ForCluster(is_on) = switch {
-            stream::switch_cluster(self.session, is_on)?;
+        if let ForeignKeysScope::ForCluster(is_on) = foreign_keys_scope {
+            hrana::set_cluster_keys_and_report(self.session, is_on)?;
         }
         if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
     }
 
-    fn take(&mut self, statement: Statement) -> Result<(), Failure> {
+    fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
         let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
         let mistake = match statement.class {
             class if is_whole && (class.is_begin() || class == Class::Commit) => return Ok(()),
@@ -194,10 +194,10 @@ impl Runner<'_> {
             Class::Commit | Class::Rollback if !is_open => {
                 "no transaction is active: there was no BEGIN"
             }
-            _ if is_open => return self.gather(statement),
-            Class::ForeignKeys(_) => return self.share(statement),
+            _ if is_open => return self.push_in_transaction(statement),
+            Class::ForeignKeys(_) => return self.push_autocommit(statement),
             _ if is_whole || statement.class.begins() => return self.begin(statement),
-            _ => return self.share(statement),
+            _ => return self.push_autocommit(statement),
         };
         if !is_open {
             self.send()?;
@@ -208,34 +208,34 @@ impl Runner<'_> {
         self.give_up(self.at(statement.line, &Failure::refused(mistake)))
     }
 
-    fn begin(&mut self, statement: Statement) -> Result<(), Failure> {
+    fn begin(&mut self, statement: InputStatement) -> Result<(), Failure> {
         // Sending may find a server without sessions, whose check must know what comes next.
         self.nesting.follow(statement.class, &statement.sql);
         self.send()?;
         (self.begun, self.nesting) = (Some(statement.line), Nesting::default());
         if self.script.transaction {
-            self.gather(Statement::new("BEGIN".to_owned(), statement.line))?;
+            self.push_in_transaction(InputStatement::new("BEGIN".to_owned(), statement.line))?;
         }
-        self.gather(statement)
+        self.push_in_transaction(statement)
     }
 
     /// Adds a statement that commits by itself.
-    fn share(&mut self, statement: Statement) -> Result<(), Failure> {
+    fn push_autocommit(&mut self, statement: InputStatement) -> Result<(), Failure> {
         // Other statements may be slow, and --http-timeout counts for a whole request.
         let is_quick = statement.is_plain_insert() || self.script.keep_going;
-        let is_alone = statement.need == Some(Need::State)
+        let is_alone = statement.need == Some(SessionNeed::State)
             || statement.class.is_read()
             || statement.shows_setting()
             || statement.is_forbidden()
             || matches!(statement.class, Class::ForeignKeys(_));
         self.push(statement);
         let is_full =
-            self.pending.len() >= SHARED_STATEMENTS_MAX || self.pending_bytes >= SHARED_BYTES_MAX;
+            self.pending.len() >= AUTOCOMMIT_STATEMENTS_MAX || self.pending_bytes >= AUTOCOMMIT_BYTES_MAX;
         if is_alone || is_full || !is_quick || (self.may_wait)() { self.send() } else { Ok(()) }
     }
 
     /// Adds a statement to the transaction.
-    fn gather(&mut self, statement: Statement) -> Result<(), Failure> {
+    fn push_in_transaction(&mut self, statement: InputStatement) -> Result<(), Failure> {
         self.nesting.follow(statement.class, &statement.sql);
         if !self.is_skipping {
             self.push(statement);
@@ -250,22 +250,22 @@ impl Runner<'_> {
         if is_full { self.send() } else { Ok(()) }
     }
 
-    fn push(&mut self, statement: Statement) {
+    fn push(&mut self, statement: InputStatement) {
         self.pending_bytes += statement.sql.len();
         self.pending.push(statement);
     }
 
     /// Reads the rest of the script, and refuses it if it needs the session that the server lacks.
-    fn check_rest(&mut self, unsent: &[Statement]) -> Result<(), Failure> {
+    fn check_rest(&mut self, unsent: &[InputStatement]) -> Result<(), Failure> {
         // It is one request, which is one session on every server.
         if self.script.transaction {
             return Ok(());
         }
         let name = self.name.clone();
         let mut has_written = false;
-        let mut check = |statement: &Statement, is_open: bool| {
+        let mut check = |statement: &InputStatement, is_open: bool| {
             // A transaction is one request too, so it knows what it has counted itself.
-            let is_known = is_open && has_written && statement.need == Some(Need::Counter);
+            let is_known = is_open && has_written && statement.need == Some(SessionNeed::Counter);
             has_written = is_open && (has_written || statement.class == Class::Insert);
             if is_known {
                 return Ok(());
@@ -280,11 +280,11 @@ impl Runner<'_> {
             )))
         };
         unsent.iter().try_for_each(|statement| check(statement, self.begun.is_some()))?;
-        let (mut spool, mut nesting) = (Spool::new()?, self.nesting.clone());
+        let (mut spool, mut nesting) = (InputSpool::new()?, self.nesting.clone());
         for next in &mut self.input {
             let (sql, line) = next?;
             spool.push(&(&sql, line))?;
-            let statement = Statement::new(sql, line);
+            let statement = InputStatement::new(sql, line);
             nesting.follow(statement.class, &statement.sql);
             check(&statement, nesting.is_open())?;
         }
@@ -297,7 +297,7 @@ impl Runner<'_> {
         if !self.script.keep_going || failure.status != Status::Refused {
             return Err(failure);
         }
-        complain(failure);
+        print_error(failure);
         self.has_failed = true;
         Ok(())
     }

@@ -3,18 +3,18 @@
 //! They go to the session. Queries that need nothing of it go to `/db/request`, and so does
 //! everything if the server has no sessions.
 
-use super::{Done, Runner, TRANSACTION_BYTES_MAX};
-use crate::client::connection::Effect;
+use super::{ScriptProgress, ScriptRunner, TRANSACTION_BYTES_MAX};
+use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::interrupt;
 use crate::client::output::Printer;
-use crate::client::results::Outcome;
-use crate::client::sql::batch::Batch;
+use crate::client::results::StatementReply;
+use crate::client::sql::batch::SqlBatch;
 use crate::client::sql::printing;
-use crate::client::stream::{OnError, Statement, Step, StreamError};
+use crate::client::hrana::{OnError, InputStatement, HranaOutcome, HranaStreamError};
 use crate::db::class::Class;
 
-impl Runner<'_> {
+impl ScriptRunner<'_> {
     /// Sends all pending statements.
     pub(super) fn send(&mut self) -> Result<(), Failure> {
         let pending = std::mem::take(&mut self.pending);
@@ -23,27 +23,27 @@ impl Runner<'_> {
         while !rest.is_empty() && !self.is_skipping {
             let count = self.send_first(rest)?;
             rest = &rest[count..];
-            if !self.stream.is_open {
+            if !self.hrana.is_open {
                 self.done = self.drafted;
-                let Done { statements, line } = self.done;
+                let ScriptProgress { statements, line } = self.done;
                 let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.name);
                 let note = format!("{name}: {statements} statement{is} done, up to line {line}");
-                interrupt::note_written(note);
+                interrupt::set_progress_message(note);
             }
         }
         Ok(())
     }
 
     /// Sends one request with the first statements, and returns how many are dealt with.
-    fn send_first(&mut self, unsent: &[Statement]) -> Result<usize, Failure> {
-        let can_spare = |it: &Statement| self.stream.can_spare(it);
+    fn send_first(&mut self, unsent: &[InputStatement]) -> Result<usize, Failure> {
+        let can_run_outside = |it: &InputStatement| self.hrana.can_run_outside(it);
         let count = if self.begun.is_some() {
-            let only_reads = |it: &Statement| it.is_bracket() || can_spare(it);
-            let is_whole = !self.stream.is_open && !self.nesting.is_open();
+            let only_reads = |it: &InputStatement| it.is_begin_or_end() || can_run_outside(it);
+            let is_whole = !self.hrana.is_open && !self.nesting.is_open();
             let commits = unsent.last().is_some_and(|it| it.class == Class::Commit);
-            let switch = self.late_switch(unsent);
+            let switch = self.late_foreign_keys_line(unsent);
             let is_plain = unsent.iter().all(only_reads) || switch.is_some();
-            if self.stream.is_missing || (is_whole && commits && is_plain) {
+            if self.hrana.is_unsupported || (is_whole && commits && is_plain) {
                 return self.send_plain(unsent).map(|()| unsent.len());
             }
             if let Some(line) = switch {
@@ -52,41 +52,41 @@ impl Runner<'_> {
                 return Err(self.at(line, &Failure::refused(text)));
             }
             unsent.len()
-        } else if self.stream.is_missing || can_spare(&unsent[0]) {
-            let shares = |it: &&Statement| {
-                let is_free = self.stream.foreign_keys.is_none() && !it.class.is_pragma();
+        } else if self.hrana.is_unsupported || can_run_outside(&unsent[0]) {
+            let shares = |it: &&InputStatement| {
+                let is_free = self.hrana.foreign_keys.is_none() && !it.class.is_pragma();
                 self.script.keep_going && is_free
             };
             let count = unsent.iter().take_while(shares).count().max(1);
             return self.send_plain(&unsent[..count]).map(|()| count);
         } else {
-            unsent.iter().take_while(|it| !can_spare(it)).count()
+            unsent.iter().take_while(|it| !can_run_outside(it)).count()
         };
         let statements = &unsent[..count.min(self.request_statements_max)];
         let goes_on = self.script.keep_going && self.begun.is_none();
-        let on_error = if goes_on { OnError::GoOn } else { OnError::Stop };
-        match self.stream.run(&mut self.session.client, statements, on_error, &self.asked) {
+        let on_error = if goes_on { OnError::Continue } else { OnError::Stop };
+        match self.hrana.run(&mut self.session.client, statements, on_error, &self.url_parameters) {
             Ok(steps) => self.print_steps(statements, &steps)?,
-            Err(StreamError::Missing) => return self.check_rest(unsent).map(|()| 0),
-            Err(StreamError::TooLarge(_)) if statements.len() > 1 => {
+            Err(HranaStreamError::Unsupported) => return self.check_rest(unsent).map(|()| 0),
+            Err(HranaStreamError::TooLarge(_)) if statements.len() > 1 => {
                 self.request_statements_max = statements.len() / 2;
                 return Ok(0);
             }
-            Err(StreamError::TooLarge(failure)) => self.fail(statements[0].line, &failure)?,
+            Err(HranaStreamError::TooLarge(failure)) => self.fail(statements[0].line, &failure)?,
             // The session may be gone, so not even --keep-going can go on.
-            Err(StreamError::Failed(failure)) => return Err(self.at_all(statements, &failure)),
+            Err(HranaStreamError::Failed(failure)) => return Err(self.at_all(statements, &failure)),
         }
         Ok(statements.len())
     }
 
     /// The line of a `PRAGMA foreign_keys` that may act inside the transaction of `--transaction`.
     /// A session ignores it there, and a DROP TABLE after an OFF could cascade.
-    fn late_switch(&self, unsent: &[Statement]) -> Option<u64> {
+    fn late_foreign_keys_line(&self, unsent: &[InputStatement]) -> Option<u64> {
         if !self.script.transaction {
             return None;
         }
-        let is_switch = |it: &&Statement| match it.class {
-            Class::ForeignKeys(is_on) => self.stream.foreign_keys != Some(is_on),
+        let is_switch = |it: &&InputStatement| match it.class {
+            Class::ForeignKeys(is_on) => self.hrana.foreign_keys != Some(is_on),
             _ => false,
         };
         let end = if self.nesting.is_open() {
@@ -98,30 +98,30 @@ impl Runner<'_> {
         unsent[..end].iter().find(is_switch).map(|it| it.line)
     }
 
-    fn print_steps(&mut self, statements: &[Statement], steps: &[Step]) -> Result<(), Failure> {
+    fn print_steps(&mut self, statements: &[InputStatement], steps: &[HranaOutcome]) -> Result<(), Failure> {
         if self.begun.is_some()
-            && let Some(Step::Failed(failure)) = steps.last()
+            && let Some(HranaOutcome::Failed(failure)) = steps.last()
         {
             return self.fail(statements[steps.len() - 1].line, failure);
         }
         for (statement, step) in statements.iter().zip(steps) {
             match step {
-                Step::Rows(received) => {
+                HranaOutcome::Rows(received) => {
                     for outcome in &received.results()?.results {
                         self.print(&mut Printer::default(), outcome, statement)?;
                     }
                 }
-                Step::Done(done) => {
-                    self.print(&mut Printer::default(), &Outcome::Done(*done), statement)?;
+                HranaOutcome::Done(done) => {
+                    self.print(&mut Printer::default(), &StatementReply::WriteCounts(*done), statement)?;
                 }
-                Step::Failed(failure) => self.fail(statement.line, failure)?,
+                HranaOutcome::Failed(failure) => self.fail(statement.line, failure)?,
             }
         }
         Ok(())
     }
 
     /// Sends statements outside the session. A transaction must be whole.
-    fn send_plain(&mut self, statements: &[Statement]) -> Result<(), Failure> {
+    fn send_plain(&mut self, statements: &[InputStatement]) -> Result<(), Failure> {
         let last = statements.last().expect("there is one");
         match last.class {
             _ if self.begun.is_some() && self.nesting.is_open() => {
@@ -141,20 +141,20 @@ impl Runner<'_> {
             Class::Rollback => return Ok(()),
             // Sent alone, it would affect all clients.
             Class::ForeignKeys(is_on) if self.begun.is_none() => {
-                self.stream.foreign_keys = Some(is_on);
+                self.hrana.foreign_keys = Some(is_on);
                 return Ok(());
             }
             _ => {}
         }
-        let mut sent: Vec<&Statement> = statements.iter().filter(|it| !it.is_bracket()).collect();
+        let mut sent: Vec<&InputStatement> = statements.iter().filter(|it| !it.is_begin_or_end()).collect();
         let Some(line) = sent.first().map(|first| first.line) else { return Ok(()) };
         // The server applies the pragma to one request if that is a transaction.
         let needs_pragma = sent.iter().any(|it| needs_foreign_keys(it));
-        let is_on = if needs_pragma { self.stream.foreign_keys } else { None };
+        let is_on = if needs_pragma { self.hrana.foreign_keys } else { None };
         let pragma = is_on.map(|is_on| {
             let sql = format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" });
             // Classed as BEGIN, it is neither printed nor counted.
-            Statement { class: Class::Begin, ..Statement::new(sql, line) }
+            InputStatement { class: Class::Begin, ..InputStatement::new(sql, line) }
         });
         sent.splice(..0, &pragma);
         let is_transaction = self.begun.is_some() || pragma.is_some();
@@ -167,24 +167,24 @@ impl Runner<'_> {
     /// Sends a request to `/db/request`. The inner failure is that of the whole request.
     fn exchange(
         &mut self,
-        statements: &[&Statement],
+        statements: &[&InputStatement],
         is_transaction: bool,
     ) -> Result<Option<Failure>, Failure> {
-        let mut batch = Batch::default();
+        let mut batch = SqlBatch::default();
         statements.iter().for_each(|statement| batch.push(&statement.sql, "", statement.line));
-        let mut asked = self.asked.clone();
-        asked.extend(is_transaction.then(|| "transaction".to_owned()));
+        let mut url_parameters = self.url_parameters.clone();
+        url_parameters.extend(is_transaction.then(|| "transaction".to_owned()));
         let is_read = statements.iter().all(|it| it.class.is_read());
         let parts = if is_read {
-            batch.stream(self.session, "db/request", &asked, Effect::None)
+            batch.stream(self.session, "db/request", &url_parameters, SideEffect::None)
         } else {
-            batch.write(self.session, "db/request", &asked, &self.script.once)
+            batch.write(self.session, "db/request", &url_parameters, &self.script.once)
         };
         let parts = match parts {
             Ok(parts) => parts,
             Err(failure) => return Ok(Some(failure)),
         };
-        let statement = |place: usize| statements[place.min(statements.len() - 1)];
+        let statement = |index: usize| statements[index.min(statements.len() - 1)];
         let mut printer = Printer::default();
         for part in parts {
             let part = match part {
@@ -195,11 +195,11 @@ impl Runner<'_> {
                 Ok(results) => results,
                 Err(failure) => return Ok(Some(failure)),
             };
-            if is_transaction && let Some((place, why)) = results.failure() {
-                return self.fail(statement(place).line, &Failure::refused(why)).map(|()| None);
+            if is_transaction && let Some((index, why)) = results.failure() {
+                return self.fail(statement(index).line, &Failure::refused(why)).map(|()| None);
             }
-            for (place, outcome) in results.numbered() {
-                self.print(&mut printer, outcome, statement(place))?;
+            for (index, outcome) in results.numbered() {
+                self.print(&mut printer, outcome, statement(index))?;
             }
         }
         Ok(None)
@@ -209,22 +209,22 @@ impl Runner<'_> {
     fn print(
         &mut self,
         printer: &mut Printer,
-        outcome: &Outcome<'_>,
-        statement: &Statement,
+        outcome: &StatementReply<'_>,
+        statement: &InputStatement,
     ) -> Result<(), Failure> {
         match outcome {
-            Outcome::Failed(why) => return self.fail(statement.line, &Failure::refused(why)),
+            StatementReply::Failed(why) => return self.fail(statement.line, &Failure::refused(why)),
             _ if statement.class == Class::Rollback => self.drafted = self.done,
-            _ if statement.is_bracket() => {}
-            Outcome::Rows(rows) => {
+            _ if statement.is_begin_or_end() => {}
+            StatementReply::Rows(rows) => {
                 self.progress.borrow_mut().take();
                 printing::print_rows(self.session, printer, &self.style, rows)?;
             }
-            Outcome::Done(done) => printing::print_seconds(self.session, done.seconds),
+            StatementReply::WriteCounts(done) => printing::print_seconds(self.session, done.seconds),
         }
-        let goes_on = matches!(outcome, Outcome::Rows(rows) if rows.goes_on);
-        if !goes_on && !statement.class.is_read() && !statement.is_bracket() {
-            self.drafted = Done { statements: self.drafted.statements + 1, line: statement.line };
+        let goes_on = matches!(outcome, StatementReply::Rows(rows) if rows.has_more);
+        if !goes_on && !statement.class.is_read() && !statement.is_begin_or_end() {
+            self.drafted = ScriptProgress { statements: self.drafted.statements + 1, line: statement.line };
         }
         Ok(())
     }
@@ -238,10 +238,10 @@ impl Runner<'_> {
         failure.text.push_str(" (nothing of the transaction was done)");
         self.give_up(failure)?;
         (self.is_skipping, self.drafted) = (true, self.done);
-        if self.stream.is_open {
-            let rollback = [Statement::new("ROLLBACK".to_owned(), line)];
-            let ran = self.stream.run(&mut self.session.client, &rollback, OnError::Stop, &[]);
-            if ran.is_err() || self.stream.is_open {
+        if self.hrana.is_open {
+            let rollback = [InputStatement::new("ROLLBACK".to_owned(), line)];
+            let ran = self.hrana.run(&mut self.session.client, &rollback, OnError::Stop, &[]);
+            if ran.is_err() || self.hrana.is_open {
                 let text = "the session is lost, so the rest of the script was not run";
                 return Err(self.at(line, &Failure::refused(text)));
             }
@@ -250,8 +250,8 @@ impl Runner<'_> {
     }
 
     /// Names the lines of a whole request in its failure.
-    fn at_all(&self, statements: &[Statement], failure: &Failure) -> Failure {
-        let mut lines = statements.iter().filter(|it| !it.is_bracket()).map(|it| it.line);
+    fn at_all(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
+        let mut lines = statements.iter().filter(|it| !it.is_begin_or_end()).map(|it| it.line);
         let first = lines.next().unwrap_or(statements[0].line);
         let text = match lines.next_back().filter(|last| *last != first) {
             Some(last) => format!("lines {first} to {last}: {}", failure.text),
@@ -262,7 +262,7 @@ impl Runner<'_> {
 }
 
 /// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
-fn needs_foreign_keys(statement: &Statement) -> bool {
+fn needs_foreign_keys(statement: &InputStatement) -> bool {
     let class = statement.class;
     !(class.is_read() || class.is_pragma() || matches!(class, Class::Attach | Class::Vacuum))
 }

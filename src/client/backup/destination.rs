@@ -17,13 +17,13 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use super::claim::{self, Names};
-use super::names::{Pattern, mentions_fields};
-use super::seal::Sealer;
-use super::source::{Form, Format};
+use super::temp_names::{self, TempNames};
+use super::pattern::{FileNamePattern, mentions_fields};
+use super::encryptor::BackupEncryptor;
+use super::source::{BackupSpec, BackupFileFormat};
 use crate::client::failure::Failure;
 use crate::client::inspect;
-use crate::client::interrupt::Unfinished;
+use crate::client::interrupt::TempPath;
 use crate::client::sidecar;
 use crate::os;
 use crate::storage::copies;
@@ -43,62 +43,62 @@ const FOLDER_POLL_EVERY: Duration = Duration::from_millis(10);
 /// Names of standard output. It may be a socket or a file that is appended to, so none is opened.
 const STDOUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
-pub(super) enum Output {
+pub(super) enum BackupOutput {
     Stdout,
     /// A shell turns `>(command)` into a name such as `/dev/fd/63`. Nothing can be renamed there.
     Pipe(PathBuf),
-    File(Place),
+    File(FileDestination),
 }
 
 /// Where the backups of a command go.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct FileDestination {
     folder: PathBuf,
-    pub(super) pattern: Pattern,
+    pub(super) pattern: FileNamePattern,
     /// The random part of fallback names.
     token: String,
 }
 
 /// The locked temporary file of a backup.
-pub(super) struct Part {
+pub(super) struct PartFile {
     /// Declared before `file`, so that the path is removed while the lock is still held.
-    pub(super) unfinished: Unfinished,
+    pub(super) temp_path: TempPath,
     pub(super) file: File,
     /// Writes `file`, if the backup is encrypted.
-    pub(super) sealer: Option<Sealer>,
+    pub(super) encryptor: Option<BackupEncryptor>,
     /// If the target's folder only streams, this is the file there, and `file` is in `TMPDIR`.
-    pub(super) remote: Option<Box<Part>>,
+    pub(super) remote: Option<Box<PartFile>>,
 }
 
 /// A folder lock that serialises publishing and pruning. The temporary file's lock excludes no
 /// other run after the rename. If locking is unsupported or times out, the run continues unlocked,
 /// and another run that ends at the same moment may miss a sidecar.
-pub(super) struct Folder {
+pub(super) struct FolderLock {
     _lock: Option<File>,
 }
 
-impl Folder {
-    pub(super) fn lock(folder: &Path) -> Folder {
+impl FolderLock {
+    pub(super) fn lock(folder: &Path) -> FolderLock {
         let (file, began) = (File::open(folder).ok(), Instant::now());
         let is_held =
             |file| flock(file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
         while file.as_ref().is_some_and(is_held) && began.elapsed() < FOLDER_WAIT_MAX {
             thread::sleep(FOLDER_POLL_EVERY);
         }
-        Folder { _lock: file }
+        FolderLock { _lock: file }
     }
 }
 
-impl Place {
+impl FileDestination {
     /// Parses and validates the value of `-o`.
-    pub(super) fn of(path: &Path) -> Result<Place, Failure> {
+    pub(super) fn of(path: &Path) -> Result<FileDestination, Failure> {
         let shown = path.display();
         let ends_in_slash = path.as_os_str().as_encoded_bytes().ends_with(b"/");
         let name = match path.file_name() {
             Some(name) if !ends_in_slash => name,
             _ => return Err(Failure::usage(format!("-o {shown}: this is no name of a file"))),
         };
-        let pattern = Pattern::parse(name).map_err(|what| {
+        let pattern = FileNamePattern::parse(name).map_err(|what| {
             let known = "%Y %m %d %H %M %S and %% are known";
             Failure::usage(format!("-o {shown}: {what} means nothing; {known}"))
         })?;
@@ -108,31 +108,31 @@ impl Place {
             let text = "the time stands in the file's name only, not in that of a folder";
             return Err(Failure::usage(format!("-o {shown}: {text}")));
         }
-        let place = Place::new(folder, pattern);
-        if !place.pattern.has_fields() {
-            return place.resolved();
+        let destination = FileDestination::new(folder, pattern);
+        if !destination.pattern.has_fields() {
+            return destination.resolved();
         }
-        refuse_strangers(&place.folder)?;
-        Ok(place)
+        refuse_foreign_symlinks(&destination.folder)?;
+        Ok(destination)
     }
 
     /// Uses exactly this path, without interpreting `%`.
-    pub(super) fn literal(path: &Path) -> Result<Place, Failure> {
+    pub(super) fn literal(path: &Path) -> Result<FileDestination, Failure> {
         let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(Failure::usage(format!("{}: this is no name of a file", path.display())));
         };
         let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-        Place::new(folder.to_owned(), Pattern::literal(name)).resolved()
+        FileDestination::new(folder.to_owned(), FileNamePattern::literal(name)).resolved()
     }
 
-    fn new(folder: PathBuf, pattern: Pattern) -> Place {
-        Place { folder, pattern, token: os::random_name() }
+    fn new(folder: PathBuf, pattern: FileNamePattern) -> FileDestination {
+        FileDestination { folder, pattern, token: os::random_name() }
     }
 
     /// Follows a symlink, so that the backup replaces its target and not the link.
-    fn resolved(self) -> Result<Place, Failure> {
+    fn resolved(self) -> Result<FileDestination, Failure> {
         let path = self.target(Timestamp::UNIX_EPOCH);
-        refuse_strangers(&path)?;
+        refuse_foreign_symlinks(&path)?;
         let Ok(found) = fs::symlink_metadata(&path) else { return Ok(self) };
         if found.is_symlink() {
             let path = fs::canonicalize(&path)
@@ -140,7 +140,7 @@ impl Place {
             let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
                 return Err(Failure::usage("-o leads to the root folder"));
             };
-            return Place::new(folder.to_owned(), Pattern::literal(name)).resolved();
+            return FileDestination::new(folder.to_owned(), FileNamePattern::literal(name)).resolved();
         }
         if !found.is_file() {
             return Err(Failure::usage(format!(
@@ -170,7 +170,7 @@ impl Place {
     }
 
     /// Returns the temporary names with the suffix `kind`, such as `.NAME.part`.
-    pub(super) fn unfinished(&self, kind: &str) -> Names {
+    pub(super) fn temp_names(&self, kind: &str) -> TempNames {
         let named = |token: &str| {
             let mut name = OsString::from(".");
             name.push(&self.pattern.text);
@@ -178,17 +178,17 @@ impl Place {
             name.push(kind);
             self.beside(name)
         };
-        Names { plain: named(""), secret: named(&format!(".{}", self.token)) }
+        TempNames { plain: named(""), random: named(&format!(".{}", self.token)) }
     }
 
     /// Creates and locks the temporary file. Fails at once if another run holds it.
-    pub(super) fn begin(&self) -> Result<Part, Failure> {
-        let names = self.unfinished(".part");
+    pub(super) fn begin(&self) -> Result<PartFile, Failure> {
+        let names = self.temp_names(".part");
         let (shown, folder) = (names.plain.display(), self.folder.display());
         let failed = |error: &io::Error| Failure::local(format!("cannot write {shown}"), error);
         for _ in 0..TRIES_MAX {
             let made = names.clear_unlocked().and_then(|()| names.make_file());
-            let (unfinished, file) = made.map_err(|error| match error.kind() {
+            let (temp_path, file) = made.map_err(|error| match error.kind() {
                 io::ErrorKind::WouldBlock => {
                     Failure::local_file(format!("another backup to {} is running", self.shown()))
                 }
@@ -197,25 +197,25 @@ impl Place {
                 }
                 _ => failed(&error),
             })?;
-            if claim::keep(&file, unfinished.path()).map_err(|error| failed(&error))? {
-                self.unfinished(SCRATCH).clear();
-                let part = Part { unfinished, file, sealer: None, remote: None };
+            if temp_names::lock_new(&file, temp_path.path()).map_err(|error| failed(&error))? {
+                self.temp_names(SCRATCH).clear();
+                let part = PartFile { temp_path, file, encryptor: None, remote: None };
                 if !copies::only_streams(&self.folder) {
                     return Ok(part);
                 }
-                let (file, unfinished) = inspect::make_scratch(&inspect::scratch_folder())?;
-                return Ok(Part { unfinished, file, sealer: None, remote: Some(Box::new(part)) });
+                let (file, temp_path) = inspect::make_scratch(&inspect::scratch_folder())?;
+                return Ok(PartFile { temp_path, file, encryptor: None, remote: Some(Box::new(part)) });
             }
             // The other run removes the file.
-            unfinished.forget();
+            temp_path.forget();
         }
         Err(Failure::local_file(format!("{shown} vanishes each time it is made")))
     }
 
     /// Creates the scratch folder for verification. It is on the target's disk, where space is
     /// expected, and has a name that the next run can clean up.
-    pub(super) fn make_scratch(&self) -> Result<Unfinished, Failure> {
-        let names = self.unfinished(SCRATCH);
+    pub(super) fn make_scratch(&self) -> Result<TempPath, Failure> {
+        let names = self.temp_names(SCRATCH);
         let what = || format!("cannot make {}", names.plain.display());
         names.make_folder().map_err(|error| Failure::local(what(), &error))
     }
@@ -227,8 +227,8 @@ impl Place {
 }
 
 /// Fails if `path` goes through another user's symlink.
-fn refuse_strangers(path: &Path) -> Result<(), Failure> {
-    let found = claim::stranger_in(path);
+fn refuse_foreign_symlinks(path: &Path) -> Result<(), Failure> {
+    let found = temp_names::foreign_symlink_in(path);
     let found = found.map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
     let Some(link) = found else { return Ok(()) };
     Err(Failure::local_file(format!(
@@ -239,14 +239,14 @@ fn refuse_strangers(path: &Path) -> Result<(), Failure> {
     )))
 }
 
-impl Part {
+impl PartFile {
     pub(super) fn path(&self) -> &Path {
-        self.unfinished.path()
+        self.temp_path.path()
     }
 
     /// Fails if a foreign file has the sidecar's name, or if SQLite would apply an existing WAL or
     /// journal to the new database.
-    pub(super) fn check_target(&self, target: &Path, form: &Form) -> Result<(), Failure> {
+    pub(super) fn check_target(&self, target: &Path, spec: &BackupSpec) -> Result<(), Failure> {
         if !sidecar::is_replaceable(target) {
             let (path, target) = (sidecar::path_of(target), target.display());
             return Err(Failure::local_file(format!(
@@ -255,10 +255,10 @@ impl Part {
                 path.display()
             )));
         }
-        if form.compress || form.format == Format::Sql {
+        if spec.compress || spec.format == BackupFileFormat::Sql {
             return Ok(());
         }
-        let Some(path) = inspect::companions(target).into_iter().flatten().next() else {
+        let Some(path) = inspect::unmerged_journals(target).into_iter().flatten().next() else {
             return Ok(());
         };
         let (path, target) = (path.display(), target.display());
@@ -269,12 +269,12 @@ impl Part {
 }
 
 /// Returns the output for `path`, unless it is to be a file.
-pub(super) fn stream_at(path: &Path) -> Option<Output> {
+pub(super) fn stream_at(path: &Path) -> Option<BackupOutput> {
     if STDOUT.iter().any(|name| path == Path::new(name)) {
-        return Some(Output::Stdout);
+        return Some(BackupOutput::Stdout);
     }
     let is_pipe = fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo());
-    is_pipe.then(|| Output::Pipe(path.to_owned()))
+    is_pipe.then(|| BackupOutput::Pipe(path.to_owned()))
 }
 
 /// Opens a pipe, and waits for its reader. Refuses one that another user may have planted.
@@ -289,7 +289,7 @@ pub(super) fn open_pipe(path: &Path) -> Result<File, Failure> {
             path.display()
         )))
     };
-    refuse_strangers(path)?;
+    refuse_foreign_symlinks(path)?;
     check(fs::metadata(path).map_err(failed)?)?;
     let pipe = OpenOptions::new().write(true).open(path).map_err(failed)?;
     // The name may lead elsewhere by now.

@@ -12,14 +12,14 @@ use crate::client::inspect::scratch_folder;
 use crate::os;
 
 /// A file without a name, which holds values in order.
-pub(in crate::client) struct Spool(BufWriter<File>);
+pub(in crate::client) struct InputSpool(BufWriter<File>);
 
-impl Spool {
-    pub(in crate::client) fn new() -> Result<Spool, Failure> {
+impl InputSpool {
+    pub(in crate::client) fn new() -> Result<InputSpool, Failure> {
         let path = scratch_folder().join(format!("quorlite-{}", os::random_name()));
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
         let file = file.and_then(|file| fs::remove_file(&path).map(|()| file));
-        Ok(Spool(BufWriter::new(file.map_err(failed)?)))
+        Ok(InputSpool(BufWriter::new(file.map_err(failed)?)))
     }
 
     pub(in crate::client) fn push(&mut self, value: &impl Serialize) -> Result<(), Failure> {

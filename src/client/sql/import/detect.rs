@@ -7,11 +7,11 @@ use std::io::{Chain, Cursor, Read};
 
 use encoding_rs::UTF_8;
 
-use super::array::Array;
-use super::csv::{Bad, Form, Reader, Record};
-use super::options::{Import, Lines};
+use super::array::ArraySplitter;
+use super::csv::{CsvError, CsvDialect, CsvReader, CsvRecord};
+use super::options::{ImportCommand, LineRanges};
 use crate::client::failure::Failure;
-use crate::client::sql::source::{self, Source};
+use crate::client::sql::source::{self, InputFile};
 use crate::client::sql_text::ENCRYPTED;
 use crate::encrypt::is_encrypted;
 use crate::streams;
@@ -27,7 +27,7 @@ const SEPARATORS: [(u8, &str); 4] =
 /// Two separators fit the file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its fields may be separated by {0} or by {1}: say which with --separator")]
-struct Ambiguous(&'static str, &'static str);
+struct AmbiguousSeparator(&'static str, &'static str);
 
 /// Magic bytes of formats that are often mistaken for CSV.
 const OTHERS: [(&[u8], &str); 4] = [
@@ -38,26 +38,26 @@ const OTHERS: [(&[u8], &str); 4] = [
 ];
 
 /// The text of a file, as UTF-8.
-pub(super) type Text = Chain<Cursor<Vec<u8>>, Utf8<Source>>;
+pub(super) type DecodedText = Chain<Cursor<Vec<u8>>, Utf8<InputFile>>;
 
 /// The first bytes of a file and the detected dialect.
-pub(super) struct Sample {
+pub(super) struct FileSample {
     bytes: Vec<u8>,
-    form: Form,
-    skipped: Lines,
+    dialect: CsvDialect,
+    skipped: LineRanges,
     /// Whether the sample is the whole file.
     pub(super) is_whole: bool,
 }
 
 /// A file whose format is known.
-pub(super) enum Opened {
-    Csv(Reader<Text>, Sample),
+pub(super) enum DetectedFile {
+    Csv(CsvReader<DecodedText>, FileSample),
     /// JSON Lines, unless there is an array.
-    Json(Text, Option<Array>),
+    Json(DecodedText, Option<ArraySplitter>),
 }
 
 /// Detects the format and the dialect. Fails if the separator is ambiguous.
-pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
+pub(super) fn open(import: &ImportCommand, source: InputFile) -> Result<DetectedFile, Failure> {
     let name = source.name.clone();
     let mut text = match import.encoding {
         Some(encoding) if encoding != UTF_8 => Utf8::of(source, encoding),
@@ -77,20 +77,20 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
             signs => signs.is_empty() && name.ends_with(".jsonl"),
         };
         if is_json {
-            let array = signs.starts_with(b"[").then(Array::default);
-            return Ok(Opened::Json(Cursor::new(bytes).chain(text), array));
+            let array = signs.starts_with(b"[").then(ArraySplitter::default);
+            return Ok(DetectedFile::Json(Cursor::new(bytes).chain(text), array));
         }
     }
     let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;
     let ends_in_return = !import.tsv && ends_in_return(&bytes);
-    let told = if import.tsv { None } else { told_separator(&bytes, ends_in_return) };
-    let first_line = 1 + u64::from(told.is_some());
-    if let Some((_, length)) = told {
+    let declared = if import.tsv { None } else { declared_separator(&bytes, ends_in_return) };
+    let first_line = 1 + u64::from(declared.is_some());
+    if let Some((_, length)) = declared {
         bytes.drain(..length);
     }
-    let form = Form { separator: b',', is_tsv: import.tsv, ends_in_return, first_line };
-    let mut sample = Sample { bytes, form, skipped: import.skipped(), is_whole };
-    sample.form.separator = match (import.separator, told) {
+    let dialect = CsvDialect { separator: b',', is_tsv: import.tsv, ends_in_return, first_line };
+    let mut sample = FileSample { bytes, dialect, skipped: import.skipped(), is_whole };
+    sample.dialect.separator = match (import.separator, declared) {
         (None, None) if import.tsv => b'\t',
         (Some(separator), _) | (None, Some((separator, _))) => separator,
         (None, None) => sample
@@ -98,11 +98,11 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
             .map_err(|why| Failure::bad_file(format!("{name}: {why}")))?,
     };
     let start = Cursor::new(sample.bytes.clone());
-    Ok(Opened::Csv(Reader::new(start.chain(text), sample.form).without(&sample.skipped), sample))
+    Ok(DetectedFile::Csv(CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped), sample))
 }
 
 /// Returns the first two bytes that are not blank, below any comments and skipped lines.
-fn first_signs(sample: &[u8], skipped: &Lines) -> Vec<u8> {
+fn first_signs(sample: &[u8], skipped: &LineRanges) -> Vec<u8> {
     let is_comment =
         |line: &[u8]| [&b"# "[..], b"//", b"```"].iter().any(|sign| line.starts_with(sign));
     let lines = sample.split(|byte| *byte == b'\n').zip(1..);
@@ -127,13 +127,13 @@ fn ends_in_return(sample: &[u8]) -> bool {
 }
 
 /// Parses Excel's `sep=;` first line. Returns the separator and the line's length.
-fn told_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
+fn declared_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
     let end = if ends_in_return { b'\r' } else { b'\n' };
     let line = sample.split_inclusive(|byte| *byte == end).next()?;
-    let told = line.trim_ascii_end();
-    let inner = told.strip_prefix(b"\"").and_then(|told| told.strip_suffix(b"\""));
-    let told = inner.unwrap_or(told);
-    match told {
+    let declared = line.trim_ascii_end();
+    let inner = declared.strip_prefix(b"\"").and_then(|declared| declared.strip_suffix(b"\""));
+    let declared = inner.unwrap_or(declared);
+    match declared {
         [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', separator] => Some((*separator, line.len())),
         // Trimming removed the tab.
         b"sep=" if line.starts_with(b"sep=\t") => Some((b'\t', line.len())),
@@ -141,20 +141,20 @@ fn told_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
     }
 }
 
-impl Sample {
+impl FileSample {
     /// Returns the complete records in the sample, and whether it parsed without error.
-    fn records(&self, separator: u8) -> (Vec<Record>, bool) {
+    fn records(&self, separator: u8) -> (Vec<CsvRecord>, bool) {
         let mut reader =
-            Reader::new(&self.bytes[..], Form { separator, ..self.form }).without(&self.skipped);
+            CsvReader::new(&self.bytes[..], CsvDialect { separator, ..self.dialect }).without(&self.skipped);
         let mut records = Vec::new();
         let is_right = loop {
-            let mut record = Record::default();
+            let mut record = CsvRecord::default();
             match reader.next(&mut record) {
                 Ok(true) => records.push(record),
                 Ok(false) => break true,
                 // The end of the sample may have cut a field in quotes.
-                Err(Bad::Record(..)) => break !self.is_whole && reader.is_at_end(),
-                Err(Bad::File(_)) => break false,
+                Err(CsvError::CsvRecord(..)) => break !self.is_whole && reader.is_at_end(),
+                Err(CsvError::File(_)) => break false,
             }
         };
         if !self.is_whole && is_right && records.len() > 1 {
@@ -164,15 +164,15 @@ impl Sample {
     }
 
     /// Returns the sample's rows after skipping `names` header lines.
-    pub(super) fn rows(&self, names: usize) -> impl Iterator<Item = Record> {
-        let (records, _) = self.records(self.form.separator);
+    pub(super) fn rows(&self, names: usize) -> impl Iterator<Item = CsvRecord> {
+        let (records, _) = self.records(self.dialect.separator);
         records.into_iter().filter(|record| !record.is_blank()).skip(names)
     }
 
     /// Returns the records that hold something, as each separator gives them. The detected
     /// separator comes first. A title may have misled the detection.
-    pub(super) fn readings(&self) -> impl Iterator<Item = Vec<Record>> {
-        let own = self.form.separator;
+    pub(super) fn readings(&self) -> impl Iterator<Item = Vec<CsvRecord>> {
+        let own = self.dialect.separator;
         let others =
             SEPARATORS.into_iter().map(|(other, _)| other).filter(move |other| *other != own);
         [own].into_iter().chain(others).map(|separator| {
@@ -185,21 +185,21 @@ impl Sample {
     /// Whether the dialect implies decimal points. Locales with a decimal comma use other
     /// separators.
     pub(super) fn has_points(&self) -> bool {
-        self.form.is_tsv || self.form.separator == b','
+        self.dialect.is_tsv || self.dialect.separator == b','
     }
 
     /// Whether a space follows every separator, including the header's. Such spaces are not data.
     pub(super) fn is_spaced(&self) -> bool {
-        let (records, _) = self.records(self.form.separator);
+        let (records, _) = self.records(self.dialect.separator);
         let is_spaced = |(field, is_quoted): (&[u8], bool)| is_quoted || field.starts_with(b" ");
         let mut wide = records.iter().filter(|record| record.len() > 1).peekable();
-        !self.form.is_tsv
+        !self.dialect.is_tsv
             && wide.peek().is_some()
             && wide.all(|record| record.fields().skip(1).all(is_spaced))
     }
 
     /// Detects the separator. `wanted` is the expected field count, or 0 for any.
-    fn separator(&self, wanted: usize) -> Result<u8, Ambiguous> {
+    fn separator(&self, wanted: usize) -> Result<u8, AmbiguousSeparator> {
         let mut even = Vec::new();
         // The first line alone is no evidence: a single column may hold a semicolon.
         let mut likeliest = (b',', 1);
@@ -207,7 +207,7 @@ impl Sample {
             let (mut records, is_right) = self.records(separator);
             records.retain(|record| !record.is_blank());
             let fits = |width: &usize| *width > 1 && (wanted == 0 || *width == wanted);
-            let Some(width) = records.first().map(Record::len).filter(fits) else { continue };
+            let Some(width) = records.first().map(CsvRecord::len).filter(fits) else { continue };
             let same = records.iter().filter(|record| record.len() == width).count();
             if same > likeliest.1 {
                 likeliest = (separator, same);
@@ -220,7 +220,7 @@ impl Sample {
             // A single column, or a malformed file whose bad line is reported later.
             [] => Ok(likeliest.0),
             [(separator, _)] => Ok(separator),
-            [(_, one), (_, other), ..] => Err(Ambiguous(one, other)),
+            [(_, one), (_, other), ..] => Err(AmbiguousSeparator(one, other)),
         }
     }
 }
@@ -229,11 +229,11 @@ impl Sample {
 mod tests {
     use super::*;
 
-    fn sample(text: &str) -> Sample {
+    fn sample(text: &str) -> FileSample {
         let bytes = text.as_bytes().to_vec();
         let ends_in_return = ends_in_return(&bytes);
-        let form = Form { separator: b',', is_tsv: false, ends_in_return, first_line: 1 };
-        Sample { bytes, form, skipped: Lines::default(), is_whole: true }
+        let dialect = CsvDialect { separator: b',', is_tsv: false, ends_in_return, first_line: 1 };
+        FileSample { bytes, dialect, skipped: LineRanges::default(), is_whole: true }
     }
 
     #[test]
@@ -282,7 +282,7 @@ mod tests {
             ("sep,b\n", None),
             ("", None),
         ] {
-            assert_eq!(told_separator(text.as_bytes(), ends_in_return(text.as_bytes())), separator);
+            assert_eq!(declared_separator(text.as_bytes(), ends_in_return(text.as_bytes())), separator);
         }
     }
 

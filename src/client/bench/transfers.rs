@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::time::{Duration, Instant};
 
-use super::http::{self, Broken, Connection, Head};
-use super::sample::{Errors, median};
-use super::server::{Server, describe, has_error, refusal};
+use super::http::{self, BenchHttpError, BenchConnection, ReplyHead};
+use super::sample::{ErrorCounts, median};
+use super::server::{BenchServer, describe, has_error, status_failure};
 use crate::client::failure::Failure;
 use crate::client::inspect;
 
 /// Transfers per result line, which shows their median.
-pub(super) const COPIES: usize = 3;
+pub(super) const TRANSFERS: usize = 3;
 
 /// Idle timeout. A server may check or rewrite gigabytes before it responds.
 const TIMEOUT: Duration = Duration::from_secs(900);
@@ -27,7 +27,7 @@ const REPLY_BYTES_MAX: usize = 1024;
 
 /// Medians over the transfers that succeeded; zeros when none did.
 #[derive(Default)]
-pub(super) struct Figures {
+pub(super) struct TransferStats {
     /// Size of the last transfer. Sizes differ only if another client writes.
     pub(super) bytes: u64,
     /// Backup: from the request to the first body byte. Load: from the last byte sent to the reply.
@@ -35,11 +35,11 @@ pub(super) struct Figures {
     pub(super) seconds: f64,
     /// 10^6 bytes a second.
     pub(super) megabytes_per_second: f64,
-    pub(super) errors: Errors,
+    pub(super) errors: ErrorCounts,
 }
 
 #[derive(Clone, Copy)]
-struct Copy {
+struct TransferTiming {
     bytes: u64,
     wait: Duration,
     total: Duration,
@@ -47,44 +47,44 @@ struct Copy {
 
 /// A failed transfer.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum TransferError {
     #[error("{}", describe(*.0, .1))]
     Reply(u16, Vec<u8>),
     #[error(transparent)]
-    Broken(#[from] Broken),
+    Broken(#[from] BenchHttpError),
 }
 
 /// Fetches backups with the given parameters.
-pub(super) fn measure_backup(server: &Server, parameters: &str) -> Result<Figures, Failure> {
+pub(super) fn measure_backup(server: &BenchServer, parameters: &str) -> Result<TransferStats, Failure> {
     repeat(|| fetch(server, parameters, &mut io::sink()))
 }
 
 /// Fetches one backup and loads it, several times.
-pub(super) fn measure_load(server: &Server) -> Result<Figures, Failure> {
+pub(super) fn measure_load(server: &BenchServer) -> Result<TransferStats, Failure> {
     let (mut file, _kept) = inspect::make_scratch(&inspect::scratch_folder())?;
     fetch(server, "fmt=binary", &mut file)?.map_err(|why| match why {
-        Refusal::Reply(status, _) => refusal(status, format!("no backup to load: {why}")),
-        Refusal::Broken(_) => Failure::unreachable(format!("no backup to load: {why}")),
+        TransferError::Reply(status, _) => status_failure(status, format!("no backup to load: {why}")),
+        TransferError::Broken(_) => Failure::unreachable(format!("no backup to load: {why}")),
     })?;
     repeat(|| send(server, &mut file))
 }
 
 fn repeat(
-    mut copy: impl FnMut() -> Result<Result<Copy, Refusal>, Failure>,
-) -> Result<Figures, Failure> {
-    let (mut copies, mut errors) = (Vec::new(), Errors::default());
-    for _ in 0..COPIES {
+    mut copy: impl FnMut() -> Result<Result<TransferTiming, TransferError>, Failure>,
+) -> Result<TransferStats, Failure> {
+    let (mut copies, mut errors) = (Vec::new(), ErrorCounts::default());
+    for _ in 0..TRANSFERS {
         let copied = copy()?;
         match copied {
             Ok(copy) => copies.push(copy),
-            Err(Refusal::Reply(200, _)) => errors.sql += 1,
-            Err(Refusal::Reply(..)) => errors.status += 1,
-            Err(Refusal::Broken(_)) => errors.broken += 1,
+            Err(TransferError::Reply(200, _)) => errors.sql += 1,
+            Err(TransferError::Reply(..)) => errors.status += 1,
+            Err(TransferError::Broken(_)) => errors.broken += 1,
         }
         errors.first = errors.first.or(copied.err().map(|why| why.to_string()));
     }
-    let over = |figure: fn(&Copy) -> f64| median(copies.iter().map(figure).collect());
-    Ok(Figures {
+    let over = |figure: fn(&TransferTiming) -> f64| median(copies.iter().map(figure).collect());
+    Ok(TransferStats {
         bytes: copies.last().map_or(0, |copy| copy.bytes),
         wait_milliseconds: over(|copy| copy.wait.as_secs_f64() * 1e3),
         seconds: over(|copy| copy.total.as_secs_f64()),
@@ -95,19 +95,19 @@ fn repeat(
 
 /// Receives one backup. The outer error aborts the benchmark. The inner error is counted.
 fn fetch(
-    server: &Server,
+    server: &BenchServer,
     parameters: &str,
     sink: &mut dyn io::Write,
-) -> Result<Result<Copy, Refusal>, Failure> {
+) -> Result<Result<TransferTiming, TransferError>, Failure> {
     let mut connection = server.connect(TIMEOUT, BUFFER_BYTES)?;
     let request = http::request(&server.url, "GET", &format!("/db/backup?{parameters}"), b"");
     let mut full = None;
-    let mut attempt = || -> Result<Copy, Refusal> {
+    let mut attempt = || -> Result<TransferTiming, TransferError> {
         let begun = Instant::now();
-        connection.stream.write_all(&request).map_err(Broken::Io)?;
+        connection.stream.write_all(&request).map_err(BenchHttpError::Io)?;
         let head = connection.receive_head()?;
         if head.status != 200 {
-            return Err(Refusal::Reply(head.status, start_of_body(&mut connection, &head)?));
+            return Err(TransferError::Reply(head.status, start_of_body(&mut connection, &head)?));
         }
         let (mut first, mut bytes) = (None, 0);
         connection.receive_body(&head, &mut |piece| {
@@ -115,41 +115,41 @@ fn fetch(
             bytes += piece.len() as u64;
             sink.write_all(piece).map_err(|error| {
                 full = Some(error);
-                Broken::Malformed("it could not be kept")
+                BenchHttpError::Malformed("it could not be kept")
             })
         })?;
         let total = begun.elapsed();
-        Ok(Copy { bytes, wait: first.unwrap_or(total), total })
+        Ok(TransferTiming { bytes, wait: first.unwrap_or(total), total })
     };
     let copy = attempt();
     full.map_or(Ok(copy), |error| Err(Failure::local("cannot keep the backup", &error)))
 }
 
 /// Sends one file as a load.
-fn send(server: &Server, file: &mut File) -> Result<Result<Copy, Refusal>, Failure> {
+fn send(server: &BenchServer, file: &mut File) -> Result<Result<TransferTiming, TransferError>, Failure> {
     let unreadable = |error: io::Error| Failure::local("cannot read the kept backup", &error);
     let bytes = file.metadata().map_err(unreadable)?.len();
     file.rewind().map_err(unreadable)?;
     let mut connection = server.connect(TIMEOUT, BUFFER_BYTES)?;
-    let mut attempt = || -> Result<Copy, Refusal> {
+    let mut attempt = || -> Result<TransferTiming, TransferError> {
         let begun = Instant::now();
         let request = http::head(&server.url, "POST", "/db/load", bytes);
-        connection.stream.write_all(&request).map_err(Broken::Io)?;
+        connection.stream.write_all(&request).map_err(BenchHttpError::Io)?;
         let sent = io::copy(file, &mut connection.stream);
         let waiting = Instant::now();
         // A server that refuses may answer and close before it has taken everything.
-        let head = connection.receive_head().map_err(|why| sent.err().map_or(why, Broken::Io))?;
+        let head = connection.receive_head().map_err(|why| sent.err().map_or(why, BenchHttpError::Io))?;
         let reply = start_of_body(&mut connection, &head)?;
         if head.status != 200 || has_error(&reply) {
-            return Err(Refusal::Reply(head.status, reply));
+            return Err(TransferError::Reply(head.status, reply));
         }
-        Ok(Copy { bytes, wait: waiting.elapsed(), total: begun.elapsed() })
+        Ok(TransferTiming { bytes, wait: waiting.elapsed(), total: begun.elapsed() })
     };
     Ok(attempt())
 }
 
 /// Receives a whole body, and keeps enough to describe it.
-fn start_of_body(connection: &mut Connection, head: &Head) -> Result<Vec<u8>, Broken> {
+fn start_of_body(connection: &mut BenchConnection, head: &ReplyHead) -> Result<Vec<u8>, BenchHttpError> {
     let mut start = Vec::new();
     connection.receive_body(head, &mut |piece| {
         start.extend(piece.iter().take(REPLY_BYTES_MAX - start.len()));

@@ -14,10 +14,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::backup;
-use crate::client::connection::{Answer, Body, Call, Effect};
+use crate::client::connection::{ServerResponse, CallBody, ClientCall, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::local::Local;
-use crate::client::point_in_time::{self, Origin};
+use crate::client::local::LocalDatabase;
+use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
 use crate::db::scrub::Finding;
@@ -27,20 +27,20 @@ use crate::stop::Stop;
 const STATE: &str = "status?key=store.quorlite.scrub";
 
 /// How long a healed node may take to apply the entries that waited, and to clear its alarm.
-const LIFT_MAX: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Scrub {
+pub(in crate::client) struct ScrubCommand {
     /// Do not wait until it is done
     #[arg(long)]
     no_wait: bool,
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Repair {
+pub(in crate::client) struct RepairCommand {
     /// Take only the damaged pages, from a backup or from the targets of a file of -auto-backup
     #[arg(long, value_name = "FILE", conflicts_with = "no_wait")]
     from: Option<PathBuf>,
@@ -49,7 +49,7 @@ pub(in crate::client) struct Repair {
     no_wait: bool,
 }
 
-impl Scrub {
+impl ScrubCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if self.no_wait {
             return begin(session, "scrub");
@@ -70,17 +70,17 @@ impl Scrub {
         session.output.flush()?;
         warn_of_gaps(report, members.as_array().map_or(0, Vec::len));
         damage(&state)?;
-        others(&report["comparison"])
+        check_replicas_agree(&report["comparison"])
     }
 }
 
-impl Repair {
+impl RepairCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if let Some(file) = &self.from {
             return heal_from(file, session);
         }
         begin(session, "repair")?;
-        session.client.stay();
+        session.client.pin_node();
         if self.no_wait {
             return Ok(());
         }
@@ -103,7 +103,7 @@ impl Repair {
 /// Runs a scrub to its end, and returns the node's state after it.
 fn scrub(session: &mut Session) -> Result<Value, Failure> {
     let before = session.client.fetch(STATE)?["finished"].as_u64();
-    session.client.stay();
+    session.client.pin_node();
     begin(session, "scrub")?;
     loop {
         let state = session.client.fetch(STATE)?;
@@ -122,9 +122,9 @@ fn scrub(session: &mut Session) -> Result<Value, Failure> {
 /// Offers the node each page that a scrub finds damaged. The node checks what it gets.
 fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let (locations, copy) = if is_configuration(file) {
-        (Origin::of(file).locations(session)?, None)
+        (ArchiveOptions::of(file).locations(session)?, None)
     } else {
-        (Vec::new(), Some(Local::unverified(file, session)?))
+        (Vec::new(), Some(LocalDatabase::unverified(file, session)?))
     };
     let mut state = scrub(session)?;
     let wanted = serde_json::from_value(state["pages_unhealed"].take());
@@ -136,7 +136,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
             return false;
         }
         let body = json!({ "page": page, "bytes": STANDARD.encode(bytes) }).to_string();
-        match post(session, "repair/page", Body::Json(body.as_bytes())).and_then(Answer::json) {
+        match post(session, "repair/page", CallBody::Json(body.as_bytes())).and_then(ServerResponse::json) {
             Ok(answer) => answer["healed"] == true,
             Err(why) => {
                 failure = Some(why);
@@ -167,7 +167,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     }
     writeln!(session.output, "{healed}")?;
     session.output.flush()?;
-    let (mut state, until) = (scrub(session)?, Instant::now() + LIFT_MAX);
+    let (mut state, until) = (scrub(session)?, Instant::now() + RECOVERY_TIMEOUT);
     while damage(&state).is_err() && Instant::now() < until {
         sleep(POLL_EVERY);
         state = session.client.fetch(STATE)?;
@@ -182,11 +182,11 @@ fn is_configuration(file: &Path) -> bool {
 }
 
 fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
-    post(session, target, Body::Empty).map(drop)
+    post(session, target, CallBody::Empty).map(drop)
 }
 
-fn post<'a>(session: &mut Session, target: &'a str, body: Body<'a>) -> Result<Answer, Failure> {
-    let call = Call::post(target, body, Effect::Some);
+fn post<'a>(session: &mut Session, target: &'a str, body: CallBody<'a>) -> Result<ServerResponse, Failure> {
+    let call = ClientCall::post(target, body, SideEffect::Some);
     session.client.send(call)?.successful()
 }
 
@@ -212,7 +212,7 @@ fn warn_of_gaps(report: &Value, members: usize) {
 }
 
 /// Fails if the nodes' databases differ. Without a majority, the correct one is unknown.
-fn others(comparison: &Value) -> Result<(), Failure> {
+fn check_replicas_agree(comparison: &Value) -> Result<(), Failure> {
     let names = names(&comparison["nodes"]);
     match text(&comparison["result"]) {
         "split" => Err(Failure::not_ready(format!(

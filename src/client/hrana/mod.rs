@@ -12,31 +12,31 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::connection::{self, Answer, Body, Call, Client, Effect, Patience};
+use super::connection::{self, ServerResponse, CallBody, ClientCall, Client, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
-use super::results::{Done, Place, Received};
+use super::results::{WriteCounts, PartPosition, ResponseBody};
 use super::session::Session;
 use crate::api::HranaResult;
 use crate::db::class::Class;
 use crate::error_code::ErrorCode;
 
 pub(super) use crate::db::nesting::Nesting;
-pub(super) use spool::Spool;
-pub(super) use statement::{Need, Statement, Switch};
+pub(super) use spool::InputSpool;
+pub(super) use statement::{SessionNeed, InputStatement, ForeignKeysScope};
 
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 /// The client's side of a session. The server begins it with the first request.
 #[derive(Default)]
-pub(super) struct Stream {
+pub(super) struct HranaStream {
     baton: Option<String>,
     /// Whether a transaction is open, or is lost and not rolled back yet.
     pub(super) is_open: bool,
     /// Whether the last request has met a lost transaction.
-    pub(super) has_met_loss: bool,
+    pub(super) has_lost_transaction: bool,
     /// Whether the server has said that it has no sessions.
-    pub(super) is_missing: bool,
+    pub(super) is_unsupported: bool,
     /// Why the server has refused the last request as a whole, if that has a code.
     pub(super) last_error: Option<ErrorCode>,
     /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
@@ -46,7 +46,7 @@ pub(super) struct Stream {
     /// Whether the user has asked for one transaction around all statements, that pragma included.
     pub(super) is_wrapped: bool,
     /// Words an HTTP error from its status line and its text, instead of the usual way.
-    word: Option<fn(&str, &str) -> String>,
+    format_error: Option<fn(&str, &str) -> String>,
     last_insert_id: Option<i64>,
 }
 
@@ -54,49 +54,49 @@ pub(super) struct Stream {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnError {
     Stop,
-    GoOn,
+    Continue,
 }
 
 /// Why a whole request has no results.
-pub(super) enum StreamError {
+pub(super) enum HranaStreamError {
     /// The server has no sessions. Nothing has run.
-    Missing,
+    Unsupported,
     /// The request exceeds a limit of the server. Nothing has run.
     TooLarge(Failure),
     Failed(Failure),
 }
 
 /// The result of a statement that has run.
-pub(super) enum Step {
+pub(super) enum HranaOutcome {
     /// A response of `/db/query` with one result.
-    Rows(Received),
-    Done(Done),
+    Rows(ResponseBody),
+    Done(WriteCounts),
     Failed(Failure),
 }
 
 #[derive(Deserialize)]
-struct Reply<'a> {
+struct PipelineReply<'a> {
     baton: Option<String>,
     #[serde(borrow)]
-    results: (Item<Batch<'a>>, Item<Autocommit>),
+    results: (PipelineItem<BatchReply<'a>>, PipelineItem<Autocommit>),
 }
 
 #[derive(Deserialize)]
-struct Item<T> {
+struct PipelineItem<T> {
     response: T,
 }
 
 #[derive(Deserialize)]
-struct Batch<'a> {
+struct BatchReply<'a> {
     #[serde(borrow)]
-    result: Steps<'a>,
+    result: BatchSteps<'a>,
 }
 
 #[derive(Deserialize)]
-struct Steps<'a> {
+struct BatchSteps<'a> {
     #[serde(borrow)]
     step_results: Vec<Option<&'a RawValue>>,
-    step_errors: Vec<Option<Fault>>,
+    step_errors: Vec<Option<StepErrorReply>>,
 }
 
 #[derive(Deserialize)]
@@ -105,19 +105,19 @@ struct Autocommit {
 }
 
 #[derive(Deserialize)]
-struct Fault {
+struct StepErrorReply {
     message: String,
     code: String,
 }
 
-impl Stream {
-    pub(super) fn worded(word: fn(&str, &str) -> String) -> Stream {
-        Stream { word: Some(word), ..Stream::default() }
+impl HranaStream {
+    pub(super) fn with_error_format(word: fn(&str, &str) -> String) -> HranaStream {
+        HranaStream { format_error: Some(word), ..HranaStream::default() }
     }
 
     /// Whether a statement gives the same outside the session. There it has a read level, and its
     /// rows are streamed.
-    pub(super) fn can_spare(&self, statement: &Statement) -> bool {
+    pub(super) fn can_run_outside(&self, statement: &InputStatement) -> bool {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
         match statement {
             it if it.is_forbidden() => !self.is_open,
@@ -127,7 +127,7 @@ impl Stream {
     }
 
     pub(super) fn has_begun(&self) -> bool {
-        self.baton.is_some() || (self.foreign_keys.is_some() && !self.is_missing)
+        self.baton.is_some() || (self.foreign_keys.is_some() && !self.is_unsupported)
     }
 
     /// Runs statements in one request, and returns a step for each that has run. `url_parameters`
@@ -135,54 +135,54 @@ impl Stream {
     pub(super) fn run(
         &mut self,
         client: &mut Client,
-        statements: &[Statement],
+        statements: &[InputStatement],
         on_error: OnError,
-        asked: &[String],
-    ) -> Result<Vec<Step>, StreamError> {
+        url_parameters: &[String],
+    ) -> Result<Vec<HranaOutcome>, HranaStreamError> {
         // A script that only reads after this pragma needs no leader.
-        if let ([Statement { class: Class::ForeignKeys(is_on), .. }], None) =
+        if let ([InputStatement { class: Class::ForeignKeys(is_on), .. }], None) =
             (statements, &self.baton)
         {
             self.foreign_keys = Some(*is_on);
-            return Ok(vec![Step::Done(Done::default())]);
+            return Ok(vec![HranaOutcome::Done(WriteCounts::default())]);
         }
-        self.has_met_loss = false;
+        self.has_lost_transaction = false;
         self.last_error = None;
         let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
-        let effect = if is_read { Effect::None } else { Effect::Some };
-        let answer = post(client, &self.body(statements, on_error), effect, self.keys_setting());
-        let bytes = self.accept(answer.map_err(StreamError::Failed)?)?;
+        let effect = if is_read { SideEffect::None } else { SideEffect::Some };
+        let response = post(client, &self.body(statements, on_error), effect, self.keys_setting());
+        let bytes = self.accept(response.map_err(HranaStreamError::Failed)?)?;
         let odd = || {
             let failure = Failure::not_of_this_api();
-            StreamError::Failed(if is_read { failure } else { connection::unknown(&failure.text) })
+            HranaStreamError::Failed(if is_read { failure } else { connection::unknown(&failure.text) })
         };
-        let reply: Reply<'_> = serde_json::from_slice(&bytes).map_err(|_| odd())?;
-        let (Item { response: batch }, Item { response: autocommit }) = reply.results;
+        let reply: PipelineReply<'_> = serde_json::from_slice(&bytes).map_err(|_| odd())?;
+        let (PipelineItem { response: batch }, PipelineItem { response: autocommit }) = reply.results;
         // A null baton would make the next statement begin a new session unnoticed.
         self.baton = Some(reply.baton.ok_or_else(odd)?);
         if !self.is_open
             && autocommit.is_autocommit
-            && let [.., Statement { class: Class::ForeignKeys(is_on), .. }] = statements
+            && let [.., InputStatement { class: Class::ForeignKeys(is_on), .. }] = statements
         {
             self.foreign_keys = Some(*is_on);
         }
         self.is_open = !autocommit.is_autocommit;
-        self.has_state |= statements.iter().any(|it| it.need == Some(Need::State));
-        let steps = self.steps(batch.result, asked).ok_or_else(odd)?;
-        let is_stopped = on_error == OnError::Stop && matches!(steps.last(), Some(Step::Failed(_)));
+        self.has_state |= statements.iter().any(|it| it.need == Some(SessionNeed::State));
+        let steps = self.steps(batch.result, url_parameters).ok_or_else(odd)?;
+        let is_stopped = on_error == OnError::Stop && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
         if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(odd()) }
     }
 
     /// Ends the session, which rolls its transaction back. The next request begins a new one.
     pub(super) fn close(&mut self, client: &mut Client) {
-        let Stream { baton, is_open, has_state, is_missing, word, foreign_keys, .. } =
+        let HranaStream { baton, is_open, has_state, is_unsupported, format_error, foreign_keys, .. } =
             std::mem::take(self);
         // Without its `foreign_keys=OFF`, the rest of a migration would cascade.
-        (self.is_missing, self.word, self.foreign_keys) = (is_missing, word, foreign_keys);
+        (self.is_unsupported, self.format_error, self.foreign_keys) = (is_unsupported, format_error, foreign_keys);
         if baton.is_some() && (is_open || has_state) {
             let body = json!({"baton": baton, "requests": [{"type": "close"}]});
             // If this fails, the server ends the session when it has been idle for too long.
-            post(client, body.to_string().as_bytes(), Effect::None, self.keys_setting()).ok();
+            post(client, body.to_string().as_bytes(), SideEffect::None, self.keys_setting()).ok();
         }
     }
 
@@ -196,13 +196,13 @@ impl Stream {
         }
     }
 
-    fn body(&self, statements: &[Statement], on_error: OnError) -> Vec<u8> {
+    fn body(&self, statements: &[InputStatement], on_error: OnError) -> Vec<u8> {
         let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
         let mut body = format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes();
-        for (place, statement) in statements.iter().enumerate() {
-            body.extend_from_slice(if place == 0 { b"{" } else { b",{" });
+        for (index, statement) in statements.iter().enumerate() {
+            body.extend_from_slice(if index == 0 { b"{" } else { b",{" });
             if on_error == OnError::Stop
-                && let Some(last) = place.checked_sub(1)
+                && let Some(last) = index.checked_sub(1)
             {
                 body.extend(format!(r#""condition":{{"type":"ok","step":{last}}},"#).as_bytes());
             }
@@ -215,42 +215,42 @@ impl Stream {
     }
 
     /// Returns the body of a successful answer.
-    fn accept(&mut self, answer: Answer) -> Result<Vec<u8>, StreamError> {
-        let (status, lacks_route) = (answer.status, answer.lacks_route());
-        let error_code = answer.error_code();
-        let answer = match self.word {
-            Some(word) => answer.worded(word),
-            None => answer.successful(),
+    fn accept(&mut self, response: ServerResponse) -> Result<Vec<u8>, HranaStreamError> {
+        let (status, lacks_route) = (response.status, response.lacks_route());
+        let error_code = response.error_code();
+        let response = match self.format_error {
+            Some(word) => response.successful_with(word),
+            None => response.successful(),
         };
-        let failure = match answer {
-            Ok(answer) => return answer.bytes().map_err(StreamError::Failed),
+        let failure = match response {
+            Ok(response) => return response.bytes().map_err(HranaStreamError::Failed),
             Err(failure) => failure,
         };
         self.last_error = failure.code(error_code);
-        let is_missing =
+        let is_unsupported =
             lacks_route || (status == 503 && self.last_error == Some(ErrorCode::NotUpgraded));
         Err(match status {
-            _ if failure.status == Status::Unknown => StreamError::Failed(failure),
-            _ if is_missing && !self.is_open && !self.has_state => {
-                (self.is_missing, self.baton) = (true, None);
-                StreamError::Missing
+            _ if failure.status == Status::Unknown => HranaStreamError::Failed(failure),
+            _ if is_unsupported && !self.is_open && !self.has_state => {
+                (self.is_unsupported, self.baton) = (true, None);
+                HranaStreamError::Unsupported
             }
-            413 => StreamError::TooLarge(failure),
-            _ => StreamError::Failed(failure),
+            413 => HranaStreamError::TooLarge(failure),
+            _ => HranaStreamError::Failed(failure),
         })
     }
 
-    fn steps(&mut self, all: Steps<'_>, asked: &[String]) -> Option<Vec<Step>> {
-        let query = asked.join("&");
+    fn steps(&mut self, all: BatchSteps<'_>, url_parameters: &[String]) -> Option<Vec<HranaOutcome>> {
+        let query = url_parameters.join("&");
         let mut steps = Vec::with_capacity(all.step_results.len());
         for pair in all.step_results.into_iter().zip(all.step_errors) {
             steps.push(match pair {
-                (_, Some(Fault { message, code })) => {
-                    self.has_met_loss |= code.starts_with("TRANSACTION_");
+                (_, Some(StepErrorReply { message, code })) => {
+                    self.has_lost_transaction |= code.starts_with("TRANSACTION_");
                     let is_denied = code == "SQLITE_AUTH"
                         && ErrorCode::of_message(&message) == Some(ErrorCode::NotPermitted);
                     let status = if is_denied { Status::Unauthorised } else { Status::Refused };
-                    Step::Failed(Failure::new(status, message))
+                    HranaOutcome::Failed(Failure::new(status, message))
                 }
                 (Some(result), None) => self.step(result, &query)?,
                 (None, None) => break,
@@ -260,24 +260,24 @@ impl Stream {
     }
 
     /// A statement must print the same in and outside a session, so rows get the form of `/db/query`.
-    fn step(&mut self, result: &RawValue, query: &str) -> Option<Step> {
+    fn step(&mut self, result: &RawValue, query: &str) -> Option<HranaOutcome> {
         let found: HranaResult = serde_json::from_str(result.get()).ok()?;
         if let Some(id) = &found.last_insert_rowid {
             self.last_insert_id = Some(id.parse().ok()?);
         }
         if found.has_columns() {
             let body = found.into_response(query)?;
-            return Some(Step::Rows(Received::of_part(body, Effect::None, Place::default())));
+            return Some(HranaOutcome::Rows(ResponseBody::of_part(body, SideEffect::None, PartPosition::default())));
         }
         let wants_timings = query.split('&').any(|it| it == "timings");
         let seconds = if wants_timings { found.seconds() } else { None };
         let rows_affected = Some(found.affected_row_count);
-        Some(Step::Done(Done { last_insert_id: self.last_insert_id, rows_affected, seconds }))
+        Some(HranaOutcome::Done(WriteCounts { last_insert_id: self.last_insert_id, rows_affected, seconds }))
     }
 }
 
 /// Sets the cluster for an input with nothing but `PRAGMA foreign_keys`, and says so.
-pub(super) fn switch_cluster(session: &mut Session, is_on: bool) -> Result<(), Failure> {
+pub(super) fn set_cluster_keys_and_report(session: &mut Session, is_on: bool) -> Result<(), Failure> {
     set_cluster_keys(&mut session.client, is_on)?;
     let word = if is_on { "on" } else { "off" };
     session.terminal.remark(format!("foreign keys are now {word} for the whole cluster"));
@@ -287,17 +287,17 @@ pub(super) fn switch_cluster(session: &mut Session, is_on: bool) -> Result<(), F
 /// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
 pub(super) fn set_cluster_keys(client: &mut Client, is_on: bool) -> Result<(), Failure> {
     let json = format!(r#"["PRAGMA foreign_keys={}"]"#, if is_on { "ON" } else { "OFF" });
-    let answer = client.post("db/request", json.as_bytes(), Effect::Some)?;
-    let received = Received::of(answer, Effect::Some)?;
+    let response = client.post("db/request", json.as_bytes(), SideEffect::Some)?;
+    let received = ResponseBody::of(response, SideEffect::Some)?;
     received.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
 }
 
 fn post(
     client: &mut Client,
     body: &[u8],
-    effect: Effect,
+    effect: SideEffect,
     setting: &str,
-) -> Result<Answer, Failure> {
-    let call = Call::post("v3/pipeline", Body::Json(body), effect).waiting(Patience::Printing);
-    client.send(call.with(&[(FOREIGN_KEYS, setting.to_owned())]))
+) -> Result<ServerResponse, Failure> {
+    let call = ClientCall::post("v3/pipeline", CallBody::Json(body), effect).with_timeout(TimeoutPolicy::Idle);
+    client.send(call.with_headers(&[(FOREIGN_KEYS, setting.to_owned())]))
 }

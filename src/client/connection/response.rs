@@ -7,32 +7,32 @@ use std::time::Duration;
 use serde_json::Value;
 use ureq::http::{self, Uri};
 
-use super::client::place;
+use super::client::node_name;
 use super::lost;
-use super::request::Effect;
+use super::request::SideEffect;
 use crate::client::failure::{Failure, Status};
 use crate::error_code::{self, ErrorCode};
 use crate::streams;
 
 /// Maximum bytes shown of an error body.
-const REFUSAL_BYTES_MAX: u64 = 64 << 10;
+const ERROR_BYTES_MAX: u64 = 64 << 10;
 
 /// Too Many Requests: the node did not process the request.
 pub(super) const TOO_MANY: u16 = 429;
 
 /// A response whose body has not been read yet.
-pub(in crate::client) struct Answer {
+pub(in crate::client) struct ServerResponse {
     pub(in crate::client) status: u16,
     pub(super) headers: http::HeaderMap,
     pub(super) body: ureq::Body,
-    pub(super) effect: Effect,
+    pub(super) effect: SideEffect,
     /// The request URL, after redirects.
     pub(super) url: Uri,
     /// The user name sent with the request.
     pub(super) user: Option<String>,
 }
 
-impl Answer {
+impl ServerResponse {
     pub(in crate::client) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
@@ -84,10 +84,10 @@ impl Answer {
     }
 
     /// Turns an error response into a failure with the server's message and a hint.
-    pub(in crate::client) fn successful(self) -> Result<Answer, Failure> {
-        let (code, node) = (self.status, place(&self.url));
+    pub(in crate::client) fn successful(self) -> Result<ServerResponse, Failure> {
+        let (code, node) = (self.status, node_name(&self.url));
         let (path, user) = (self.url.path().to_owned(), self.user.clone());
-        self.worded(|line, text| {
+        self.successful_with(|line, text| {
             let hint = match (code, user) {
                 (401, Some(user)) => format!(
                     "the user {user} or the password is wrong, or may not do this (-u, \
@@ -110,28 +110,28 @@ impl Answer {
 
     /// Like `successful`, but `word` builds the message. It receives the status line, such as `401
     /// Unauthorized`, and the server's text, which may be empty.
-    pub(in crate::client) fn worded(
+    pub(in crate::client) fn successful_with(
         self,
         word: impl FnOnce(&str, &str) -> String,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ServerResponse, Failure> {
         // If the server does not know the outcome, the HTTP status is irrelevant.
         let is_unknown = self.header("x-quorlite-outcome") == Some("unknown");
         let is_done = self.status < 300 || self.status == 304;
         if is_done && !is_unknown {
             return Ok(self);
         }
-        let (code, line) = (self.status, self.line());
+        let (code, line) = (self.status, self.status_line());
         let mut text = Vec::new();
         // A partial error body is good enough.
-        self.body.into_reader().take(REFUSAL_BYTES_MAX).read_to_end(&mut text).ok();
-        let text = in_words(&text);
+        self.body.into_reader().take(ERROR_BYTES_MAX).read_to_end(&mut text).ok();
+        let text = error_message(&text);
         // A proxy that lost its upstream does not know the outcome either.
-        let is_open = matches!(code, 502 | 504) || (code >= 500 && lost::leaves_open(&text));
-        let is_unknown = is_unknown || (self.effect == Effect::Some && is_open);
+        let is_open = matches!(code, 502 | 504) || (code >= 500 && lost::leaves_outcome_unknown(&text));
+        let is_unknown = is_unknown || (self.effect == SideEffect::Some && is_open);
         let status = match code {
             _ if is_unknown => return Err(lost::unknown(&word(&line, &text))),
             // The queue or a proxy timed out, but the write may still be applied.
-            408 if self.effect == Effect::Some => return Err(lost::unknown(&word(&line, &text))),
+            408 if self.effect == SideEffect::Some => return Err(lost::unknown(&word(&line, &text))),
             401 | 403 => Status::Unauthorised,
             503 | TOO_MANY => Status::NotReady,
             500 if text == "store not ready" || text == "leader not found" => Status::NotReady,
@@ -141,7 +141,7 @@ impl Answer {
     }
 
     /// The status with its reason, such as `503 Service Unavailable`.
-    pub(in crate::client) fn line(&self) -> String {
+    pub(in crate::client) fn status_line(&self) -> String {
         let code = self.status;
         let reason = http::StatusCode::from_u16(code).ok().and_then(|code| code.canonical_reason());
         reason.map_or_else(|| code.to_string(), |reason| format!("{code} {reason}"))
@@ -149,15 +149,15 @@ impl Answer {
 }
 
 /// Returns the failure for a body that did not arrive whole.
-pub(in crate::client) fn cut_short(effect: Effect, why: &dyn Display) -> Failure {
+pub(in crate::client) fn cut_short(effect: SideEffect, why: &dyn Display) -> Failure {
     match effect {
-        Effect::Some => lost::unknown(&why.to_string()),
-        Effect::None => Failure::unreachable(format!("the answer was cut short: {why}")),
+        SideEffect::Some => lost::unknown(&why.to_string()),
+        SideEffect::None => Failure::unreachable(format!("the answer was cut short: {why}")),
     }
 }
 
 /// Extracts the message from a JSON or text error body. Returns an empty string for HTML.
-fn in_words(body: &[u8]) -> String {
+fn error_message(body: &[u8]) -> String {
     if let Ok(Value::Object(fields)) = serde_json::from_slice(body)
         && let Some(error) = fields.get("error").and_then(Value::as_str)
     {

@@ -18,7 +18,7 @@ use rustix::process::geteuid;
 
 use super::failure::Failure;
 use super::inspect;
-use super::interrupt::Unfinished;
+use super::interrupt::TempPath;
 use crate::os;
 
 /// The first argument of the second process. The folder follows.
@@ -30,7 +30,7 @@ const PREFIX: &str = ".quorlite-clear-";
 const TRIES_MAX: usize = 10;
 
 /// The folder and its lock.
-static FOLDER: Mutex<Option<(Unfinished, File)>> = Mutex::new(None);
+static FOLDER: Mutex<Option<(TempPath, File)>> = Mutex::new(None);
 
 /// Returns the folder, and makes it if needed. From now on it is [`inspect::scratch_folder`], so
 /// it also gets all files that are derived from a clear copy.
@@ -77,7 +77,7 @@ pub(super) fn leave() {
 }
 
 /// Creates a file in the folder. Fails unless `bytes` fit there.
-pub(super) fn make_file(bytes: u64) -> Result<(File, Unfinished), Failure> {
+pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
     let folder = enter()?;
     let shown = folder.parent().unwrap_or(&folder).display();
     let free = os::free_bytes(&folder).map_err(|error| Failure::local(&shown, &error))?;
@@ -105,11 +105,11 @@ pub(super) fn sweep(path: &Path, lock: FlockOperation) {
     }
 }
 
-fn make(parent: &Path) -> io::Result<(Unfinished, File)> {
+fn make(parent: &Path) -> io::Result<(TempPath, File)> {
     for _ in 0..TRIES_MAX {
         let path = parent.join(format!("{PREFIX}{}", os::random_name()));
         let (folder, ()) =
-            Unfinished::made(&path, || fs::DirBuilder::new().mode(0o700).create(&path))?;
+            TempPath::create(&path, || fs::DirBuilder::new().mode(0o700).create(&path))?;
         let Ok(lock) = File::open(&path) else { continue };
         flock(&lock, FlockOperation::LockExclusive)?;
         if path.exists() {

@@ -6,14 +6,14 @@
 use crate::db::class::Class;
 
 #[derive(Clone, Copy, Default)]
-pub(super) enum Brackets {
+pub(super) enum FileTransaction {
     #[default]
     Outside,
     Inside,
     InSavepoint,
 }
 
-impl Brackets {
+impl FileTransaction {
     /// Takes the next statement, and returns the SQL to send before it.
     pub(super) fn follow(&mut self, class: Class) -> Option<&'static str> {
         let (next, sql) = match (*self, class) {

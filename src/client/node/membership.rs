@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::raw;
-use crate::client::connection::{Body, Call, Effect};
+use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::values::{BadValue, read_duration};
@@ -18,11 +18,11 @@ use crate::client::values::{BadValue, read_duration};
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
 
 /// Timeout for a follower to learn of a new leader, which normally takes a second or two.
-const HEARD_MAX: Duration = Duration::from_secs(10);
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a third node that wins the election is asked to step down too. That is rare, unless
 /// the named node cannot win.
-const PASSED_ON_MAX: u32 = 2;
+const STEPDOWN_RETRIES_MAX: u32 = 2;
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ const STEP_POLL_EVERY: Duration = Duration::from_millis(200);
 const MORE: &str = "It acts on the node in -H alone. See quorlite help two-boxes.";
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Remove {
+pub(in crate::client) struct RemoveCommand {
     /// The node's id, as `quorlite nodes --all` shows it
     #[arg(value_name = "NODE_ID")]
     id: String,
@@ -43,14 +43,14 @@ pub(in crate::client) struct Remove {
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Assign {
+pub(in crate::client) struct RoleCommand {
     /// The node's id, as `quorlite nodes --all` shows it
     #[arg(value_name = "NODE_ID")]
     id: String,
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Stepdown {
+pub(in crate::client) struct StepdownCommand {
     /// The new leader [default: any]
     #[arg(value_name = "NODE_ID")]
     id: Option<String>,
@@ -60,13 +60,13 @@ pub(in crate::client) struct Stepdown {
 }
 
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct Snapshot {
+pub(in crate::client) struct SnapshotCommand {
     /// Entries of the log to keep [default: 0]
     #[arg(long, value_name = "N", value_parser = read_count)]
     trailing_logs: Option<u64>,
 }
 
-impl Remove {
+impl RemoveCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         // Servers report success for an unknown id, so catch typos here.
         match session.client.fetch(MEMBERS) {
@@ -80,32 +80,32 @@ impl Remove {
             Ok(_) | Err(_) => {}
         }
         let target = if self.force { "remove?force" } else { "remove" };
-        order(session, "DELETE", target, &json!({ "id": self.id }))
+        send_change(session, "DELETE", target, &json!({ "id": self.id }))
     }
 }
 
-impl Assign {
+impl RoleCommand {
     /// `route` is `promote` or `demote`.
     pub(in crate::client) fn run(&self, session: &mut Session, route: &str) -> Result<(), Failure> {
         let body = json!({ "id": self.id }).to_string();
-        let answer = session.client.post(route, body.as_bytes(), Effect::Some)?;
-        if answer.status == 404 {
+        let response = session.client.post(route, body.as_bytes(), SideEffect::Some)?;
+        if response.status == 404 {
             let text =
                 format!("{route} needs Quorlite 0.3.0 or later on this node and on the leader");
             return Err(Failure::refused(text));
         }
-        answer.successful().map(drop)
+        response.successful().map(drop)
     }
 }
 
-impl Stepdown {
+impl StepdownCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let target = if self.wait { "leader?wait" } else { "leader" };
         let body = self.id.as_ref().map_or_else(|| json!({}), |id| json!({ "id": id }));
         let before = if self.wait { leader(session)? } else { None };
-        let Some(mut leader) = before else { return order(session, "POST", target, &body) };
-        for _ in 0..=PASSED_ON_MAX {
-            order(session, "POST", target, &body)?;
+        let Some(mut leader) = before else { return send_change(session, "POST", target, &body) };
+        for _ in 0..=STEPDOWN_RETRIES_MAX {
+            send_change(session, "POST", target, &body)?;
             let Some(third) = self.wait_for_other(session, &leader)? else { return Ok(()) };
             leader = third;
         }
@@ -121,7 +121,7 @@ impl Stepdown {
         before: &str,
     ) -> Result<Option<String>, Failure> {
         let began = Instant::now();
-        let time = session.client.settings().timeout.min(HEARD_MAX);
+        let time = session.client.settings().timeout.min(NEW_LEADER_TIMEOUT);
         loop {
             match leader(session) {
                 Ok(None) => return Ok(None),
@@ -152,27 +152,27 @@ fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
     }
 }
 
-impl Snapshot {
+impl SnapshotCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let keep = self.trailing_logs.map(|count| format!("?trailing_logs={count}"));
         let target = format!("snapshot{}", keep.unwrap_or_default());
-        let answer = session.client.send(Call::post(&target, Body::Empty, Effect::None))?;
-        if answer.status == 204 {
+        let response = session.client.send(ClientCall::post(&target, CallBody::Empty, SideEffect::None))?;
+        if response.status == 204 {
             session.terminal.remark("the log has nothing to cut");
         }
-        answer.successful().map(drop)
+        response.successful().map(drop)
     }
 }
 
-fn order(
+fn send_change(
     session: &mut Session,
     method: &'static str,
     target: &str,
     body: &Value,
 ) -> Result<(), Failure> {
     let body = body.to_string();
-    let call = Call::post(target, Body::Json(body.as_bytes()), Effect::Some);
-    session.client.send(Call { method, ..call })?.successful().map(drop)
+    let call = ClientCall::post(target, CallBody::Json(body.as_bytes()), SideEffect::Some);
+    session.client.send(ClientCall { method, ..call })?.successful().map(drop)
 }
 
 fn read_count(text: &str) -> Result<u64, BadValue> {
@@ -185,41 +185,41 @@ fn has_member(members: &Value, id: &str) -> bool {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{MORE}\n\nExample: quorlite takeover -H db2"))]
-pub(in crate::client) struct Takeover {
+pub(in crate::client) struct TakeoverCommand {
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
-    patience: Wait,
+    patience: WaitOption,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{MORE}\n\nExample: quorlite rejoin -H db1"))]
-pub(in crate::client) struct Rejoin {
+pub(in crate::client) struct RejoinCommand {
     #[command(flatten)]
-    patience: Wait,
+    patience: WaitOption,
 }
 
 #[derive(Debug, clap::Args)]
-struct Wait {
+struct WaitOption {
     /// Wait up to this long for the node to serve again
     #[arg(long, value_name = "DURATION", value_parser = read_duration, default_value = "10m")]
     wait: Duration,
 }
 
-impl Takeover {
+impl TakeoverCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let plan = plan(session, "takeover")?;
         let warning = plan["warning"].as_str().ok_or_else(Failure::not_of_this_api)?;
         if self.yes {
             session.terminal.remark(warning);
-        } else if session::has_listener()? {
+        } else if session::is_interactive()? {
             session::confirm(warning)?;
         } else {
             let text = format!("{warning}\nNothing was changed. --yes goes on without a terminal");
             return Err(Failure::usage(text));
         }
-        let id = raw(&take_step(session, "takeover", self.patience.wait)?["id"]);
+        let id = raw(&start_and_wait(session, "takeover", self.patience.wait)?["id"]);
         session.terminal.remark(format_args!(
             "node {id} has taken over; run `quorlite rejoin` on each other node when it is back"
         ));
@@ -227,10 +227,10 @@ impl Takeover {
     }
 }
 
-impl Rejoin {
+impl RejoinCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         plan(session, "rejoin")?;
-        let accepted = take_step(session, "rejoin", self.patience.wait)?;
+        let accepted = start_and_wait(session, "rejoin", self.patience.wait)?;
         let id = raw(&accepted["id"]);
         session.terminal.remark(format_args!("node {id} has rejoined; its former data is in"));
         Ok(writeln!(session.output, "{}", raw(&accepted["file"]))?)
@@ -239,19 +239,19 @@ impl Rejoin {
 
 /// Asks the node what a takeover or rejoin would do, and fails if it would refuse.
 fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
-    session.client.stay();
-    let answer = session.client.get(step)?;
-    if answer.status == 404 {
+    session.client.pin_node();
+    let response = session.client.get(step)?;
+    if response.status == 404 {
         return Err(Failure::refused(format!("{step} needs Quorlite 0.3.0 or later on this node")));
     }
-    let plan = answer.json()?;
+    let plan = response.json()?;
     plan["refusal"].as_str().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
 /// Starts a takeover or rejoin, waits until it has finished, and returns the node's acceptance.
-fn take_step(session: &mut Session, step: &str, wait: Duration) -> Result<Value, Failure> {
-    let accepted = session.client.post(step, b"", Effect::Some)?.json()?;
-    let _spinner = session.terminal.waiting("waiting for the node");
+fn start_and_wait(session: &mut Session, step: &str, wait: Duration) -> Result<Value, Failure> {
+    let accepted = session.client.post(step, b"", SideEffect::Some)?.json()?;
+    let _spinner = session.terminal.spinner("waiting for the node");
     let began = Instant::now();
     while began.elapsed() < wait {
         sleep(STEP_POLL_EVERY);

@@ -13,7 +13,7 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use crate::client::interrupt::Unfinished;
+use crate::client::interrupt::TempPath;
 
 /// Permissions of a backup unless it replaces one: databases are private.
 pub(super) const MODE: u32 = 0o600;
@@ -22,38 +22,38 @@ pub(super) const MODE: u32 = 0o600;
 const LINKS_MAX: usize = 40;
 
 /// The two possible names of a temporary file or folder.
-pub(super) struct Names {
+pub(super) struct TempNames {
     /// The predictable name, which the next run cleans up.
     pub(super) plain: PathBuf,
     /// The random fallback name.
-    pub(super) secret: PathBuf,
+    pub(super) random: PathBuf,
 }
 
-impl Names {
+impl TempNames {
     /// Creates an empty, private file.
-    pub(super) fn make_file(&self) -> io::Result<(Unfinished, File)> {
+    pub(super) fn make_file(&self) -> io::Result<(TempPath, File)> {
         self.make(|path| {
             OpenOptions::new().read(true).write(true).create_new(true).mode(MODE).open(path)
         })
     }
 
     /// Creates a private folder.
-    pub(super) fn make_folder(&self) -> io::Result<Unfinished> {
+    pub(super) fn make_folder(&self) -> io::Result<TempPath> {
         self.clear();
         self.make(|path| fs::DirBuilder::new().mode(0o700).create(path)).map(|(made, ())| made)
     }
 
-    fn make<T>(&self, make: impl Fn(&Path) -> io::Result<T>) -> io::Result<(Unfinished, T)> {
-        match Unfinished::made(&self.plain, || make(&self.plain)) {
+    fn make<T>(&self, make: impl Fn(&Path) -> io::Result<T>) -> io::Result<(TempPath, T)> {
+        match TempPath::create(&self.plain, || make(&self.plain)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                Unfinished::made(&self.secret, || make(&self.secret))
+                TempPath::create(&self.random, || make(&self.random))
             }
             made => made,
         }
     }
 
     /// Returns the plain name if this user owns a file there, even a hard-linked one.
-    pub(super) fn left(&self) -> Option<&Path> {
+    pub(super) fn leftover(&self) -> Option<&Path> {
         let found = fs::symlink_metadata(&self.plain).ok()?;
         let is_own = found.uid() == geteuid().as_raw();
         (is_own && found.is_file()).then_some(&self.plain)
@@ -62,7 +62,7 @@ impl Names {
     /// Returns an unused name as the destination of a rename.
     pub(super) fn free(self) -> PathBuf {
         self.clear();
-        if fs::symlink_metadata(&self.plain).is_err() { self.plain } else { self.secret }
+        if fs::symlink_metadata(&self.plain).is_err() { self.plain } else { self.random }
     }
 
     /// Removes this user's leftover at the plain name. On failure the random name still works.
@@ -99,7 +99,7 @@ fn lock(file: &File) -> io::Result<()> {
 }
 
 /// Locks a newly created file. Returns `false` if another run mistook it for a leftover.
-pub(super) fn keep(file: &File, path: &Path) -> io::Result<bool> {
+pub(super) fn lock_new(file: &File, path: &Path) -> io::Result<bool> {
     match lock(file) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
         locked => locked.map(|()| is_named(file, path)),
@@ -120,7 +120,7 @@ fn is_own(found: &Metadata) -> bool {
 
 /// Returns the first symlink in `path` that neither this user nor root owns. Its owner could
 /// redirect the write. Fails on a symlink loop.
-pub(super) fn stranger_in(path: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn foreign_symlink_in(path: &Path) -> io::Result<Option<PathBuf>> {
     let own = [0, geteuid().as_raw()];
     let mut left: Vec<_> = parts(path);
     let (mut at, mut links) = (PathBuf::new(), 0);
@@ -173,13 +173,13 @@ mod tests {
         symlink("nowhere", at("a/b/theirs")).unwrap();
         symlink("round", at("round")).unwrap();
         for good in ["a/own/new.db", "a/../a/b", "a/chain", "missing/x", "."] {
-            assert_eq!(stranger_in(&at(good)).unwrap(), None, "{good}");
+            assert_eq!(foreign_symlink_in(&at(good)).unwrap(), None, "{good}");
         }
-        assert!(stranger_in(&at("round/x")).is_err());
+        assert!(foreign_symlink_in(&at("round/x")).is_err());
         // Only root can change the owner of a symlink.
         if lchown(at("a/b/theirs"), Some(12_345), None).is_ok() {
             for path in ["a/chain", "a/own/theirs", "a/b/theirs/x"] {
-                let found = stranger_in(&at(path)).unwrap();
+                let found = foreign_symlink_in(&at(path)).unwrap();
                 assert!(found.is_some_and(|link| link.ends_with("b/theirs")), "{path}");
             }
         }

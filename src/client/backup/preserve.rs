@@ -24,7 +24,7 @@ const START_BYTES: u64 = 100;
 
 /// Why a file must not be overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Reason {
+pub(in crate::client) enum PreserveReason {
     OtherCluster,
     /// The cluster was set back to an earlier state.
     Ahead,
@@ -33,82 +33,82 @@ pub(in crate::client) enum Reason {
 }
 
 /// The existing file at the target path.
-pub(super) struct Old {
+pub(super) struct ExistingFile {
     path: PathBuf,
     found: Option<Metadata>,
     /// `None` when it may be replaced.
-    reason: Option<Reason>,
+    reason: Option<PreserveReason>,
 }
 
 /// An old file that was preserved under a new name.
-pub(in crate::client) struct Kept {
+pub(in crate::client) struct PreservedFile {
     old: PathBuf,
     pub(in crate::client) path: PathBuf,
-    reason: Reason,
+    reason: PreserveReason,
 }
 
-impl Reason {
+impl PreserveReason {
     fn sentence(self) -> &'static str {
         match self {
-            Reason::OtherCluster => "is a copy of another cluster",
-            Reason::Ahead => "has writes that the cluster has lost",
-            Reason::Changed => "has changed since it was taken",
-            Reason::Unknown => "is not known to be a copy of this cluster",
+            PreserveReason::OtherCluster => "is a copy of another cluster",
+            PreserveReason::Ahead => "has writes that the cluster has lost",
+            PreserveReason::Changed => "has changed since it was taken",
+            PreserveReason::Unknown => "is not known to be a copy of this cluster",
         }
     }
 
     /// Returns the suffix for the new name.
-    fn word(self) -> &'static str {
+    fn file_suffix(self) -> &'static str {
         match self {
-            Reason::OtherCluster => "of-another-cluster",
-            Reason::Ahead => "with-lost-writes",
-            Reason::Changed => "changed",
-            Reason::Unknown => "of-unknown-origin",
+            PreserveReason::OtherCluster => "of-another-cluster",
+            PreserveReason::Ahead => "with-lost-writes",
+            PreserveReason::Changed => "changed",
+            PreserveReason::Unknown => "of-unknown-origin",
         }
     }
 }
 
-impl Old {
+impl ExistingFile {
     /// Decides whether a backup of `cluster` may overwrite `path`. May read the whole file.
     /// `cluster` is `None` if the server is not quorlited.
-    pub(super) fn examine(path: &Path, cluster: Option<&str>, terminal: Terminal) -> Old {
+    pub(super) fn examine(path: &Path, cluster: Option<&str>, terminal: Terminal) -> ExistingFile {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
         let reason = found.as_ref().and_then(|found| reason(path, found.len(), cluster, terminal));
-        Old { path: path.to_owned(), found, reason }
+        ExistingFile { path: path.to_owned(), found, reason }
     }
 
     /// Whether the file was replaced or modified since `examine`.
     pub(super) fn has_changed(&self) -> bool {
         let now = fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file);
-        now.as_ref().map(inspect::Mark::of) != self.found.as_ref().map(inspect::Mark::of)
+        now.as_ref().map(inspect::InodeStamp::of) != self.found.as_ref().map(inspect::InodeStamp::of)
     }
 
     /// Hard-links the file to its new name if it must be kept, so that the target is never missing.
     /// Falls back to a rename. On error nothing has changed.
-    pub(super) fn keep(&self) -> io::Result<Option<Kept>> {
+    pub(super) fn preserve(&self) -> io::Result<Option<PreservedFile>> {
         let (Some(reason), Some(found)) = (self.reason, &self.found) else { return Ok(None) };
-        let kept = Kept::plan(&self.path, reason, found);
-        let way_out = "move it away, or give the new copy another name";
-        kept.put().map_err(|error| kept.failure(&error, way_out))?;
-        Ok(Some(kept))
+        let preserved = PreservedFile::plan(&self.path, reason, found);
+        let advice = "move it away, or give the new copy another name";
+        preserved.put().map_err(|error| preserved.failure(&error, advice))?;
+        Ok(Some(preserved))
     }
 }
 
-impl Kept {
+impl PreservedFile {
     /// Chooses the new name. No file has it yet.
-    pub(in crate::client) fn plan(old: &Path, reason: Reason, found: &Metadata) -> Kept {
-        Kept { old: old.to_owned(), path: free_name(old, reason, found), reason }
+    pub(in crate::client) fn plan(old: &Path, reason: PreserveReason, found: &Metadata) -> PreservedFile {
+        PreservedFile { old: old.to_owned(), path: free_name(old, reason, found), reason }
     }
 
     /// Explains why the old file stays where it is.
-    pub(in crate::client) fn failure(&self, error: &io::Error, way_out: &str) -> io::Error {
+    pub(in crate::client) fn failure(&self, error: &io::Error, advice: &str) -> io::Error {
         let (why, path) = (self.reason.sentence(), self.path.display());
-        let text = format!("it {why}, and cannot be kept as {path}: {error}; {way_out}");
+        let text = format!("it {why}, and cannot be kept as {path}: {error}; {advice}");
         io::Error::new(error.kind(), text)
     }
 
     /// Returns the warning for the user.
-    pub(in crate::client) fn sentence(&self) -> String {
+    pub(in crate::client) fn warning(&self) -> String {
         let (old, path) = (self.old.display(), self.path.display());
         let why = self.reason.sentence();
         format!("the old {old} {why}: it is kept as {path}; remove that file when nobody needs it")
@@ -119,21 +119,21 @@ impl Kept {
     }
 
     fn put(&self) -> io::Result<()> {
-        if let Some(part) = inspect::companions(&self.old).into_iter().flatten().next() {
+        if let Some(part) = inspect::unmerged_journals(&self.old).into_iter().flatten().next() {
             let text = format!("{} holds a part of it, or a program uses it", part.display());
             return Err(io::Error::other(text));
         }
-        name_also(&self.old, &self.path)?;
+        link_or_rename(&self.old, &self.path)?;
         // A sidecar stays with the file that it describes.
-        if self.reason != Reason::Changed && Sidecar::read(&self.old).is_some() {
+        if self.reason != PreserveReason::Changed && Sidecar::read(&self.old).is_some() {
             let (old, new) = self.sidecars();
-            name_also(&old, &new).inspect_err(|_| self.take_back())?;
+            link_or_rename(&old, &new).inspect_err(|_| self.undo())?;
         }
         Ok(())
     }
 
     /// Undoes `put` if the new backup could not replace the old one.
-    pub(super) fn take_back(&self) {
+    pub(super) fn undo(&self) {
         let (old, new) = self.sidecars();
         for (old, new) in [(&self.old, &self.path), (&old, &new)] {
             if is_same(old, new) {
@@ -145,12 +145,12 @@ impl Kept {
     }
 }
 
-fn free_name(old: &Path, reason: Reason, found: &Metadata) -> PathBuf {
+fn free_name(old: &Path, reason: PreserveReason, found: &Metadata) -> PathBuf {
     let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
     let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
     let named = |number: u64| {
         let count = if number > 1 { format!("-{number}") } else { String::new() };
-        beside(old, &format!(".{}-{date}{count}", reason.word()))
+        beside(old, &format!(".{}-{date}{count}", reason.file_suffix()))
     };
     let is_free = |path: &PathBuf| {
         let beside = sidecar::path_of(path);
@@ -161,17 +161,17 @@ fn free_name(old: &Path, reason: Reason, found: &Metadata) -> PathBuf {
 }
 
 /// Why this file must be kept, if it must.
-fn reason(path: &Path, bytes: u64, cluster: Option<&str>, terminal: Terminal) -> Option<Reason> {
+fn reason(path: &Path, bytes: u64, cluster: Option<&str>, terminal: Terminal) -> Option<PreserveReason> {
     let Some(sidecar) = Sidecar::read(path) else {
-        return may_hold_database(path).then_some(Reason::Unknown);
+        return may_hold_database(path).then_some(PreserveReason::Unknown);
     };
-    if !sidecar.fits(bytes) || !sidecar.describes(path, terminal).unwrap_or(false) {
-        return may_hold_database(path).then_some(Reason::Changed);
+    if !sidecar.has_size(bytes) || !sidecar.matches_hash(path, terminal).unwrap_or(false) {
+        return may_hold_database(path).then_some(PreserveReason::Changed);
     }
     match (sidecar.etag().and_then(cluster_in), cluster) {
         (old, new) if old == new => None,
-        (Some(_), Some(_)) => Some(Reason::OtherCluster),
-        (None, _) | (_, None) => Some(Reason::Unknown),
+        (Some(_), Some(_)) => Some(PreserveReason::OtherCluster),
+        (None, _) | (_, None) => Some(PreserveReason::Unknown),
     }
 }
 
@@ -182,7 +182,7 @@ fn may_hold_database(path: &Path) -> bool {
 }
 
 /// Hard-links `old` to `new`, or renames it if linking fails. Never overwrites another file.
-fn name_also(old: &Path, new: &Path) -> io::Result<()> {
+fn link_or_rename(old: &Path, new: &Path) -> io::Result<()> {
     match fs::hard_link(old, new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             if is_same(old, new) {

@@ -7,27 +7,27 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
-use crate::client::backup::{Kept, Reason};
-use crate::client::interrupt::Unfinished;
+use crate::client::backup::{PreservedFile, PreserveReason};
+use crate::client::interrupt::TempPath;
 use crate::client::terminal;
 use crate::db::mirror::{Mirror, MirrorError, beside};
 use crate::storage::durable;
 
-const WAY_OUT: &str = "it stays as it is until that works; or give mirror another file";
+const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 
 /// This process must not have the mirror open: closing a file drops SQLite's locks on it.
-pub(super) fn keep(mirror: &Path, reason: Reason) -> io::Result<()> {
+pub(super) fn keep(mirror: &Path, reason: PreserveReason) -> io::Result<()> {
     let Some(found) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
-    let kept = Kept::plan(mirror, reason, &found);
+    let preserved = PreservedFile::plan(mirror, reason, &found);
     // The checksums show that SQLite can read all pages.
     let copied = match Mirror::open(mirror).and_then(|file| file.checksums().map(|_| file)) {
         Ok(file) if file.is_empty() => return Ok(()),
-        Ok(file) => write(mirror, &kept.path, |copy| file.copy_to(copy)),
-        Err(MirrorError::Unusable) => copy_damaged(mirror, &kept.path),
+        Ok(file) => write(mirror, &preserved.path, |copy| file.copy_to(copy)),
+        Err(MirrorError::Unusable) => copy_damaged(mirror, &preserved.path),
         Err(error) => Err(io::Error::other(error)),
     };
-    copied.map_err(|error| kept.failure(&error, WAY_OUT))?;
-    terminal::warn(kept.sentence());
+    copied.map_err(|error| preserved.failure(&error, ADVICE))?;
+    terminal::warn(preserved.warning());
     Ok(())
 }
 
@@ -49,12 +49,12 @@ fn write(
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let path = beside(mirror, "-mirror-old");
-    let (unfinished, mut copy) = Unfinished::made(&path, || File::create(&path))?;
+    let (temp_path, mut copy) = TempPath::create(&path, || File::create(&path))?;
     copy_access(mirror, &copy)?;
     fill(&mut copy)?;
     durable::sync_open(&copy, &path)?;
     durable::rename(&path, to)?;
-    unfinished.forget();
+    temp_path.forget();
     Ok(())
 }
 

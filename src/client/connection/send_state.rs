@@ -26,14 +26,14 @@ use crate::storage::durable;
 
 /// The state of the request in flight.
 #[derive(Debug, Default)]
-pub(super) struct Wire {
+pub(super) struct SendState {
     /// The destination server, as opposed to a proxy.
     target: Mutex<Option<Authority>>,
     has_sent: AtomicBool,
     has_stopped_sending: AtomicBool,
 }
 
-impl Wire {
+impl SendState {
     /// Resets the state for a new request.
     pub(super) fn begin(&self, target: Option<&Authority>) {
         *os::lock(&self.target) = target.cloned();
@@ -54,9 +54,9 @@ impl Wire {
 
 /// Connects to the Unix socket, or else as its inner connector does.
 #[derive(Debug)]
-pub(super) struct Local<C>(pub(super) Option<PathBuf>, pub(super) C);
+pub(super) struct UnixConnector<C>(pub(super) Option<PathBuf>, pub(super) C);
 
-impl<C: Connector> Connector for Local<C> {
+impl<C: Connector> Connector for UnixConnector<C> {
     type Out = Either<C::Out, Socket>;
 
     fn connect(
@@ -73,12 +73,12 @@ impl<C: Connector> Connector for Local<C> {
     }
 }
 
-/// Puts a [`Watched`] around connections to the target.
+/// Puts a [`TrackedTransport`] around connections to the target.
 #[derive(Debug)]
-pub(super) struct Watch(pub(super) Arc<Wire>);
+pub(super) struct TrackingConnector(pub(super) Arc<SendState>);
 
-impl<In: Transport> Connector<In> for Watch {
-    type Out = Watched<In>;
+impl<In: Transport> Connector<In> for TrackingConnector {
+    type Out = TrackedTransport<In>;
 
     fn connect(
         &self,
@@ -86,38 +86,38 @@ impl<In: Transport> Connector<In> for Watch {
         chained: Option<In>,
     ) -> Result<Option<Self::Out>, Error> {
         let is_target = details.uri.authority() == os::lock(&self.0.target).as_ref();
-        let wire = is_target.then(|| Arc::clone(&self.0));
-        Ok(chained.map(|inner| Watched { inner, wire, is_shown: false }))
+        let send_state = is_target.then(|| Arc::clone(&self.0));
+        Ok(chained.map(|inner| TrackedTransport { inner, send_state, is_shown: false }))
     }
 }
 
-/// A connection that records its writes in a [`Wire`].
+/// A connection that records its writes in a [`SendState`].
 #[derive(Debug)]
-pub(super) struct Watched<T> {
+pub(super) struct TrackedTransport<T> {
     inner: T,
     /// `None` for a connection to a proxy.
-    wire: Option<Arc<Wire>>,
+    send_state: Option<Arc<SendState>>,
     /// Whether buffered input was offered to ureq again since the last write.
     is_shown: bool,
 }
 
-impl<T: Transport> Transport for Watched<T> {
+impl<T: Transport> Transport for TrackedTransport<T> {
     fn buffers(&mut self) -> &mut dyn Buffers {
         self.inner.buffers()
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         self.is_shown = false;
-        let Some(wire) = &self.wire else { return self.inner.transmit_output(amount, timeout) };
-        if wire.has_stopped_sending() {
+        let Some(send_state) = &self.send_state else { return self.inner.transmit_output(amount, timeout) };
+        if send_state.has_stopped_sending() {
             return Ok(());
         }
-        wire.has_sent.store(true, Ordering::Relaxed);
+        send_state.has_sent.store(true, Ordering::Relaxed);
         match self.inner.transmit_output(amount, timeout) {
             Err(Error::Io(error))
                 if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
             {
-                wire.has_stopped_sending.store(true, Ordering::Relaxed);
+                send_state.has_stopped_sending.store(true, Ordering::Relaxed);
                 Ok(())
             }
             sent => sent,

@@ -8,9 +8,9 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use jiff::Timestamp;
 
 /// A `%` field: letter, digits, minimum and maximum.
-type Field = (u8, usize, u32, u32);
+type TimeField = (u8, usize, u32, u32);
 
-const FIELDS: [Field; 6] = [
+const FIELDS: [TimeField; 6] = [
     (b'Y', 4, 0, 9999),
     (b'm', 2, 1, 12),
     (b'd', 2, 1, 31),
@@ -26,17 +26,17 @@ pub(super) fn mentions_fields(text: &OsStr) -> bool {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum PatternPart {
     Literal(u8),
-    Field(Field),
+    TimeField(TimeField),
 }
 
 /// A pattern for backup file names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Pattern {
+pub(super) struct FileNamePattern {
     /// The original text, used to name temporary files.
     pub(super) text: OsString,
-    parts: Vec<Part>,
+    parts: Vec<PatternPart>,
 }
 
 /// A `%` sequence that is no field.
@@ -48,37 +48,37 @@ pub(super) enum BadField {
     Unfinished,
 }
 
-impl Pattern {
+impl FileNamePattern {
     /// Parses `%Y %m %d %H %M %S` and `%%`.
-    pub(super) fn parse(text: &OsStr) -> Result<Pattern, BadField> {
+    pub(super) fn parse(text: &OsStr) -> Result<FileNamePattern, BadField> {
         let mut parts = Vec::new();
         let mut bytes = text.as_bytes().iter();
         while let Some(&byte) = bytes.next() {
             if byte != b'%' {
-                parts.push(Part::Literal(byte));
+                parts.push(PatternPart::Literal(byte));
                 continue;
             }
             match bytes.next() {
-                Some(b'%') => parts.push(Part::Literal(b'%')),
+                Some(b'%') => parts.push(PatternPart::Literal(b'%')),
                 Some(&letter) => {
                     let field = FIELDS.into_iter().find(|field| field.0 == letter);
-                    parts.push(Part::Field(field.ok_or(BadField::Unknown(letter))?));
+                    parts.push(PatternPart::TimeField(field.ok_or(BadField::Unknown(letter))?));
                 }
                 None => return Err(BadField::Unfinished),
             }
         }
-        Ok(Pattern { text: text.to_owned(), parts })
+        Ok(FileNamePattern { text: text.to_owned(), parts })
     }
 
     /// Returns a pattern for exactly this name, without interpreting `%`.
-    pub(super) fn literal(name: &OsStr) -> Pattern {
-        let parts = name.as_bytes().iter().map(|&byte| Part::Literal(byte)).collect();
-        Pattern { text: name.to_owned(), parts }
+    pub(super) fn literal(name: &OsStr) -> FileNamePattern {
+        let parts = name.as_bytes().iter().map(|&byte| PatternPart::Literal(byte)).collect();
+        FileNamePattern { text: name.to_owned(), parts }
     }
 
     /// Whether the pattern contains a time field.
     pub(super) fn has_fields(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, Part::Field(_)))
+        self.parts.iter().any(|part| matches!(part, PatternPart::TimeField(_)))
     }
 
     /// The name of a backup made at this time.
@@ -86,8 +86,8 @@ impl Pattern {
         let mut name = Vec::new();
         for part in &self.parts {
             match *part {
-                Part::Literal(byte) => name.push(byte),
-                Part::Field((letter, ..)) => {
+                PatternPart::Literal(byte) => name.push(byte),
+                PatternPart::TimeField((letter, ..)) => {
                     name.extend(at.strftime(&[b'%', letter]).to_string().bytes());
                 }
             }
@@ -96,11 +96,11 @@ impl Pattern {
     }
 
     /// Whether `name` matches the pattern.
-    pub(super) fn has(&self, name: &OsStr) -> bool {
+    pub(super) fn matches(&self, name: &OsStr) -> bool {
         let mut rest = name.as_bytes();
-        let take = |part: &Part| match *part {
-            Part::Literal(byte) => rest.split_off_first() == Some(&byte),
-            Part::Field((_, digits, least, greatest)) => {
+        let take = |part: &PatternPart| match *part {
+            PatternPart::Literal(byte) => rest.split_off_first() == Some(&byte),
+            PatternPart::TimeField((_, digits, least, greatest)) => {
                 rest.split_off(..digits).is_some_and(|text| {
                     let value =
                         text.iter().fold(0, |value, digit| value * 10 + u32::from(digit & 15));
@@ -116,8 +116,8 @@ impl Pattern {
 mod tests {
     use super::*;
 
-    fn pattern(text: &str) -> Pattern {
-        Pattern::parse(OsStr::new(text)).unwrap()
+    fn pattern(text: &str) -> FileNamePattern {
+        FileNamePattern::parse(OsStr::new(text)).unwrap()
     }
 
     #[test]
@@ -128,19 +128,19 @@ mod tests {
         assert_eq!(pattern("%H:%M:%S").name(at), "22:13:25");
         assert!(daily.has_fields() && !pattern("a%%b").has_fields());
         for name in ["app-20231114.100%.db", "app-00000101.100%.db"] {
-            assert!(daily.has(OsStr::new(name)), "{name}");
+            assert!(daily.matches(OsStr::new(name)), "{name}");
         }
         let others = ["app-20231314.100%.db", "app-2023111.100%.db", "app-2023111x.100%.db", ""];
         for name in others.into_iter().chain(["app-20231114.100%.db.json", "xapp-20231114.100%.db"])
         {
-            assert!(!daily.has(OsStr::new(name)), "{name}");
+            assert!(!daily.matches(OsStr::new(name)), "{name}");
         }
     }
 
     #[test]
     fn what_means_nothing_is_refused() {
-        assert_eq!(Pattern::parse(OsStr::new("a%j")).unwrap_err().to_string(), "%j");
-        assert!(Pattern::parse(OsStr::new("a%")).is_err());
-        assert_eq!(Pattern::literal(OsStr::new("a%Y")).name(Timestamp::UNIX_EPOCH), "a%Y");
+        assert_eq!(FileNamePattern::parse(OsStr::new("a%j")).unwrap_err().to_string(), "%j");
+        assert!(FileNamePattern::parse(OsStr::new("a%")).is_err());
+        assert_eq!(FileNamePattern::literal(OsStr::new("a%Y")).name(Timestamp::UNIX_EPOCH), "a%Y");
     }
 }

@@ -1,13 +1,13 @@
 //! Turns the records of a CSV file into INSERT statements.
 
 use super::columns;
-use super::csv::{Bad, Reader, Record};
-use super::form::{Sample, Text};
-use super::layout::{self, Sums};
-use super::numbers::{self, Numbers};
-use super::options::{EmptyRows, Import, Lines, TotalRows};
-use super::rows::{self, Input, Start};
-use super::types::{Types, Unfit};
+use super::csv::{CsvError, CsvReader, CsvRecord};
+use super::detect::{FileSample, DecodedText};
+use super::layout::{self, ColumnSums};
+use super::numbers::{self, NumberParser};
+use super::options::{EmptyRows, ImportCommand, LineRanges, TotalRows};
+use super::rows::{self, RowReader, ImportHeader};
+use super::types::{ValueConverter, ConversionError};
 use crate::client::failure::Failure;
 use crate::client::output::insert_head;
 use crate::client::screen::unescaped;
@@ -19,9 +19,9 @@ use crate::db::dump::literal;
 const TSV_ESCAPES: [(char, char); 3] = [('t', '\t'), ('n', '\n'), ('r', '\r')];
 
 /// The rows of a CSV file.
-pub(super) struct Sheet {
-    reader: Reader<Text>,
-    record: Record,
+pub(super) struct CsvRows {
+    reader: CsvReader<DecodedText>,
+    record: CsvRecord,
     /// The file name for messages.
     name: String,
     null: String,
@@ -33,16 +33,16 @@ pub(super) struct Sheet {
     width: Option<usize>,
     /// The names of the columns, where they were given.
     names: Vec<String>,
-    types: Types,
+    types: ValueConverter,
     empty_rows: Option<EmptyRows>,
     total_rows: Option<TotalRows>,
-    skipped: Lines,
-    sums: Sums,
+    skipped: LineRanges,
+    sums: ColumnSums,
 }
 
 /// Why a record is no row. Fields are counted from 1.
 #[derive(Debug, thiserror::Error)]
-enum Fault {
+enum CsvRowError {
     #[error("a row of {0} fields among rows of {1}")]
     Width(usize, usize),
     #[error(
@@ -57,27 +57,27 @@ enum Fault {
     )]
     MaybeNull(usize),
     #[error(transparent)]
-    Value(#[from] Unfit),
+    Value(#[from] ConversionError),
 }
 
-impl Sheet {
+impl CsvRows {
     /// Reads the header and the types of the columns.
     pub(super) fn open(
-        import: &Import,
+        import: &ImportCommand,
         session: &mut Session,
         name: &str,
-        reader: Reader<Text>,
-        sample: &Sample,
-    ) -> Result<(Sheet, Start), Failure> {
+        reader: CsvReader<DecodedText>,
+        sample: &FileSample,
+    ) -> Result<(CsvRows, ImportHeader), Failure> {
         let mut types =
-            Types::new(Numbers::new(import.decimal, sample.has_points()), import.misfits);
-        let unseen = types.ask(session, &import.table)?;
+            ValueConverter::new(NumberParser::new(import.decimal, sample.has_points()), import.misfits);
+        let unseen = types.fetch_columns(session, &import.table)?;
         if let Some(title) = layout::title(import, sample, &types.names()) {
             return Err(rows::bad(name, title.line, title.explain(&import.skipped())));
         }
-        let mut sheet = Sheet {
+        let mut csv_rows = CsvRows {
             reader,
-            record: Record::default(),
+            record: CsvRecord::default(),
             name: name.to_owned(),
             null: match import.null.as_str() {
                 "" if import.tsv => "\\N".to_owned(),
@@ -92,22 +92,22 @@ impl Sheet {
             empty_rows: import.empty_rows,
             total_rows: import.total_rows.or(import.tsv.then_some(TotalRows::Keep)),
             skipped: import.skipped(),
-            sums: Sums::default(),
+            sums: ColumnSums::default(),
         };
         if !import.no_header {
-            sheet.read_header()?;
+            csv_rows.read_header()?;
         }
-        if import.create && sheet.names.is_empty() {
+        if import.create && csv_rows.names.is_empty() {
             let text = "--create needs the names of the columns: a header line, or --columns";
             return Err(Failure::usage(text));
         }
-        sheet.names = sheet.types.choose(&sheet.names);
-        sheet.head = insert_head(&import.table, &sheet.names);
+        csv_rows.names = csv_rows.types.choose(&csv_rows.names);
+        csv_rows.head = insert_head(&import.table, &csv_rows.names);
         let names = usize::from(!import.no_header);
         // A write-only user cannot read the column types. Fail only if numbers need conversion.
         let is_foreign =
-            |field: &[u8]| numbers::is_foreign(field, import.decimal, sample.has_points());
-        let has_foreign = |row: Record| row.fields().any(|(field, _)| is_foreign(field));
+            |field: &[u8]| numbers::needs_conversion(field, import.decimal, sample.has_points());
+        let has_foreign = |row: CsvRecord| row.fields().any(|(field, _)| is_foreign(field));
         if let Some(Failure { status, text }) = unseen
             && sample.rows(names).any(has_foreign)
         {
@@ -115,11 +115,11 @@ impl Sheet {
             let text = format!("{text} ({what}; --decimal as-is leaves numbers unchanged)");
             return Err(Failure { status, text });
         }
-        sample.rows(names).for_each(|row| sheet.types.learn(&row));
-        let doubt = if import.columns.is_empty() { None } else { sheet.doubt_header() };
-        let (names, line) = (sheet.names.clone(), sheet.record.line.max(1));
-        let start = Start { names, line, odd: sheet.types.odd(), doubt };
-        Ok((sheet, start))
+        sample.rows(names).for_each(|row| csv_rows.types.learn(&row));
+        let header_warning = if import.columns.is_empty() { None } else { csv_rows.header_warning() };
+        let (names, line) = (csv_rows.names.clone(), csv_rows.record.line.max(1));
+        let start = ImportHeader { names, line, notes: csv_rows.types.notes(), header_warning };
+        Ok((csv_rows, start))
     }
 
     /// Takes the names from the first line, unless others were given.
@@ -142,8 +142,8 @@ impl Sheet {
     }
 
     /// Returns a warning if the skipped header line looks like data.
-    fn doubt_header(&self) -> Option<String> {
-        let (_, value) = self.texts().find(|(place, text)| self.types.is_value(*place, text))?;
+    fn header_warning(&self) -> Option<String> {
+        let (_, value) = self.texts().find(|(index, text)| self.types.is_value(*index, text))?;
         let (name, line) = (&self.name, self.record.line);
         Some(format!(
             "{name}:{line}: this line was taken for names and left out, but {value:?} looks like a \
@@ -153,7 +153,7 @@ impl Sheet {
 
     fn texts(&self) -> impl Iterator<Item = (usize, &str)> {
         let fields = self.record.fields().enumerate();
-        fields.filter_map(|(place, (field, _))| Some((place, std::str::from_utf8(field).ok()?)))
+        fields.filter_map(|(index, (field, _))| Some((index, std::str::from_utf8(field).ok()?)))
     }
 
     /// Reads the next record that is not left out as empty; false at the end.
@@ -162,7 +162,7 @@ impl Sheet {
             let is_single = self.width.is_none_or(|width| width == 1);
             // A blank line counts only in a one-column file, because editors often leave blank
             // lines at the end.
-            let is_empty = |record: &Record| record.is_empty() || (is_single && record.is_blank());
+            let is_empty = |record: &CsvRecord| record.is_empty() || (is_single && record.is_blank());
             if is_empty(&self.record) && self.empty_rows.is_none() && !self.is_tsv {
                 let text = "all fields of the row are empty: --empty-rows skip leaves such rows out, \
                             and --empty-rows keep makes them rows of NULL";
@@ -183,36 +183,36 @@ impl Sheet {
     }
 
     /// The record as SQL.
-    fn statement(&mut self) -> Result<Vec<u8>, Fault> {
+    fn statement(&mut self) -> Result<Vec<u8>, CsvRowError> {
         let width = *self.width.get_or_insert(self.record.len());
         if self.record.len() != width {
-            return Err(Fault::Width(self.record.len(), width));
+            return Err(CsvRowError::Width(self.record.len(), width));
         }
         let mut statement = self.head.clone();
-        for (place, (field, is_quoted)) in self.record.fields().enumerate() {
-            let number = place + 1;
-            if !self.names.is_empty() && place >= self.names.len() {
+        for (index, (field, is_quoted)) in self.record.fields().enumerate() {
+            let number = index + 1;
+            if !self.names.is_empty() && index >= self.names.len() {
                 if field.is_empty() {
                     continue;
                 }
-                return Err(Fault::Unnamed(number));
+                return Err(CsvRowError::Unnamed(number));
             }
             let is_shifted = self.is_spaced && !is_quoted;
             let field = if is_shifted { field.trim_ascii_start() } else { field };
-            statement.extend_from_slice(if place == 0 { b"" } else { b"," });
+            statement.extend_from_slice(if index == 0 { b"" } else { b"," });
             // Some programs quote every field. Only a TSV tells empty text from NULL for certain.
             let is_nothing =
-                field.trim_ascii().is_empty() && !self.is_tsv && self.types.is_number(place);
+                field.trim_ascii().is_empty() && !self.is_tsv && self.types.is_number(index);
             if is_nothing || (!is_quoted && field == self.null.as_bytes()) {
                 statement.extend_from_slice(b"NULL");
                 continue;
             }
-            let text = std::str::from_utf8(field).map_err(|_| Fault::NotUtf8(number))?;
+            let text = std::str::from_utf8(field).map_err(|_| CsvRowError::NotUtf8(number))?;
             if text == "\\N" && !is_quoted && !self.is_tsv {
-                return Err(Fault::MaybeNull(number));
+                return Err(CsvRowError::MaybeNull(number));
             }
             let text = if self.is_tsv { unescaped(text, &TSV_ESCAPES) } else { text.into() };
-            match self.types.read(place, &text, self.record.line)? {
+            match self.types.read(index, &text, self.record.line)? {
                 Some(read) => literal::push_text(&mut statement, read.as_bytes()),
                 None => statement.extend_from_slice(b"NULL"),
             }
@@ -227,43 +227,43 @@ impl Sheet {
             return false;
         }
         if !layout::has_total_label(&self.record) {
-            self.types.odd().borrow_mut().labelled = None;
+            self.types.notes().borrow_mut().labelled = None;
             return self.sums.is_bare_total(&self.record) && self.reader.is_at_end();
         }
         // A company may be called Total. Its row fits the table, and holds no sum.
-        let is_misfit = |(place, text): (usize, &str)| {
-            self.types.is_number(place) && layout::is_total_label(text.as_bytes())
+        let is_misfit = |(index, text): (usize, &str)| {
+            self.types.is_number(index) && layout::is_total_label(text.as_bytes())
         };
         let is_total = self.sums.count_in(&self.record) > 0
             || self.width.is_some_and(|width| width != self.record.len())
             || self.texts().any(is_misfit);
-        self.types.odd().borrow_mut().labelled = (!is_total).then_some(self.record.line);
+        self.types.notes().borrow_mut().labelled = (!is_total).then_some(self.record.line);
         is_total
     }
 
     /// Returns the failure for a record that is no row. Its place in the file may tell the cause.
-    fn explain(&mut self, fault: &Fault) -> Failure {
+    fn explain(&mut self, fault: &CsvRowError) -> Failure {
         let line = self.record.line;
         let skip = self.skipped.option_with(line..=self.reader.line.saturating_sub(1));
         let mut text = fault.to_string();
         let has_digit = |text: &str| text.contains(|letter: char| letter.is_ascii_digit());
         let has_number =
-            self.texts().any(|(place, text)| self.types.is_number(place) && has_digit(text));
+            self.texts().any(|(index, text)| self.types.is_number(index) && has_digit(text));
         let is_note = self.record.filled().count() == 1 && !has_number;
         let is_name = |text: &[u8]| self.names.iter().any(|name| name.as_bytes() == text);
         match fault {
-            Fault::Width(_, 1) => {
+            CsvRowError::Width(_, 1) => {
                 text.push_str(": is there a title above the header, or is --separator wrong?");
             }
-            Fault::Value(Unfit::NoNumber { .. }) if self.record.filled().all(is_name) => {
+            CsvRowError::Value(ConversionError::NoNumber { .. }) if self.record.filled().all(is_name) => {
                 text = format!("this row repeats the names of the columns: {skip} leaves it out");
             }
-            Fault::Value(Unfit::NoNumber { .. }) if self.sums.is_empty() && !has_number => {
+            CsvRowError::Value(ConversionError::NoNumber { .. }) if self.sums.is_empty() && !has_number => {
                 text = format!(
                     "the first row has no number: if it holds units, {skip} leaves it out; else {text}"
                 );
             }
-            Fault::Width(..) | Fault::Value(Unfit::NoNumber { .. }) if is_note => {
+            CsvRowError::Width(..) | CsvRowError::Value(ConversionError::NoNumber { .. }) if is_note => {
                 text = format!("{text}; if the row is a note, {skip} leaves it out");
             }
             _ => {}
@@ -273,8 +273,8 @@ impl Sheet {
 
     fn read(&mut self) -> Result<bool, Failure> {
         self.reader.next(&mut self.record).map_err(|bad| match bad {
-            Bad::Record(line, why) => self.bad(line, why),
-            Bad::File(error) => source::unreadable(&self.name, &error),
+            CsvError::CsvRecord(line, why) => self.bad(line, why),
+            CsvError::File(error) => source::unreadable(&self.name, &error),
         })
     }
 
@@ -283,7 +283,7 @@ impl Sheet {
     }
 }
 
-impl Input for Sheet {
+impl RowReader for CsvRows {
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure> {
         while self.read_row()? {
             if !self.is_total() {
@@ -297,7 +297,7 @@ impl Input for Sheet {
                 return Err(self.bad(self.record.line, text));
             }
             self.sums.end_group();
-            self.types.odd().borrow_mut().totals += 1;
+            self.types.notes().borrow_mut().totals += 1;
         }
         Ok(None)
     }

@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::client::backup::Reason;
-use crate::client::connection::Answer;
+use crate::client::backup::PreserveReason;
+use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::db::lineage::{Lineage, Stretch};
 use crate::db::mirror::{Position, beside};
@@ -21,15 +21,15 @@ const ENDING: &str = "-mirror-origin";
 const TEXT_BYTES: usize = 127;
 
 /// A state of a cluster's database.
-pub(super) struct State {
+pub(super) struct TimelinePosition {
     at: Position,
     /// `None` from a leader of release 0.4.0.
     stretches: Option<Vec<Stretch>>,
 }
 
-impl State {
-    pub(super) fn of(at: Position, answer: &Answer) -> Self {
-        let text = answer.header("ETag").and_then(|tag| tag.split('"').nth(1));
+impl TimelinePosition {
+    pub(super) fn of(at: Position, response: &ServerResponse) -> Self {
+        let text = response.header("ETag").and_then(|tag| tag.split('"').nth(1));
         Self { at, stretches: text.map(|text| Lineage::parse(text).stretches) }
     }
 
@@ -49,45 +49,45 @@ impl State {
     }
 
     /// Why a file with this state must be kept before it gets the state `new`, if it must.
-    fn reason_to_keep(&self, new: &Self) -> Option<Reason> {
+    fn reason_to_keep(&self, new: &Self) -> Option<PreserveReason> {
         if self.at.cluster != new.at.cluster {
-            return Some(Reason::OtherCluster);
+            return Some(PreserveReason::OtherCluster);
         }
         let (Some(own), Some(stretches)) = (self.newest(), &new.stretches) else {
-            return (self.at.index > new.at.index).then_some(Reason::Ahead);
+            return (self.at.index > new.at.index).then_some(PreserveReason::Ahead);
         };
         if stretches.iter().any(|stretch| stretch.has(own)) {
             None
         } else if stretches.first().is_some_and(|oldest| oldest.term <= own.term) {
-            Some(Reason::Ahead)
+            Some(PreserveReason::Ahead)
         } else {
-            Some(Reason::Unknown)
+            Some(PreserveReason::Unknown)
         }
     }
 }
 
 /// The file that has the mirror's state.
-pub(super) struct Origin {
+pub(super) struct PositionFile {
     path: PathBuf,
     text: String,
     is_written: bool,
 }
 
-impl Origin {
+impl PositionFile {
     pub(super) fn read(mirror: &Path) -> Self {
         let path = beside(mirror, ENDING);
         Self { text: fs::read_to_string(&path).unwrap_or_default(), path, is_written: true }
     }
 
-    pub(super) fn reason_to_keep(&self, new: &State) -> Option<Reason> {
-        match State::parse(&self.text) {
+    pub(super) fn reason_to_keep(&self, new: &TimelinePosition) -> Option<PreserveReason> {
+        match TimelinePosition::parse(&self.text) {
             Some(own) => own.reason_to_keep(new),
-            None => Some(Reason::Unknown),
+            None => Some(PreserveReason::Unknown),
         }
     }
 
     /// Notes a later state of the same timeline. Like the mirror's commits, this waits for no sync.
-    pub(super) fn advance(&mut self, state: &State) -> Result<(), Failure> {
+    pub(super) fn advance(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
         if self.is_written && self.text == state.text() {
             return Ok(());
         }
@@ -95,13 +95,13 @@ impl Origin {
     }
 
     /// Notes the state of a comparison, which may be of another timeline.
-    pub(super) fn replace(&mut self, state: &State) -> Result<(), Failure> {
+    pub(super) fn replace(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
         self.write(state)
             .and_then(|file| durable::sync_open(&file, &self.path))
             .map_err(|error| Failure::local(self.path.display(), &error))
     }
 
-    fn write(&mut self, state: &State) -> io::Result<File> {
+    fn write(&mut self, state: &TimelinePosition) -> io::Result<File> {
         // It is remembered even if the write fails, or each attempt would keep another copy.
         (self.text, self.is_written) = (state.text(), false);
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
@@ -117,18 +117,18 @@ mod tests {
 
     #[test]
     fn only_a_descendant_may_overwrite_a_mirror() {
-        let own = State::parse(&State::parse("7-20-1 2:a:9,3:b:19").unwrap().text()).unwrap();
+        let own = TimelinePosition::parse(&TimelinePosition::parse("7-20-1 2:a:9,3:b:19").unwrap().text()).unwrap();
         for (new, expected) in [
             ("7-19-1 2:a:9,3:b:19", None),
             ("7-50-2 2:a:9,3:b:30,4:c:50", None),
-            ("8-50-2 2:a:9,3:b:50", Some(Reason::OtherCluster)),
-            ("7-50-2 2:a:9,3:b:18,4:c:50", Some(Reason::Ahead)),
-            ("7-50-2 2:a:9,3:c:50", Some(Reason::Ahead)),
-            ("7-900-2 300:d:900", Some(Reason::Unknown)),
+            ("8-50-2 2:a:9,3:b:50", Some(PreserveReason::OtherCluster)),
+            ("7-50-2 2:a:9,3:b:18,4:c:50", Some(PreserveReason::Ahead)),
+            ("7-50-2 2:a:9,3:c:50", Some(PreserveReason::Ahead)),
+            ("7-900-2 300:d:900", Some(PreserveReason::Unknown)),
             ("7-20-1", None),
-            ("7-12-2", Some(Reason::Ahead)),
+            ("7-12-2", Some(PreserveReason::Ahead)),
         ] {
-            assert_eq!(own.reason_to_keep(&State::parse(new).unwrap()), expected, "{new}");
+            assert_eq!(own.reason_to_keep(&TimelinePosition::parse(new).unwrap()), expected, "{new}");
         }
     }
 }

@@ -8,17 +8,17 @@ use crate::db::pragmas::Pragma;
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
 
 /// One statement of a script or of the shell.
-pub(in crate::client) struct Statement {
+pub(in crate::client) struct InputStatement {
     pub(in crate::client) sql: String,
     /// Its line in its file.
     pub(in crate::client) line: u64,
     pub(in crate::client) class: Class,
-    pub(in crate::client) need: Option<Need>,
+    pub(in crate::client) need: Option<SessionNeed>,
 }
 
 /// Why a statement is wrong without a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Need {
+pub(in crate::client) enum SessionNeed {
     /// It reads what an earlier statement has counted.
     Counter,
     /// It leaves something for later statements.
@@ -27,7 +27,7 @@ pub(in crate::client) enum Need {
 
 /// Whom an input's `PRAGMA foreign_keys` is meant for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::client) enum Switch {
+pub(in crate::client) enum ForeignKeysScope {
     #[default]
     Unset,
     /// The input has nothing else, so the pragma would have no effect in its session.
@@ -35,10 +35,10 @@ pub(in crate::client) enum Switch {
     ForInput,
 }
 
-impl Statement {
-    pub(in crate::client) fn new(sql: String, line: u64) -> Statement {
+impl InputStatement {
+    pub(in crate::client) fn new(sql: String, line: u64) -> InputStatement {
         let (class, need) = (Class::of(&sql), need(&sql));
-        Statement { sql, line, class, need }
+        InputStatement { sql, line, class, need }
     }
 
     /// Whether it is an INSERT without rows. The rows of one request share a limit.
@@ -47,7 +47,7 @@ impl Statement {
     }
 
     /// Whether it is BEGIN, COMMIT or ROLLBACK.
-    pub(in crate::client) fn is_bracket(&self) -> bool {
+    pub(in crate::client) fn is_begin_or_end(&self) -> bool {
         self.class.is_begin() || self.class.is_end()
     }
 
@@ -66,27 +66,27 @@ impl Statement {
     }
 }
 
-impl Switch {
-    pub(in crate::client) fn follow(&mut self, statement: &Statement) {
+impl ForeignKeysScope {
+    pub(in crate::client) fn follow(&mut self, statement: &InputStatement) {
         let shows = || Pragma::of(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
         *self = match (*self, statement.class) {
-            (Switch::ForInput, _) => Switch::ForInput,
+            (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,
             // Off and on again is the frame of a migration.
-            (Switch::ForCluster(was_on), Class::ForeignKeys(is_on)) if was_on != is_on => {
-                Switch::ForInput
+            (ForeignKeysScope::ForCluster(was_on), Class::ForeignKeys(is_on)) if was_on != is_on => {
+                ForeignKeysScope::ForInput
             }
-            (_, Class::ForeignKeys(is_on)) => Switch::ForCluster(is_on),
+            (_, Class::ForeignKeys(is_on)) => ForeignKeysScope::ForCluster(is_on),
             (same, Class::Pragma) if shows() => same,
-            _ => Switch::ForInput,
+            _ => ForeignKeysScope::ForInput,
         };
     }
 }
 
-impl Need {
+impl SessionNeed {
     pub(in crate::client) fn in_words(self) -> &'static str {
         match self {
-            Need::Counter => "last_insert_rowid(), changes() or total_changes()",
-            Need::State => "a temporary object or a lasting pragma",
+            SessionNeed::Counter => "last_insert_rowid(), changes() or total_changes()",
+            SessionNeed::State => "a temporary object or a lasting pragma",
         }
     }
 }
@@ -96,10 +96,10 @@ fn names(token: Token<'_>, names: &[&str]) -> bool {
     token.name().is_some_and(|name| names.iter().any(|it| name.eq_ignore_ascii_case(it)))
 }
 
-fn need(sql: &str) -> Option<Need> {
+fn need(sql: &str) -> Option<SessionNeed> {
     let sets = Pragma::of(sql).is_some_and(|pragma| pragma.used.lasts() && pragma.value.is_some());
     if sets || class::creates_temporary(sql) {
-        return Some(Need::State);
+        return Some(SessionNeed::State);
     }
     let mut all = solid(sql).filter(|token| !token.is_sign(";"));
     let (mut earlier, mut before) = (all.next()?, all.next()?);
@@ -110,7 +110,7 @@ fn need(sql: &str) -> Option<Need> {
         counts
     });
     // A view reads the counter whenever a later query reads the view.
-    (counts && !is_trigger).then_some(if is_view { Need::State } else { Need::Counter })
+    (counts && !is_trigger).then_some(if is_view { SessionNeed::State } else { SessionNeed::Counter })
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_statement_may_need_a_session() {
-        let (counter, state) = (Some(Need::Counter), Some(Need::State));
+        let (counter, state) = (Some(SessionNeed::Counter), Some(SessionNeed::State));
         for (sql, expected) in [
             ("-- BEGIN\nSELECT changes ( );", counter),
             ("INSERT INTO changes(a) VALUES('changes()');", None),
