@@ -9,7 +9,7 @@ use super::failure::{Failure, Status};
 use super::point_in_time::ArchiveOptions;
 use super::session::Session;
 use super::terminal::warn;
-use crate::command::history::{CUT, LEFT_OUT, Repeats, has_changed, is_partial};
+use crate::command::history::{TRUNCATED, LEFT_OUT, RepeatFilter, has_changed, is_partial};
 use crate::past::{Archive, Moment, local_time, parse_time};
 
 /// Characters of a statement that a line shows. `--json` shows all.
@@ -52,7 +52,7 @@ pub(super) struct HistoryCommand {
     #[arg(skip)]
     has_passed_unseen: Cell<bool>,
     #[arg(skip)]
-    repeats: RefCell<Repeats>,
+    repeats: RefCell<RepeatFilter>,
 }
 
 impl HistoryCommand {
@@ -198,7 +198,7 @@ impl HistoryCommand {
         let unknown = if change["failed"] == true { "failed" } else { "-" };
         let rows = change["rows"].as_u64().map_or(unknown.to_owned(), |rows| rows.to_string());
         let (entry, user) = (change["entry"].to_string(), change["user"].as_str());
-        let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(CUT));
+        let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(TRUNCATED));
         let mut text = short(if matches { &text } else { &marked });
         if !has_changed(change) {
             text += "  -- changed nothing";

@@ -56,7 +56,7 @@ pub fn parse_statements(body: &[u8]) -> Result<(Vec<Statement>, usize), BadBody>
 /// Parses a log entry like the release that wrote it, which ignored all parameters after an object
 /// of named ones.
 pub(super) fn parse_entry(payload: &[u8]) -> Result<Vec<Statement>, BadBody> {
-    parse(payload, Reading { statements_max: usize::MAX, ends_with_names: true })
+    parse(payload, ParseOptions { statements_max: usize::MAX, ends_with_names: true })
         .map(|(statements, _)| statements)
 }
 
@@ -66,41 +66,41 @@ pub fn parse_statements_up_to(
     body: &[u8],
     statements_max: usize,
 ) -> Result<(Vec<Statement>, usize), BadBody> {
-    parse(body, Reading { statements_max, ends_with_names: false })
+    parse(body, ParseOptions { statements_max, ends_with_names: false })
 }
 
 /// Parser options.
 #[derive(Clone, Copy)]
-struct Reading {
+struct ParseOptions {
     statements_max: usize,
     /// Whether to ignore a statement's parameters after its first object.
     ends_with_names: bool,
 }
 
-fn parse(body: &[u8], reading: Reading) -> Result<(Vec<Statement>, usize), BadBody> {
+fn parse(body: &[u8], options: ParseOptions) -> Result<(Vec<Statement>, usize), BadBody> {
     if body.is_empty() {
         return Err(BadBody::NoStatements);
     }
-    let mut refusal = Refusal::Body;
+    let mut failure = ParseFailure::Body;
     let mut reader = serde_json::Deserializer::from_slice(body);
-    let request = reader.deserialize_any(RequestSeed { refusal: &mut refusal, reading });
+    let request = reader.deserialize_any(RequestSeed { failure: &mut failure, options });
     match request {
         Ok((_, 0)) => Err(BadBody::NoStatements),
         Ok((statements, _)) => Ok((statements, reader.into_iter::<IgnoredAny>().byte_offset())),
-        Err(error) => Err(judge(body, &refusal, &error)),
+        Err(error) => Err(classify_error(body, &failure, &error)),
     }
 }
 
 /// Classifies a parse error. Invalid JSON anywhere takes precedence over a rejected value, as in a
 /// parser that reads the whole body first.
-fn judge(body: &[u8], refusal: &Refusal, error: &serde_json::Error) -> BadBody {
+fn classify_error(body: &[u8], failure: &ParseFailure, error: &serde_json::Error) -> BadBody {
     let number = number_at(body, error.line(), error.column());
-    let verdict = match (error.classify(), refusal) {
-        (Category::Data, Refusal::Body) => return BadBody::InvalidJson,
-        (Category::Data, Refusal::Request) => BadBody::InvalidRequest,
-        (Category::Data, Refusal::Type(name)) => BadBody::UnsupportedType((*name).to_owned()),
-        (Category::Data, Refusal::TooMany(max)) => BadBody::TooManyStatements(*max),
-        (Category::Data, Refusal::Byte) => BadBody::UnsupportedType(number),
+    let verdict = match (error.classify(), failure) {
+        (Category::Data, ParseFailure::Body) => return BadBody::InvalidJson,
+        (Category::Data, ParseFailure::Request) => BadBody::InvalidRequest,
+        (Category::Data, ParseFailure::Type(name)) => BadBody::UnsupportedType((*name).to_owned()),
+        (Category::Data, ParseFailure::TooMany(max)) => BadBody::TooManyStatements(*max),
+        (Category::Data, ParseFailure::Byte) => BadBody::UnsupportedType(number),
         // A well-formed number causes a syntax error only if it is out of range.
         (Category::Syntax, _) if number.parse().is_ok_and(f64::is_infinite) => {
             BadBody::InvalidNumber(number)
@@ -118,10 +118,10 @@ fn number_at(body: &[u8], line: usize, column: usize) -> String {
     let mut line_starts =
         std::iter::once(0).chain(memchr::memchr_iter(b'\n', body).map(|at| at + 1));
     let Some(line_start) = line_starts.nth(line.saturating_sub(1)) else { return String::new() };
-    let place = (line_start + column).min(body.len());
-    let (before, after) = body.split_at(place);
-    let start = place - before.iter().rev().take_while(|byte| is_number(byte)).count();
-    let end = place + after.iter().take_while(|byte| is_number(byte)).count();
+    let offset = (line_start + column).min(body.len());
+    let (before, after) = body.split_at(offset);
+    let start = offset - before.iter().rev().take_while(|byte| is_number(byte)).count();
+    let end = offset + after.iter().take_while(|byte| is_number(byte)).count();
     String::from_utf8_lossy(&body[start..end]).into_owned()
 }
 
@@ -140,8 +140,8 @@ impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Any<V> {
 type Request = (Vec<Statement>, usize);
 
 struct RequestSeed<'s> {
-    refusal: &'s mut Refusal,
-    reading: Reading,
+    failure: &'s mut ParseFailure,
+    options: ParseOptions,
 }
 
 impl<'de> Visitor<'de> for RequestSeed<'_> {
@@ -152,19 +152,19 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, _: A) -> Result<Request, A::Error> {
-        refuse(self.refusal, Refusal::Request)
+        refuse(self.failure, ParseFailure::Request)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Request, A::Error> {
-        *self.refusal = Refusal::Request;
-        let Reading { statements_max, ends_with_names } = self.reading;
+        *self.failure = ParseFailure::Request;
+        let ParseOptions { statements_max, ends_with_names } = self.options;
         let (mut statements, mut elements) = (Vec::new(), 0);
         while let Some(statement) = array
-            .next_element_seed(Any(StatementSeed { refusal: self.refusal, ends_with_names }))?
+            .next_element_seed(Any(StatementSeed { failure: self.failure, ends_with_names }))?
         {
             elements += 1;
             if elements > statements_max {
-                return refuse(self.refusal, Refusal::TooMany(statements_max));
+                return refuse(self.failure, ParseFailure::TooMany(statements_max));
             }
             if !statement.sql.is_empty() {
                 statements.push(statement);
@@ -175,7 +175,7 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
 }
 
 struct StatementSeed<'s> {
-    refusal: &'s mut Refusal,
+    failure: &'s mut ParseFailure,
     ends_with_names: bool,
 }
 
@@ -191,13 +191,13 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Statement, A::Error> {
-        let slot = self.refusal;
+        let slot = self.failure;
         let Some(sql) = array.next_element::<String>()? else {
             return Err(Error::custom("a statement without SQL"));
         };
         let (mut values, mut names, mut objects) = (Vec::new(), BTreeMap::new(), 0);
         loop {
-            let seed = ParameterSeed { refusal: &mut *slot, allows_names: true };
+            let seed = ParameterSeed { failure: &mut *slot, allows_names: true };
             match array.next_element_seed(Any(seed))? {
                 None => break,
                 Some(Parameter::Value(value)) => values.push(value),
@@ -222,12 +222,12 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, _: A) -> Result<Statement, A::Error> {
-        refuse(self.refusal, Refusal::Type(OBJECT))
+        refuse(self.failure, ParseFailure::Type(OBJECT))
     }
 }
 
 /// The error to report if the value at the current position is rejected.
-pub(super) enum Refusal {
+pub(super) enum ParseFailure {
     /// The body is not an array.
     Body,
     /// An element is not a statement.
@@ -241,8 +241,8 @@ pub(super) enum Refusal {
 }
 
 /// Aborts parsing and records the reason.
-pub(super) fn refuse<T, E: Error>(slot: &mut Refusal, refusal: Refusal) -> Result<T, E> {
-    *slot = refusal;
+pub(super) fn refuse<T, E: Error>(slot: &mut ParseFailure, failure: ParseFailure) -> Result<T, E> {
+    *slot = failure;
     Err(E::custom("refused"))
 }
 

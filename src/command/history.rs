@@ -9,10 +9,10 @@ use super::pages::{Asked, split_user};
 use super::{Command, HEAD_LENGTH, Work};
 
 /// Stands for the statements behind the part of a request that an entry keeps.
-pub(crate) const CUT: &str = " -- the log keeps only the beginning of this request";
+pub(crate) const TRUNCATED: &str = " -- the log keeps only the beginning of this request";
 
 /// Stands between queued requests that became one. To a JSON parser it is only a comma.
-pub(crate) const JOINT: &[u8] = b"\r,";
+pub(crate) const REQUEST_SEPARATOR: &[u8] = b"\r,";
 
 /// In an array of its own, it stands for the values that an entry does not keep. No request has
 /// such a parameter, and older releases show it as one.
@@ -27,11 +27,11 @@ const SCRIPT_CUT_LENGTHS: RangeInclusive<usize> = 4096..=4098;
 /// Whether this SQL of a change may stand for more statements than it shows. A search must list it,
 /// or it would point to an older statement than the one that is sought.
 pub(crate) fn is_partial(sql: &str) -> bool {
-    sql.ends_with(CUT) || sql == SCRIPT || SCRIPT_CUT_LENGTHS.contains(&sql.len())
+    sql.ends_with(TRUNCATED) || sql == SCRIPT || SCRIPT_CUT_LENGTHS.contains(&sql.len())
 }
 
 /// Whether a change is one statement that has only read, or has counted no row.
-pub(crate) fn is_idle(change: &Value) -> bool {
+pub(crate) fn is_no_op(change: &Value) -> bool {
     let sql = change["sql"].as_str().unwrap_or_default().trim().to_ascii_lowercase();
     !sql.trim_end_matches(';').contains(';') && (change["rows"] == 0 || sql.starts_with("select"))
 }
@@ -43,9 +43,9 @@ pub(crate) fn has_changed(change: &Value) -> bool {
 
 /// Notices a statement that has changed nothing once more. Those of a poller would fill any list.
 #[derive(Debug, Default)]
-pub(crate) struct Repeats(BTreeSet<String>);
+pub(crate) struct RepeatFilter(BTreeSet<String>);
 
-impl Repeats {
+impl RepeatFilter {
     pub(crate) fn has_seen(&mut self, change: &Value) -> bool {
         !has_changed(change) && !self.0.insert(format!("{}{}", change["sql"], change["parameters"]))
     }
@@ -85,28 +85,28 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
         let (payload, user) = split_user(payload);
         // A transaction ends at its first failure.
         let run = if outcomes.is_empty() { usize::MAX } else { outcomes.len() };
-        let (statements, joints) = statements(payload);
+        let (statements, boundaries) = statements(payload);
         let succeeded: Vec<bool> = outcomes.iter().map(Option::is_some).collect();
         let undone = rolled_back(&statements, &succeeded);
-        for (place, (sql, parameters)) in statements.into_iter().take(run).enumerate() {
+        for (position, (sql, parameters)) in statements.into_iter().take(run).enumerate() {
             let is_redacted = parameters.last().is_some_and(|last| last[0] == LEFT_OUT);
-            let rows = if counts_rows(&sql) { outcomes.get(place) } else { None };
+            let rows = if counts_rows(&sql) { outcomes.get(position) } else { None };
             let mut change = json!({
                 "entry": index,
                 "unix_ms": stamp.unix_milliseconds,
                 "user": user.map(String::from_utf8_lossy),
                 "rows": rows,
-                "failed": outcomes.get(place) == Some(&None),
+                "failed": outcomes.get(position) == Some(&None),
                 "sql": sql,
                 "parameters": parameters,
             });
             if is_redacted {
                 change["left_out"] = json!(true);
             }
-            if undone[place] {
+            if undone[position] {
                 change["rolled_back"] = json!(true);
             }
-            if joints.binary_search(&place).is_ok() {
+            if boundaries.binary_search(&position).is_ok() {
                 changes = all.push_mut(Vec::new());
             }
             changes.push(change);
@@ -159,7 +159,7 @@ fn rolled_back(statements: &[(String, Vec<Value>)], succeeded: &[bool]) -> Vec<b
     let mut undone = vec![false; statements.len()];
     // The open savepoints, each with the position behind it. BEGIN has no name.
     let mut open: Vec<(Option<String>, usize)> = Vec::new();
-    for (place, ((sql, _), is_done)) in statements.iter().zip(succeeded).enumerate() {
+    for (position, ((sql, _), is_done)) in statements.iter().zip(succeeded).enumerate() {
         let sql = without_comments(sql).to_ascii_lowercase();
         let words = sql.split(|it: char| it.is_whitespace() || ";'\"`[]".contains(it));
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
@@ -169,16 +169,16 @@ fn rolled_back(statements: &[(String, Vec<Value>)], succeeded: &[bool]) -> Vec<b
         match words[..] {
             _ if has_several && words.iter().any(ends) => open.clear(),
             _ if !is_done => {}
-            ["begin", ..] => open = vec![(None, place + 1)],
-            ["savepoint", name, ..] => open.push((Some(name.to_owned()), place + 1)),
+            ["begin", ..] => open = vec![(None, position + 1)],
+            ["savepoint", name, ..] => open.push((Some(name.to_owned()), position + 1)),
             ["release", .., name] => open.truncate(find(name).unwrap_or(0)),
             ["rollback", .., name] if words.contains(&"to") => {
                 let found = find(name);
-                undone[found.map_or(place, |at| open[at].1)..place].fill(true);
+                undone[found.map_or(position, |at| open[at].1)..position].fill(true);
                 open.truncate(found.map_or(0, |at| at + 1));
             }
             ["rollback", ..] => {
-                undone[open.first().map_or(place, |first| first.1)..place].fill(true);
+                undone[open.first().map_or(position, |first| first.1)..position].fill(true);
                 open.clear();
             }
             ["commit" | "end", ..] => open.clear(),
@@ -186,7 +186,7 @@ fn rolled_back(statements: &[(String, Vec<Value>)], succeeded: &[bool]) -> Vec<b
         }
     }
     // A transaction that stays open fails the last statement. An earlier failure may have ended it.
-    let is_whole = statements.last().is_some_and(|(sql, _)| !sql.ends_with(CUT));
+    let is_whole = statements.last().is_some_and(|(sql, _)| !sql.ends_with(TRUNCATED));
     if let [earlier @ .., false] = succeeded
         && is_whole
         && !earlier.contains(&false)
@@ -228,7 +228,7 @@ fn counts_rows(sql: &str) -> bool {
 /// Splits a JSON array of statements, which may be cut short, into SQL and parameters. Also returns
 /// the positions at which another queued request begins.
 fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
-    let (mut statements, mut joints) = (Vec::new(), Vec::new());
+    let (mut statements, mut boundaries) = (Vec::new(), Vec::new());
     let mut rest = payload.trim_ascii_start();
     while let [b'[' | b',', element @ ..] = rest {
         let mut values = Deserializer::from_slice(element).into_iter();
@@ -244,16 +244,16 @@ fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
         }
         let behind = &element[values.byte_offset()..];
         rest = behind.trim_ascii_start();
-        if behind.get(..=behind.len() - rest.len()).is_some_and(|gap| gap.ends_with(JOINT)) {
-            joints.push(statements.len());
+        if behind.get(..=behind.len() - rest.len()).is_some_and(|gap| gap.ends_with(REQUEST_SEPARATOR)) {
+            boundaries.push(statements.len());
         }
     }
     if !rest.starts_with(b"]") {
         let text = String::from_utf8_lossy(rest);
         let text = text.trim_start_matches(['[', ',', '"', ' ']);
-        statements.push((format!("{text}{CUT}"), Vec::new()));
+        statements.push((format!("{text}{TRUNCATED}"), Vec::new()));
     }
-    (statements, joints)
+    (statements, boundaries)
 }
 
 #[cfg(test)]
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn queued_requests_are_told_apart() {
-        let payload = [&b"[\"a\",\r\n\"b\" "[..], b"[\"c\"]", b"\"d\",\"e\"]"].join(JOINT);
+        let payload = [&b"[\"a\",\r\n\"b\" "[..], b"[\"c\"]", b"\"d\",\"e\"]"].join(REQUEST_SEPARATOR);
         assert_eq!(statements(&payload).1, [2, 3]);
     }
 
@@ -272,7 +272,7 @@ mod tests {
         let expected = json!([["a", []], ["b ?", [1]], ["c", []]]);
         assert_eq!(json!(statements(payload).0), expected);
         for length in 0..payload.len() {
-            assert!(statements(&payload[..length]).0.pop().unwrap().0.ends_with(CUT), "{length}");
+            assert!(statements(&payload[..length]).0.pop().unwrap().0.ends_with(TRUNCATED), "{length}");
         }
     }
 }

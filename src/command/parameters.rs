@@ -19,7 +19,7 @@ use std::fmt;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 
 use super::Value;
-use super::body::{Any, OBJECT, Refusal, refuse};
+use super::body::{Any, OBJECT, ParseFailure, refuse};
 use crate::hex;
 
 /// Go's type name for a JSON array.
@@ -32,7 +32,7 @@ pub(super) enum Parameter {
 
 /// Reads a parameter, or a whole object of named ones.
 pub(super) struct ParameterSeed<'s> {
-    pub(super) refusal: &'s mut Refusal,
+    pub(super) failure: &'s mut ParseFailure,
     pub(super) allows_names: bool,
 }
 
@@ -71,7 +71,7 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Parameter, A::Error> {
         let mut bytes = Vec::new();
-        while let Some(byte) = array.next_element_seed(Any(ByteSeed { refusal: self.refusal }))? {
+        while let Some(byte) = array.next_element_seed(Any(ByteSeed { failure: self.failure }))? {
             bytes.push(byte);
         }
         Ok(Parameter::Value(Value::Blob(bytes)))
@@ -79,11 +79,11 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Parameter, A::Error> {
         if !self.allows_names {
-            return refuse(self.refusal, Refusal::Type(OBJECT));
+            return refuse(self.failure, ParseFailure::Type(OBJECT));
         }
         let mut names = BTreeMap::new();
         while let Some(name) = object.next_key::<String>()? {
-            let seed = ParameterSeed { refusal: self.refusal, allows_names: false };
+            let seed = ParameterSeed { failure: self.failure, allows_names: false };
             match object.next_value_seed(Any(seed))? {
                 // If a name occurs twice, the last value wins.
                 Parameter::Value(value) => drop(names.insert(name, value)),
@@ -96,7 +96,7 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
 
 /// Reads an element of an array that stands for a blob.
 struct ByteSeed<'s> {
-    refusal: &'s mut Refusal,
+    failure: &'s mut ParseFailure,
 }
 
 impl<'de> Visitor<'de> for ByteSeed<'_> {
@@ -107,35 +107,35 @@ impl<'de> Visitor<'de> for ByteSeed<'_> {
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<u8, E> {
-        u8::try_from(value).or_else(|_| refuse(self.refusal, Refusal::Byte))
+        u8::try_from(value).or_else(|_| refuse(self.failure, ParseFailure::Byte))
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Byte)
+        refuse(self.failure, ParseFailure::Byte)
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Byte)
+        refuse(self.failure, ParseFailure::Byte)
     }
 
     fn visit_str<E: Error>(self, _: &str) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Type("string"))
+        refuse(self.failure, ParseFailure::Type("string"))
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Type("bool"))
+        refuse(self.failure, ParseFailure::Type("bool"))
     }
 
     fn visit_unit<E: Error>(self) -> Result<u8, E> {
-        refuse(self.refusal, Refusal::Type("<nil>"))
+        refuse(self.failure, ParseFailure::Type("<nil>"))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, _: A) -> Result<u8, A::Error> {
-        refuse(self.refusal, Refusal::Type(ARRAY))
+        refuse(self.failure, ParseFailure::Type(ARRAY))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, _: A) -> Result<u8, A::Error> {
-        refuse(self.refusal, Refusal::Type(OBJECT))
+        refuse(self.failure, ParseFailure::Type(OBJECT))
     }
 }
 

@@ -262,7 +262,7 @@ impl Archive {
         if log.forgotten > 0 {
             self.statements_from(Some(log.forgotten), &mut |change| {
                 let Ok(change) = change else {
-                    visit(&json!({ "sql": history::CUT }));
+                    visit(&json!({ "sql": history::TRUNCATED }));
                     return true;
                 };
                 if !is_later(&change) {

@@ -67,7 +67,7 @@ struct ChangesPage {
     wanted: String,
     changes: Vec<Value>,
     searched: usize,
-    repeats: history::Repeats,
+    repeats: history::RepeatFilter,
     /// The entry of the last statement.
     entry: Option<u64>,
     /// The entry at which the next page begins, once this one is full.

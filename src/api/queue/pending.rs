@@ -7,7 +7,7 @@ use crossbeam_channel::Sender;
 use super::deliver::FailedStatement;
 use crate::api::Limits;
 use crate::api::body::Submission;
-use crate::command::history::JOINT;
+use crate::command::history::REQUEST_SEPARATOR;
 use crate::command::{Statement, parse_statements};
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::scan::must_run_alone;
@@ -125,7 +125,7 @@ impl QueuedBatch {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
         // `JOINT` replaces the item's first bracket.
-        let joint = if self.payload.is_empty() { 0 } else { JOINT.len() - 1 };
+        let joint = if self.payload.is_empty() { 0 } else { REQUEST_SEPARATOR.len() - 1 };
         let bytes = (self.payload.len() + joint + payload.len()) as u64;
         !(item.is_alone || self.is_alone)
             && item.credentials == self.credentials
@@ -142,7 +142,7 @@ impl QueuedBatch {
             return self.requests.push((0..0, is_awaited));
         }
         self.statements.append(&mut item.submission.statements);
-        self.payload.extend_from_slice(if self.payload.is_empty() { b"[" } else { JOINT });
+        self.payload.extend_from_slice(if self.payload.is_empty() { b"[" } else { REQUEST_SEPARATOR });
         let start = self.payload.len();
         self.payload.extend_from_slice(array_contents(&item.submission.payload));
         self.requests.push((start..self.payload.len(), is_awaited));

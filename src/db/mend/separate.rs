@@ -122,7 +122,7 @@ impl Shared {
                 let is_cut = history::is_partial(sql) || parameters.contains(&json!([LEFT_OUT]));
                 if change["failed"] == true
                     || change["rolled_back"] == true
-                    || is_cut && history::is_idle(change)
+                    || is_cut && history::is_no_op(change)
                 {
                     continue;
                 }

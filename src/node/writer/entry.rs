@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use serde_json::json;
 
-use crate::command::history::CUT;
+use crate::command::history::TRUNCATED;
 use crate::command::{Asked, Command, PagesEntry};
 use crate::db::apply::Applied;
 use crate::db::drafting::Drafted;
@@ -89,7 +89,7 @@ fn beginning_of(staged: &Staged, redact: fn(&str) -> String) -> Vec<u8> {
     let mut shown = redact(&sql);
     // Otherwise the length shows the cut.
     if shown.len() != sql.len() && beginning.len() as u64 == SCRIPT_BYTES_SHOWN {
-        shown.push_str(CUT);
+        shown.push_str(TRUNCATED);
     }
     json!([shown]).to_string().into_bytes()
 }
