@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Display;
 
-use super::flags::{self, Flag, Kind};
+use super::flags::{self, Flag, FlagKind};
 use crate::duration::Span;
 use crate::size;
 
@@ -30,7 +30,7 @@ pub(super) fn fatal(text: impl Display) -> Failure {
 
 /// A flag's value.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Value {
+pub(super) enum FlagValue {
     Switch(bool),
     Whole(i64),
     Count(u64),
@@ -39,24 +39,24 @@ pub(super) enum Value {
 }
 
 /// A value for every flag. The accessors panic on a name or type that does not match the table.
-pub(crate) struct Values {
-    all: BTreeMap<&'static str, Value>,
+pub(crate) struct FlagValues {
+    all: BTreeMap<&'static str, FlagValue>,
     /// The flags that were given, each with its value as it was typed.
     pub(super) given: Vec<(&'static str, String)>,
 }
 
 /// The parsed command line.
 #[derive(Default)]
-pub(crate) struct Arguments {
-    pub(crate) values: Values,
+pub(crate) struct ServerArguments {
+    pub(crate) values: FlagValues,
     /// Whether `-h` or `-help` was given. Parsing stops there.
     pub(super) wants_help: bool,
     /// The arguments after the flags.
     pub(super) rest: Vec<OsString>,
 }
 
-impl Arguments {
-    pub(crate) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
+impl ServerArguments {
+    pub(crate) fn read(given: impl Iterator<Item = OsString>) -> Result<ServerArguments, Failure> {
         let mut arguments = Self::default();
         let mut given = given.peekable();
         while let Some(argument) = given.next_if(is_flag) {
@@ -77,7 +77,7 @@ impl Arguments {
             let flag = find(name)?;
             let text = match (inline, flag.1) {
                 (Some(text), _) => text.to_owned(),
-                (None, Kind::Switch(_)) => "true".to_owned(),
+                (None, FlagKind::Switch(_)) => "true".to_owned(),
                 (None, _) => next_text(&mut given, name)?,
             };
             arguments.values.all.insert(flag.0, parse(flag, &text)?);
@@ -132,20 +132,20 @@ fn next_text(given: &mut impl Iterator<Item = OsString>, name: &str) -> Result<S
         .map_err(|bad| misuse(&format!("value of -{name} is not UTF-8: {}", bad.display())))
 }
 
-fn parse(flag: &Flag, text: &str) -> Result<Value, Failure> {
+fn parse(flag: &Flag, text: &str) -> Result<FlagValue, Failure> {
     let value = match flag.1 {
-        Kind::Switch(_) => parse_switch(text).map(Value::Switch),
-        Kind::Whole(_) => text.parse().ok().map(Value::Whole),
-        Kind::Count(_) => text.parse().ok().map(Value::Count),
-        Kind::Bytes(_) => size::parse(text).map(Value::Count),
-        Kind::Span(_) => text.parse().ok().map(Value::Span),
-        Kind::Text(_) | Kind::File => Some(Value::Text(text.to_owned())),
+        FlagKind::Switch(_) => parse_switch(text).map(FlagValue::Switch),
+        FlagKind::Whole(_) => text.parse().ok().map(FlagValue::Whole),
+        FlagKind::Count(_) => text.parse().ok().map(FlagValue::Count),
+        FlagKind::Bytes(_) => size::parse(text).map(FlagValue::Count),
+        FlagKind::Span(_) => text.parse().ok().map(FlagValue::Span),
+        FlagKind::Text(_) | FlagKind::File => Some(FlagValue::Text(text.to_owned())),
     };
-    let what = if matches!(flag.1, Kind::Switch(_)) { "boolean value" } else { "value" };
-    let for_flag = if matches!(flag.1, Kind::Switch(_)) { "for" } else { "for flag" };
+    let what = if matches!(flag.1, FlagKind::Switch(_)) { "boolean value" } else { "value" };
+    let for_flag = if matches!(flag.1, FlagKind::Switch(_)) { "for" } else { "for flag" };
     let example = match flag.1 {
-        Kind::Bytes(_) => "\nA size is written as 4096, 64K, 48M or 2G.",
-        Kind::Span(_) => "\nA duration is written as 500ms, 10s, 5m or 1h30m.",
+        FlagKind::Bytes(_) => "\nA size is written as 4096, 64K, 48M or 2G.",
+        FlagKind::Span(_) => "\nA duration is written as 500ms, 10s, 5m or 1h30m.",
         _ => "",
     };
     value.ok_or_else(|| {
@@ -167,13 +167,13 @@ fn misuse(message: &str) -> Failure {
     Failure { code: 2, text }
 }
 
-impl Default for Values {
+impl Default for FlagValues {
     fn default() -> Self {
         Self { all: flags::all().map(|flag| (flag.0, default(flag))).collect(), given: Vec::new() }
     }
 }
 
-impl Values {
+impl FlagValues {
     pub(super) fn is_given(&self, name: &str) -> bool {
         self.given.iter().any(|(given, _)| *given == name)
     }
@@ -184,27 +184,27 @@ impl Values {
     }
 
     pub(super) fn switch(&self, name: &str) -> bool {
-        let Value::Switch(value) = &self.all[name] else { panic!("-{name} is no switch") };
+        let FlagValue::Switch(value) = &self.all[name] else { panic!("-{name} is no switch") };
         *value
     }
 
     pub(super) fn whole(&self, name: &str) -> i64 {
-        let Value::Whole(value) = &self.all[name] else { panic!("-{name} is no whole number") };
+        let FlagValue::Whole(value) = &self.all[name] else { panic!("-{name} is no whole number") };
         *value
     }
 
     pub(super) fn count(&self, name: &str) -> u64 {
-        let Value::Count(value) = &self.all[name] else { panic!("-{name} is no count") };
+        let FlagValue::Count(value) = &self.all[name] else { panic!("-{name} is no count") };
         *value
     }
 
     pub(super) fn span(&self, name: &str) -> Span {
-        let Value::Span(value) = &self.all[name] else { panic!("-{name} is no duration") };
+        let FlagValue::Span(value) = &self.all[name] else { panic!("-{name} is no duration") };
         *value
     }
 
     pub(super) fn text(&self, name: &str) -> &str {
-        let Value::Text(value) = &self.all[name] else { panic!("-{name} is no text") };
+        let FlagValue::Text(value) = &self.all[name] else { panic!("-{name} is no text") };
         value
     }
 
@@ -223,14 +223,14 @@ impl Values {
     }
 }
 
-fn default(flag: &Flag) -> Value {
+fn default(flag: &Flag) -> FlagValue {
     match flag.1 {
-        Kind::Switch(value) => Value::Switch(value),
-        Kind::Whole(value) => Value::Whole(value),
-        Kind::Count(value) | Kind::Bytes(value) => Value::Count(value),
-        Kind::Span(text) => Value::Span(text.parse().expect("the table's durations are valid")),
-        Kind::Text(text) => Value::Text(text.to_owned()),
-        Kind::File => Value::Text(String::new()),
+        FlagKind::Switch(value) => FlagValue::Switch(value),
+        FlagKind::Whole(value) => FlagValue::Whole(value),
+        FlagKind::Count(value) | FlagKind::Bytes(value) => FlagValue::Count(value),
+        FlagKind::Span(text) => FlagValue::Span(text.parse().expect("the table's durations are valid")),
+        FlagKind::Text(text) => FlagValue::Text(text.to_owned()),
+        FlagKind::File => FlagValue::Text(String::new()),
     }
 }
 
@@ -238,8 +238,8 @@ fn default(flag: &Flag) -> Value {
 mod tests {
     use super::*;
 
-    fn read(line: &str) -> Result<Arguments, Failure> {
-        Arguments::read(line.split_whitespace().map(OsString::from))
+    fn read(line: &str) -> Result<ServerArguments, Failure> {
+        ServerArguments::read(line.split_whitespace().map(OsString::from))
     }
 
     #[test]

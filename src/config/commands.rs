@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use super::arguments::{Arguments, Failure, Values, fatal};
+use super::arguments::{ServerArguments, Failure, FlagValues, fatal};
 use super::{Config, help};
 use crate::manual;
 
@@ -41,7 +41,7 @@ pub enum Parsed {
 
 /// Parses the arguments, excluding the program name. Also returns the values of all flags, since
 /// the released `Config` has no place for the newer ones.
-pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, Values), Failure> {
+pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure> {
     // A lone "log" is a data directory of that name. An existing one may also be named "help".
     let is_data = || Path::new("help/identity").exists();
     let command = match (given.first().and_then(|word| word.to_str()), given.get(1..)) {
@@ -53,11 +53,11 @@ pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, Values), Failure> {
         (Some("help"), Some(rest)) if !rest.is_empty() || !is_data() => read_help_command(rest)?,
         _ => return read_flags(given),
     };
-    Ok((command, Values::default()))
+    Ok((command, FlagValues::default()))
 }
 
-fn read_flags(given: &[OsString]) -> Result<(Parsed, Values), Failure> {
-    let Arguments { values, wants_help, rest } = Arguments::read(given.iter().cloned())?;
+fn read_flags(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure> {
+    let ServerArguments { values, wants_help, rest } = ServerArguments::read(given.iter().cloned())?;
     let parsed = if wants_help {
         Parsed::Help(help::usage())
     } else if values.switch("version") {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::arguments::Values;
+use super::arguments::FlagValues;
 
 /// Default of `-bootstrap-expect` in the mode `lan`: the fewest nodes that survive a loss.
 const LAN_NODES: i64 = 3;
@@ -34,7 +34,7 @@ pub enum DiscoveryMode {
 }
 
 impl DiscoveryConfig {
-    pub(super) fn new(values: &Values) -> Option<Self> {
+    pub(super) fn new(values: &FlagValues) -> Option<Self> {
         let (key, config) = (values.text("disco-key"), values.text("disco-config"));
         let mode = DiscoveryMode::named(values.text("disco-mode"))?;
         Some(Self { mode, key: key.to_owned(), config: config.to_owned() })
@@ -65,11 +65,11 @@ impl DiscoveryMode {
     }
 }
 
-pub(super) fn is_lan(values: &Values) -> bool {
+pub(super) fn is_lan(values: &FlagValues) -> bool {
     values.text("disco-mode") == DiscoveryMode::Lan.name()
 }
 
-pub(super) fn bootstrap_expect(values: &Values) -> i64 {
+pub(super) fn bootstrap_expect(values: &FlagValues) -> i64 {
     match values.whole("bootstrap-expect") {
         0 if is_lan(values) && !values.switch("raft-non-voter") => LAN_NODES,
         given => given,
@@ -77,7 +77,7 @@ pub(super) fn bootstrap_expect(values: &Values) -> i64 {
 }
 
 /// Warns of flags that the mode does not use.
-pub(super) fn notices(values: &Values) -> impl Iterator<Item = String> {
+pub(super) fn notices(values: &FlagValues) -> impl Iterator<Item = String> {
     values.changed().filter_map(|flag| match (flag.0, values.text("disco-mode")) {
         (name @ ("disco-key" | "disco-config"), "") => {
             Some(format!("-{name} has no effect without -disco-mode"))

@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::arguments::{Failure, Values, fatal};
+use super::arguments::{Failure, FlagValues, fatal};
 
 /// The values of the newer flags.
 #[derive(Clone, Debug)]
-pub(crate) struct Extras {
+pub(crate) struct ExtraConfig {
     pub(crate) socket: Option<SocketFlags>,
     /// The default of `PRAGMA recursive_triggers`.
     pub(crate) recursive_triggers: bool,
@@ -34,8 +34,8 @@ pub(crate) struct SocketFlags {
     pub(crate) user: Option<String>,
 }
 
-impl Extras {
-    pub(crate) fn new(values: &Values) -> Result<Self, Failure> {
+impl ExtraConfig {
+    pub(crate) fn new(values: &FlagValues) -> Result<Self, Failure> {
         let (path, user) = (values.optional("http-socket"), values.optional("http-socket-user"));
         let mode = u32::from_str_radix(values.text("http-socket-mode"), 8).ok();
         let mode = mode.filter(|mode| *mode <= 0o777);

@@ -3,11 +3,11 @@
 //! The parser, the help and the manual's page all read it. 68 flags are rqlite's, with the same
 //! defaults, so that rqlite command lines work unchanged.
 
-use Kind::{Bytes, Count, File, Span, Switch, Text, Whole};
+use FlagKind::{Bytes, Count, File, Span, Switch, Text, Whole};
 
 /// A flag's type and default.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Kind {
+pub(super) enum FlagKind {
     /// A boolean. The bare flag means true.
     Switch(bool),
     /// A signed integer.
@@ -25,7 +25,7 @@ pub(super) enum Kind {
 }
 
 /// A flag's name without the dash, its type and its help text.
-pub(super) struct Flag(pub(super) &'static str, pub(super) Kind, pub(super) &'static str);
+pub(super) struct Flag(pub(super) &'static str, pub(super) FlagKind, pub(super) &'static str);
 
 impl Flag {
     /// Why the flag is accepted but has no effect. The reason is logged at startup.
@@ -45,7 +45,7 @@ impl Flag {
 }
 
 /// Flags that the help and the manual show under one heading.
-pub(super) struct Topic {
+pub(super) struct FlagGroup {
     pub(super) title: &'static str,
     /// The page of the manual that explains them.
     pub(super) page: Option<&'static str>,
@@ -54,11 +54,11 @@ pub(super) struct Topic {
 
 /// Returns all flags in table order.
 pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
-    TOPICS.iter().flat_map(|topic| topic.flags)
+    FLAG_GROUPS.iter().flat_map(|topic| topic.flags)
 }
 
-pub(super) const TOPICS: &[Topic] = &[
-    Topic {
+pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
+    FlagGroup {
         title: "The node",
         page: None,
         flags: &[
@@ -82,7 +82,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("version", Switch(false), "Print version information and exit"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "SQL",
         page: Some("sqlite"),
         flags: &[
@@ -96,7 +96,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("auto-optimize-int", Span("24h"), "Time between PRAGMA optimize runs; 0: never"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Joining and leaving a cluster",
         page: Some("cluster"),
         flags: &[
@@ -134,7 +134,7 @@ pub(super) const TOPICS: &[Topic] = &[
             ),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Discovery",
         page: Some("discovery"),
         flags: &[
@@ -143,7 +143,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("disco-config", Text(""), "Settings of discovery: JSON, or a file with it"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Timeouts of Raft",
         page: None,
         flags: &[
@@ -168,7 +168,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("cluster-connect-timeout", Span("30s"), "Timeout for another node to respond"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Backups",
         page: Some("backups"),
         flags: &[
@@ -197,12 +197,12 @@ pub(super) const TOPICS: &[Topic] = &[
             ),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Change data capture",
         page: Some("cdc"),
         flags: &[Flag("cdc-config", Text(""), "Endpoint or file for change data capture")],
     },
-    Topic {
+    FlagGroup {
         title: "Extensions",
         page: Some("extensions"),
         flags: &[Flag(
@@ -211,7 +211,7 @@ pub(super) const TOPICS: &[Topic] = &[
             "Comma-separated extensions: files, folders, archives",
         )],
     },
-    Topic {
+    FlagGroup {
         title: "Users and HTTPS",
         page: Some("users"),
         flags: &[
@@ -234,7 +234,7 @@ pub(super) const TOPICS: &[Topic] = &[
             ),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Security between nodes",
         page: Some("users"),
         flags: &[
@@ -267,7 +267,7 @@ pub(super) const TOPICS: &[Topic] = &[
             ),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Memory and limits",
         page: Some("operations"),
         flags: &[
@@ -314,7 +314,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("db-max-result", Bytes(0), "Maximum result size of a read statement; 0: no limit"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Disks and checkpoints",
         page: Some("operations"),
         flags: &[
@@ -343,7 +343,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("raft-snap-int", Span("10s"), "Interval of the checks for a due snapshot"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Queued writes",
         page: Some("api"),
         flags: &[
@@ -357,7 +357,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "OpenTelemetry",
         page: Some("operations"),
         flags: &[
@@ -370,7 +370,7 @@ pub(super) const TOPICS: &[Topic] = &[
             Flag("otlp-key", File, "Private key for the collector"),
         ],
     },
-    Topic {
+    FlagGroup {
         title: "Accepted for rqlite's command lines",
         page: Some("rqlite"),
         flags: &[

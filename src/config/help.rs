@@ -1,6 +1,6 @@
 //! The help text, made from the table of flags.
 
-use super::flags::{Flag, Kind, TOPICS, Topic};
+use super::flags::{Flag, FlagKind, FLAG_GROUPS, FlagGroup};
 use crate::manual;
 
 const HEAD: &str = "\
@@ -34,7 +34,7 @@ continue, and 74 if its disk failed. Its last log lines give the reason.
 /// Returns the usage text, with all flags by topic.
 pub(super) fn usage() -> String {
     let mut text = HEAD.to_owned();
-    for Topic { title, page, flags } in TOPICS {
+    for FlagGroup { title, page, flags } in FLAG_GROUPS {
         let more = page.map(|page| format!(" (quorlited help {page})")).unwrap_or_default();
         text += &format!("\n{title}{more}:\n");
         for flag in *flags {
@@ -57,13 +57,13 @@ pub(super) fn no_such_page(topic: &str) -> String {
 /// Returns the flag as it is typed, such as `-auth path`.
 fn synopsis(Flag(name, kind, _): &Flag) -> String {
     let takes = match kind {
-        Kind::Switch(_) => "",
-        Kind::Whole(_) => " int",
-        Kind::Count(_) => " uint",
-        Kind::Bytes(_) => " bytes",
-        Kind::Span(_) => " duration",
-        Kind::Text(_) => " string",
-        Kind::File => " path",
+        FlagKind::Switch(_) => "",
+        FlagKind::Whole(_) => " int",
+        FlagKind::Count(_) => " uint",
+        FlagKind::Bytes(_) => " bytes",
+        FlagKind::Span(_) => " duration",
+        FlagKind::Text(_) => " string",
+        FlagKind::File => " path",
     };
     format!("-{name}{takes}")
 }
@@ -72,13 +72,13 @@ fn synopsis(Flag(name, kind, _): &Flag) -> String {
 fn description(flag: &Flag) -> impl Iterator<Item = String> {
     let Flag(_, kind, meaning) = flag;
     let default = match *kind {
-        Kind::Switch(on) => on.then(|| "true".to_owned()),
-        Kind::Whole(value) => (value != 0).then(|| value.to_string()),
-        Kind::Count(value) => (value != 0).then(|| value.to_string()),
-        Kind::Bytes(value) => Some(value.to_string()),
-        Kind::Span(value) => Some(value.to_owned()),
-        Kind::Text(value) => (!value.is_empty()).then(|| value.to_owned()),
-        Kind::File => None,
+        FlagKind::Switch(on) => on.then(|| "true".to_owned()),
+        FlagKind::Whole(value) => (value != 0).then(|| value.to_string()),
+        FlagKind::Count(value) => (value != 0).then(|| value.to_string()),
+        FlagKind::Bytes(value) => Some(value.to_string()),
+        FlagKind::Span(value) => Some(value.to_owned()),
+        FlagKind::Text(value) => (!value.is_empty()).then(|| value.to_owned()),
+        FlagKind::File => None,
     };
     let default = default.map(|default| format!(" (default {default})")).unwrap_or_default();
     let ignored = flag.why_ignored().map(|why| format!("Has no effect: {why}"));
@@ -106,7 +106,7 @@ mod tests {
     fn the_page_of_flags_is_made_from_the_table() {
         let stored = manual::find("flags").unwrap().text;
         let mut page = stored.split("\n## ").next().unwrap().to_owned();
-        for topic in TOPICS {
+        for topic in FLAG_GROUPS {
             page += &format!("\n## {}\n\n", topic.title);
             page.extend(topic.page.map(|name| format!("See [{name}]({name}.md).\n\n")));
             page.extend(topic.flags.iter().map(item));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::arguments::Values;
+use super::arguments::FlagValues;
 
 /// The default of `-disk-free-min` and `-disk-reserve`.
 pub(super) const DEFAULT_BYTES: u64 = 16 << 20;
@@ -34,7 +34,7 @@ pub struct ClientLimits {
 }
 
 impl ClientLimits {
-    pub(super) fn new(values: &Values) -> Self {
+    pub(super) fn new(values: &FlagValues) -> Self {
         let number = |name| usize::try_from(values.count(name)).unwrap_or(usize::MAX);
         Self {
             connections_max: number("http-max-conns"),

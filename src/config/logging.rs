@@ -35,12 +35,12 @@ pub type Clock = fn() -> Duration;
 pub fn start(raft: LevelFilter, clock: Clock) {
     let others = raft.max(LevelFilter::Info);
     let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
-    if log::set_boxed_logger(Box::new(Lines { raft, others, clock, output })).is_ok() {
+    if log::set_boxed_logger(Box::new(LineLogger { raft, others, clock, output })).is_ok() {
         log::set_max_level(others);
     }
 }
 
-struct Lines {
+struct LineLogger {
     raft: LevelFilter,
     others: LevelFilter,
     clock: Clock,
@@ -58,7 +58,7 @@ fn bare() -> simplelog::Config {
         .build()
 }
 
-impl Log for Lines {
+impl Log for LineLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let Some(module) = module(metadata.target()) else {
             // This crate logs each refused certificate. Its callers report the same error once.
@@ -133,7 +133,7 @@ mod tests {
     fn the_level_is_that_of_raft_and_start_up_lines_always_show() {
         let shows = |raft, target, level| {
             let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
-            let lines = Lines { raft, others: LevelFilter::Info.max(raft), clock: NOON, output };
+            let lines = LineLogger { raft, others: LevelFilter::Info.max(raft), clock: NOON, output };
             lines.enabled(&Metadata::builder().target(target).level(level).build())
         };
         assert!(shows(LevelFilter::Error, "quorlite::server", Level::Info), "start-up");

@@ -26,7 +26,7 @@ use log::LevelFilter;
 
 pub use address::{Address, InvalidAddress};
 pub use arguments::Failure;
-pub(crate) use arguments::{Arguments, Values};
+pub(crate) use arguments::{ServerArguments, FlagValues};
 pub use commands::Parsed;
 pub(crate) use commands::{is_help, is_path, parse};
 pub use discovery::{DiscoveryConfig, DiscoveryMode};
@@ -193,7 +193,7 @@ pub struct Otlp {
 }
 
 impl Otlp {
-    pub(super) fn new(values: &Values) -> Option<Self> {
+    pub(super) fn new(values: &FlagValues) -> Option<Self> {
         let mut endpoint: Address = values.text("otlp-endpoint").parse().ok()?;
         // gRPC reads ":4317" like this.
         if endpoint.host.is_empty() {
@@ -208,7 +208,7 @@ impl Otlp {
 }
 
 impl Config {
-    fn new(folder: PathBuf, values: &Values) -> Result<Self, Failure> {
+    fn new(folder: PathBuf, values: &FlagValues) -> Result<Self, Failure> {
         let addresses = rules::check(values)?;
         let read = |path: PathBuf| Secret::read(&path, values.text("cluster-secret-also"));
         let cluster = cluster(values, values.optional("cluster-secret").map(read).transpose()?);
@@ -272,8 +272,8 @@ impl Config {
     }
 }
 
-fn checkpoint_policy(values: &Values) -> CheckpointPolicy {
-    let usual_entries = || Values::default().count("raft-snap");
+fn checkpoint_policy(values: &FlagValues) -> CheckpointPolicy {
+    let usual_entries = || FlagValues::default().count("raft-snap");
     CheckpointPolicy {
         entries_max: values.limit("raft-snap").unwrap_or_else(usual_entries),
         wal_bytes_max: values.limit("raft-snap-wal-size"),
@@ -281,7 +281,7 @@ fn checkpoint_policy(values: &Values) -> CheckpointPolicy {
     }
 }
 
-fn cluster(values: &Values, secret: Option<Secret>) -> ClusterConfig {
+fn cluster(values: &FlagValues, secret: Option<Secret>) -> ClusterConfig {
     let join = rules::join_list(values.text("join"));
     ClusterConfig {
         join: join.filter_map(|text| text.parse().ok()).collect(),
@@ -304,8 +304,8 @@ fn cluster(values: &Values, secret: Option<Secret>) -> ClusterConfig {
 }
 
 /// The value of a flag for which 0 means its default.
-fn nonzero_time(values: &Values, name: &str) -> Duration {
-    values.span(name).if_positive().unwrap_or_else(|| Values::default().span(name).or_zero())
+fn nonzero_time(values: &FlagValues, name: &str) -> Duration {
+    values.span(name).if_positive().unwrap_or_else(|| FlagValues::default().span(name).or_zero())
 }
 
 /// Converts a validated number. Negative values mean "none" and become 0.
@@ -323,12 +323,12 @@ fn level(name: &str) -> LevelFilter {
     }
 }
 
-fn notices(values: &Values, addresses: &rules::Addresses) -> Vec<String> {
+fn notices(values: &FlagValues, addresses: &rules::Addresses) -> Vec<String> {
     let without_effect = values
         .changed()
         .filter_map(|flag| Some(format!("-{} has no effect: {}", flag.0, flag.why_ignored()?)));
     let urls = rules::join_urls(values)
         .map(|url| format!("-join {url} names no node: give a Raft address, such as host:4002"));
     let unused = without_effect.chain(urls).chain(discovery::notices(values));
-    unused.chain(security::gaps(values, addresses)).collect()
+    unused.chain(security::exposure_warnings(values, addresses)).collect()
 }

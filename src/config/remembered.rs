@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::arguments::{Arguments, Failure, Values, fatal};
-use super::flags::{self, Kind};
+use super::arguments::{ServerArguments, Failure, FlagValues, fatal};
+use super::flags::{self, FlagKind};
 
 /// The folder of the set-up in a data directory.
 pub(crate) const SETUP: &str = "setup";
@@ -43,7 +43,7 @@ const REPAIR: &str = "Run quorlited init on the data directory again, with this 
 
 /// Puts the flags that the data directory remembers before the given ones, which so override them.
 pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    let Ok(Arguments { rest, values, .. }) = Arguments::read(given.iter().cloned()) else {
+    let Ok(ServerArguments { rest, values, .. }) = ServerArguments::read(given.iter().cloned()) else {
         return Ok(given);
     };
     let [directory] = rest.as_slice() else { return Ok(given) };
@@ -60,14 +60,14 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     }
     let mut all: Vec<OsString> = lines(&text).map(|line| anchored(line, &folder)).collect();
     let bad = |why: &str| fatal(format!("{}: {}", folder.join(FLAGS).display(), why.trim_end()));
-    if !Arguments::read(all.iter().cloned()).map_err(|why| bad(&why.text))?.rest.is_empty() {
+    if !ServerArguments::read(all.iter().cloned()).map_err(|why| bad(&why.text))?.rest.is_empty() {
         return Err(bad("each line must be -name=value"));
     }
     if values.is_given("auth") {
         // The remembered user is one of the remembered file.
         all.push("-join-as=".into());
     }
-    let Arguments { values, .. } = Arguments::read(all.iter().chain(&given).cloned())?;
+    let ServerArguments { values, .. } = ServerArguments::read(all.iter().chain(&given).cloned())?;
     let members = read(&folder.join(MEMBERS))?.unwrap_or_default();
     let others: Vec<_> = lines(&members).filter_map(|line| line.split(' ').next()).collect();
     let flags_end = all.len() + given.len() - 1;
@@ -86,7 +86,7 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
 }
 
 /// Fails if the client's file shows that the whole folder of the set-up is gone.
-fn check_never_set_up(folder: &Path, given: &Values) -> Result<(), Failure> {
+fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> {
     let client = folder.with_file_name(CLIENT);
     let text = fs::read_to_string(&client).unwrap_or_default();
     if given.is_given("auth") || !text.contains(&format!("--ca-cert={SETUP}/")) {
@@ -145,16 +145,16 @@ pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
 }
 
 /// The values that may name a file which only a start reads, each with its flag.
-pub(crate) fn files_of_a_start(values: &Values) -> impl Iterator<Item = (&'static str, PathBuf)> {
+pub(crate) fn files_of_a_start(values: &FlagValues) -> impl Iterator<Item = (&'static str, PathBuf)> {
     READ_AT_START.into_iter().filter_map(|flag| Some((flag, values.optional(flag)?)))
 }
 
 /// The lines to remember, and the words after the flags.
-type Split = (Vec<String>, Vec<OsString>);
+type SplitArguments = (Vec<String>, Vec<OsString>);
 
 /// Splits a command line, and makes its paths absolute. Returns `None` if it asks for help.
-pub(crate) fn split(given: &[OsString]) -> Result<Option<Split>, Failure> {
-    let Arguments { values, rest, wants_help } = Arguments::read(given.iter().cloned())?;
+pub(crate) fn split(given: &[OsString]) -> Result<Option<SplitArguments>, Failure> {
+    let ServerArguments { values, rest, wants_help } = ServerArguments::read(given.iter().cloned())?;
     let line = |(name, text): (&str, String)| {
         let absolute = |path: &str| match std::path::absolute(path) {
             Ok(found) if found.exists() || is_file(name) => found.display().to_string(),
@@ -193,7 +193,7 @@ pub(crate) fn anchored(line: &str, folder: &Path) -> OsString {
 }
 
 fn is_file(name: &str) -> bool {
-    flags::all().any(|flag| flag.0 == name && matches!(flag.1, Kind::File))
+    flags::all().any(|flag| flag.0 == name && matches!(flag.1, FlagKind::File))
 }
 
 fn read(path: &Path) -> Result<Option<String>, Failure> {

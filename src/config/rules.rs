@@ -8,9 +8,9 @@ use std::str::FromStr as _;
 use std::time::Duration;
 
 use super::address::{Address, InvalidAddress};
-use super::arguments::{Failure, Values, fatal};
+use super::arguments::{Failure, FlagValues, fatal};
 use super::discovery;
-use super::flags::{self, Kind};
+use super::flags::{self, FlagKind};
 use crate::duration::Span;
 
 /// No token of `init` is shorter.
@@ -66,7 +66,7 @@ pub(super) struct Addresses {
 type Checked<T> = Result<T, Failure>;
 
 /// Runs all checks and returns the parsed addresses.
-pub(super) fn check(values: &Values) -> Checked<Addresses> {
+pub(super) fn check(values: &FlagValues) -> Checked<Addresses> {
     check_files(values)?;
     check_pairs(values)?;
     let addresses = check_addresses(values)?;
@@ -77,12 +77,12 @@ pub(super) fn check(values: &Values) -> Checked<Addresses> {
     Ok(addresses)
 }
 
-pub(super) fn extensions(values: &Values) -> impl Iterator<Item = &str> {
+pub(super) fn extensions(values: &FlagValues) -> impl Iterator<Item = &str> {
     values.text("extensions-path").split(',').filter(|path| !path.is_empty())
 }
 
-fn check_files(values: &Values) -> Checked<()> {
-    for flag in flags::all().filter(|flag| matches!(flag.1, Kind::File)) {
+fn check_files(values: &FlagValues) -> Checked<()> {
+    for flag in flags::all().filter(|flag| matches!(flag.1, FlagKind::File)) {
         let path = values.text(flag.0);
         ensure(path.is_empty() || Path::new(path).exists(), format!("{path} does not exist"))?;
     }
@@ -92,7 +92,7 @@ fn check_files(values: &Values) -> Checked<()> {
     Ok(())
 }
 
-fn check_pairs(values: &Values) -> Checked<()> {
+fn check_pairs(values: &FlagValues) -> Checked<()> {
     for (one, other) in PAIRS {
         let both = format!("either both -{one} and -{other} must be set, or neither");
         ensure(values.has(one) == values.has(other), both)?;
@@ -104,7 +104,7 @@ fn check_pairs(values: &Values) -> Checked<()> {
     Ok(())
 }
 
-fn check_addresses(values: &Values) -> Checked<Addresses> {
+fn check_addresses(values: &FlagValues) -> Checked<Addresses> {
     let (http, raft) = (values.text("http-addr"), values.text("raft-addr"));
     ensure(http != raft, "HTTP and Raft addresses must differ")?;
     let http_advertised = or(values.text("http-adv-addr"), http);
@@ -163,7 +163,7 @@ fn parse(text: &str, bad_shape: &str, bad_port: &str) -> Checked<Address> {
     })
 }
 
-fn check_cluster(values: &Values) -> Checked<()> {
+fn check_cluster(values: &FlagValues) -> Checked<()> {
     let bootstraps = values.whole("bootstrap-expect") > 0;
     let votes = !values.switch("raft-non-voter");
     let (join, mode) = (values.text("join"), values.text("disco-mode"));
@@ -203,7 +203,7 @@ fn check_cluster(values: &Values) -> Checked<()> {
     ensure(!values.has("cdc-config") || votes, "CDC cannot be enabled on non-voting nodes")
 }
 
-pub(super) fn join_urls(values: &Values) -> impl Iterator<Item = &str> {
+pub(super) fn join_urls(values: &FlagValues) -> impl Iterator<Item = &str> {
     join_list(values.text("join")).filter(|text| is_url_without_port(text))
 }
 
@@ -218,7 +218,7 @@ pub(super) fn join_list(list: &str) -> impl Iterator<Item = &str> {
     items.into_iter().map(str::trim)
 }
 
-fn check_otlp(values: &Values) -> Checked<()> {
+fn check_otlp(values: &FlagValues) -> Checked<()> {
     let endpoint = values.text("otlp-endpoint");
     let mut changed = values.changed().map(|flag| flag.0);
     let is_complete = !endpoint.is_empty() || !changed.any(|name| name.starts_with("otlp-"));
@@ -233,7 +233,7 @@ fn check_otlp(values: &Values) -> Checked<()> {
     ensure(is_consistent, "-otlp-insecure cannot be used with other OTLP TLS options")
 }
 
-fn check_numbers(values: &Values) -> Checked<()> {
+fn check_numbers(values: &FlagValues) -> Checked<()> {
     for name in ["write-queue-capacity", "write-queue-batch-size", "join-attempts"] {
         ensure(values.whole(name) > 0, format!("-{name} must be at least 1"))?;
     }
@@ -252,7 +252,7 @@ fn check_numbers(values: &Values) -> Checked<()> {
     Ok(())
 }
 
-fn check_limits(values: &Values) -> Checked<()> {
+fn check_limits(values: &FlagValues) -> Checked<()> {
     let is_in = |name, min, max| (min..=max).contains(&values.count(name));
     let range = |name, min, max| {
         ensure(is_in(name, min, max), format!("-{name} must be from {min} to {max}"))

@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::address::Address;
-use super::arguments::{Failure, Values, fatal};
+use super::arguments::{Failure, FlagValues, fatal};
 use super::rules::Addresses;
 
 /// A shorter secret could be guessed.
@@ -61,7 +61,7 @@ impl Tls {
     }
 
     /// Reads the flags that both listeners have. `listener` is how their names begin.
-    pub(super) fn of(listener: &str, values: &Values) -> Self {
+    pub(super) fn of(listener: &str, values: &FlagValues) -> Self {
         Self {
             verifies_clients: values.switch(&format!("{listener}-verify-client")),
             client_common_name: values.optional(&format!("{listener}-verify-common-name")),
@@ -70,7 +70,7 @@ impl Tls {
     }
 
     /// Reads the three flags for files whose names begin with `user`.
-    pub(super) fn of_files(user: &str, values: &Values) -> Self {
+    pub(super) fn of_files(user: &str, values: &FlagValues) -> Self {
         let file = |name| values.optional(&format!("{user}-{name}"));
         let identity =
             file("cert").zip(file("key")).map(|(certificate, key)| Identity { certificate, key });
@@ -79,7 +79,7 @@ impl Tls {
 }
 
 /// Returns startup warnings about addresses that other machines reach, and that lack protection.
-pub(super) fn gaps(values: &Values, addresses: &Addresses) -> Vec<String> {
+pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> Vec<String> {
     let Addresses { http, raft, .. } = addresses;
     let knows_nodes = values.has("cluster-secret") || values.switch("node-verify-client");
     let knows_clients = values.has("auth") || values.switch("http-verify-client");

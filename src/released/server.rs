@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use crate::config::{self, Arguments, Config, Failure, Parsed, Values};
+use crate::config::{self, ServerArguments, Config, Failure, Parsed, FlagValues};
 use crate::server::{self, ServerError};
 
 impl Config {
@@ -16,7 +16,7 @@ impl Config {
 
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    server::serve(config, &Values::default(), None).map(drop)
+    server::serve(config, &FlagValues::default(), None).map(drop)
 }
 
 /// Like [`run`], and obeys the flags for which `Config` has no field.
@@ -25,6 +25,6 @@ pub fn run_with_flags(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
 ) -> Result<(), ServerError> {
-    let arguments = Arguments::read(arguments).map_err(|failure| ServerError(failure.text))?;
+    let arguments = ServerArguments::read(arguments).map_err(|failure| ServerError(failure.text))?;
     server::serve_and_restart(config, &arguments.values)
 }

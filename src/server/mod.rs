@@ -29,8 +29,8 @@ use rustix::process::umask;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::config::extras::Extras;
-use crate::config::{Address, Config, Values};
+use crate::config::extras::ExtraConfig;
+use crate::config::{Address, Config, FlagValues};
 use crate::node::{Archives, Node, SessionLimits, Settings, StartError};
 use crate::past::BackupFile;
 use crate::tls::Doorkeeper;
@@ -52,7 +52,7 @@ pub use program::run_program;
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Runs a node until SIGTERM or SIGINT, and starts the program again if the node asks for that.
-pub(crate) fn serve_and_restart(config: &Config, flags: &Values) -> Result<(), ServerError> {
+pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
     let mut queued = restart::inherited().map_err(sentence)?;
     match serve(config, flags, Some(&mut queued))? {
         End::Restart => Err(restart::again(&queued)),
@@ -69,8 +69,8 @@ pub(crate) enum End {
     Restart,
 }
 
-fn extras(flags: &Values) -> Result<Extras, ServerError> {
-    let extras = Extras::new(flags).map_err(|failure| ServerError(failure.text))?;
+fn extras(flags: &FlagValues) -> Result<ExtraConfig, ServerError> {
+    let extras = ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
     db::connection::set_recursive_triggers(extras.recursive_triggers);
     db::redact::set_keeps_parameters(extras.keeps_parameters);
     Ok(extras)
@@ -79,7 +79,7 @@ fn extras(flags: &Values) -> Result<Extras, ServerError> {
 /// A process that may restart has `queued`: the writes that it has got, and those that it hands on.
 pub(crate) fn serve(
     given: &Config,
-    flags: &Values,
+    flags: &FlagValues,
     queued: Option<&mut Vec<api::UnwrittenBatch>>,
 ) -> Result<End, ServerError> {
     let extras = &extras(flags)?;
@@ -179,7 +179,7 @@ impl StartedServer {
 /// Installs the memory budget and raises the limit on open files. Returns the limits for clients.
 fn set_up_resources(
     config: &Config,
-    extras: &Extras,
+    extras: &ExtraConfig,
     parts: &Parts,
 ) -> Result<http::Limits, ServerError> {
     // SQLite takes its allocator only before its first use.
@@ -190,7 +190,7 @@ fn set_up_resources(
 
 fn start_node(
     config: &Config,
-    extras: &Extras,
+    extras: &ExtraConfig,
     settings: &Settings,
     parts: &Parts,
 ) -> Result<Node, StartError> {
@@ -198,7 +198,7 @@ fn start_node(
     let archives = file.as_ref().map(|file| file as &dyn Archives);
     let node = Node::start_with(settings, parts.capture(), archives)?;
     node.handle().set_priority(extras.priority);
-    let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
+    let ExtraConfig { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     Ok(node)
 }

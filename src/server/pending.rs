@@ -10,7 +10,7 @@ use super::services::Look;
 use super::setup::Setup;
 use crate::api::Api;
 use crate::backup::Board;
-use crate::config::{Config, Values, remembered};
+use crate::config::{Config, FlagValues, remembered};
 use crate::os;
 use crate::text::Digest;
 
@@ -27,7 +27,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub(super) fn new(config: &Config, flags: &Values, backups: Option<Board>) -> Arc<Self> {
+    pub(super) fn new(config: &Config, flags: &FlagValues, backups: Option<Board>) -> Arc<Self> {
         let read = |(flag, path): (_, PathBuf)| Digest::of(&path).map(|it| (flag, path, it));
         let files = remembered::files_of_a_start(flags).filter_map(read).collect();
         let (folder, flags) = (config.folder.clone(), Setup::flags_in(&config.folder));

@@ -10,8 +10,8 @@ use super::parts::Parts;
 use super::setup::Setup;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
-use crate::config::extras::Extras;
-use crate::config::{self, Config, Failure, Parsed, Values, remembered};
+use crate::config::extras::ExtraConfig;
+use crate::config::{self, Config, Failure, Parsed, FlagValues, remembered};
 use crate::node::{Process, StartError};
 use crate::os;
 
@@ -23,7 +23,7 @@ const RUNNING: &str = "/proc/self/exe";
 const QUEUE: &str = "quorlite-queue";
 
 /// Parses the command line, with the flags that its data directory remembers.
-pub(super) fn command_line() -> Result<(Parsed, Values), Failure> {
+pub(super) fn command_line() -> Result<(Parsed, FlagValues), Failure> {
     config::parse(&remembered::expand(std::env::args_os().skip(1).collect())?)
 }
 
@@ -58,7 +58,7 @@ pub(super) fn process(
 
 /// Reads the files that a start reads. The running node may have outlived a mistake in them.
 fn obstacle() -> Option<String> {
-    let read = command_line().and_then(|(parsed, flags)| Ok((parsed, Extras::new(&flags)?)));
+    let read = command_line().and_then(|(parsed, flags)| Ok((parsed, ExtraConfig::new(&flags)?)));
     let (config, extras) = match read {
         Ok((Parsed::Start(config), extras)) => (config, extras),
         other => return other.err().map(|failure| failure.text),

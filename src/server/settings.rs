@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::ServerError;
 use super::parts::Parts;
 use crate::backup::Configured;
-use crate::config::extras::Extras;
+use crate::config::extras::ExtraConfig;
 use crate::config::{Also, Config, DiskLimits, Queue, Secret};
 use crate::memory::{self, Needs, Shares};
 use crate::{api, db, duration, http, node, os, transport};
@@ -71,7 +71,7 @@ const HEADERS_BYTES_MIN: usize = 16 << 10;
 
 /// Limits of the client listener, given the open-file limit. Writes fail without free descriptors,
 /// so this lowers the connection limit if needed.
-pub(super) fn clients(config: &Config, extras: &Extras, files_max: usize) -> http::Limits {
+pub(super) fn clients(config: &Config, extras: &ExtraConfig, files_max: usize) -> http::Limits {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
     let others = FILES_OF_OUR_OWN + readers + memory::shares().node_connections();
     let room = files_max.saturating_sub(others).max(files_max / 4);
@@ -210,7 +210,7 @@ fn store(config: &Config) -> BTreeMap<&'static str, Value> {
 /// Installs the budget. Fails if the node cannot keep the one that was asked for.
 pub(super) fn install_budget(
     config: &Config,
-    extras: &Extras,
+    extras: &ExtraConfig,
     parts: &Parts,
 ) -> Result<(), ServerError> {
     let (machine, needs) = (os::Machine::read(), needs(config, extras, parts));
@@ -255,7 +255,7 @@ pub(super) fn install_budget(
     Ok(())
 }
 
-fn needs(config: &Config, extras: &Extras, parts: &Parts) -> Needs {
+fn needs(config: &Config, extras: &ExtraConfig, parts: &Parts) -> Needs {
     let backups = parts.backups.as_ref();
     let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
     let cdc = if parts.cdc.is_some() { CDC_BYTES } else { 0 };

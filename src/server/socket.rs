@@ -11,7 +11,7 @@ use super::error::{failed_to, sentence};
 use super::{GRACE, ServerError};
 use crate::api::Api;
 use crate::auth::{Credentials, Users};
-use crate::config::extras::{Extras, SocketFlags};
+use crate::config::extras::{ExtraConfig, SocketFlags};
 use crate::http::{self, Handler, Reply, Request};
 
 /// A socket that serves. Its file goes with it.
@@ -48,7 +48,7 @@ impl Handler for Local {
 
 impl Socket {
     pub(super) fn serve(
-        extras: &Extras,
+        extras: &ExtraConfig,
         limits: http::Limits,
         users: Option<&Arc<Users>>,
         api: &Arc<Api>,
@@ -76,7 +76,7 @@ impl Drop for Socket {
 }
 
 /// Fails as a start would, but leaves the socket alone: this node may be listening there.
-pub(super) fn check(extras: &Extras, users: Option<&Arc<Users>>) -> Result<(), ServerError> {
+pub(super) fn check(extras: &ExtraConfig, users: Option<&Arc<Users>>) -> Result<(), ServerError> {
     let Some(SocketFlags { path, user, .. }) = &extras.socket else { return Ok(()) };
     user.as_ref().map(|name| find_user(name, users)).transpose()?;
     let checked = fs::metadata(path.with_file_name(".")).and_then(|_| exists(path));

@@ -19,7 +19,7 @@ use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
     SECRET, SETUP, SHARED, Setup, SetupError, USERS,
 };
-use crate::config::extras::Extras;
+use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
 use crate::server::lan;
 use crate::server::parts::Parts;
@@ -288,7 +288,7 @@ impl Job {
         // The same flag may name a file that has changed.
         if old_flags.as_ref() != Some(&flags) || !given.is_empty() {
             // The socket's user and folder may come later: systemd makes the folder at the start.
-            Extras::new(&values).map_err(SetupError::Flags)?;
+            ExtraConfig::new(&values).map_err(SetupError::Flags)?;
             check_start(&config)?;
         }
         Ok(Self { directory, flags, old_flags, config: *config })
