@@ -9,7 +9,7 @@ use super::hrana::parse::{self, HranaEndpoint, HranaRequest};
 use super::params::Params;
 use super::queue::array_contents;
 use crate::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
-use crate::db::session::Step;
+use crate::db::session::SessionStep;
 use crate::duration::Span;
 use crate::text::is_utf16;
 
@@ -78,14 +78,14 @@ pub(crate) fn hrana(data: &[u8]) {
         for request in pipeline.requests {
             let HranaRequest::Batch(steps) = request else { continue };
             for (place, (condition, _)) in steps.into_iter().enumerate() {
-                let step = Step { condition, ..Step::new(Statement::plain("SELECT 1")) };
+                let step = SessionStep { condition, ..SessionStep::new(Statement::plain("SELECT 1")) };
                 let is_due = |later| step.is_due(&[vec![true; place], vec![later]].concat(), true);
                 assert_eq!(is_due(false), is_due(true), "a condition looks at its own step");
             }
         }
     }
     let text = String::from_utf8_lossy(data);
-    Step::describing(&text).is_described_apart();
+    SessionStep::describing(&text).is_described_apart();
     if let Some(baton) = Baton::decode(&text, "owner") {
         assert!(Baton::decode(&baton.encode("owner"), "owner").is_some(), "a baton as written");
     }

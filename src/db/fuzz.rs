@@ -33,16 +33,16 @@ pub(crate) fn mark(data: &[u8]) {
     }
     Mark::from_text(data).ok();
     let text = [data, format!("\ncrc32c {:08x}\n", crc32c::crc32c(data)).as_bytes()].concat();
-    if let Ok((mark, seal)) = Mark::from_text(&text) {
-        let read = Mark::from_text(mark.to_text(seal).as_bytes());
-        assert_eq!(read.ok(), Some((mark, seal)), "as it is written");
+    if let Ok((mark, checksum)) = Mark::from_text(&text) {
+        let read = Mark::from_text(mark.to_text(checksum).as_bytes());
+        assert_eq!(read.ok(), Some((mark, checksum)), "as it is written");
     }
 }
 
 /// A reader that returns one byte at a time.
-struct Slow<'d>(&'d [u8]);
+struct OneByteReader<'d>(&'d [u8]);
 
-impl Read for Slow<'_> {
+impl Read for OneByteReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let end = buffer.len().min(1);
         self.0.read(&mut buffer[..end])
@@ -72,7 +72,7 @@ pub(crate) fn sql(data: &[u8]) {
             scan::first_word(piece).is_some_and(|begin| piece[begin..].starts_with('.'))
         });
     for slow in if is_other { vec![] } else { vec![false, true] } {
-        let (mut all, mut slowly) = (data, Slow(data));
+        let (mut all, mut slowly) = (data, OneByteReader(data));
         let source: &mut dyn Read = if slow { &mut slowly } else { &mut all };
         let mut statements = Statements::new(source);
         let read = std::iter::from_fn(|| statements.next().expect("it is UTF-8"));
@@ -108,7 +108,7 @@ pub(crate) fn upload(data: &[u8]) {
         error => error.to_string(),
     };
     let at_once = unpack(data, &room).map_err(explain);
-    let slowly = unpack(Slow(data), &room).map_err(explain);
+    let slowly = unpack(OneByteReader(data), &room).map_err(explain);
     assert!(at_once == slowly, "it depends on how the file comes: {at_once:?}, {slowly:?}");
     let Ok((kind, staged)) = at_once else { return };
     if !is_packed {
@@ -123,23 +123,23 @@ pub(crate) fn upload(data: &[u8]) {
         fs::write(&path, &staged).expect("there is room for a file");
         let is_accepted = load::check(&path, || true).is_ok() && load::check_opens(&path).is_ok();
         if is_accepted {
-            serves(&path, DROPS);
+            assert_usable(&path, DROPS);
             let copy = folder.path().join("database-2.sqlite");
             fs::write(&copy, &staged).expect("there is room for a file");
-            serves(&copy, CHANGES);
+            assert_usable(&copy, CHANGES);
         }
     }
 }
 
 /// Statements for each element of a kind. `?` stands for its name.
-type Uses = &'static [(&'static str, &'static [&'static str])];
+type StatementTemplates = &'static [(&'static str, &'static [&'static str])];
 
 /// Drops the tables with all that belongs to them.
-const DROPS: Uses =
+const DROPS: StatementTemplates =
     &[("table", &["SELECT * FROM \"?\"", "DELETE FROM \"?\" WHERE true", "DROP TABLE \"?\""])];
 
 /// Changes the tables, and drops the other elements one by one.
-const CHANGES: Uses = &[
+const CHANGES: StatementTemplates = &[
     ("table", &["INSERT INTO \"?\" DEFAULT VALUES", "ALTER TABLE \"?\" ADD \"added here\""]),
     ("trigger", &["DROP TRIGGER \"?\""]),
     ("view", &["DROP VIEW \"?\""]),
@@ -148,7 +148,7 @@ const CHANGES: Uses = &[
 ];
 
 /// Checks that using an accepted file never reports corruption, which would stop every node.
-fn serves(path: &Path, uses: Uses) {
+fn assert_usable(path: &Path, uses: StatementTemplates) {
     let mut elements = inventory::elements(path).unwrap_or_default();
     // `rusqlite` panics on a type that is not UTF-8. The server catches that, but the fuzzer
     // cannot.

@@ -2,7 +2,7 @@
 //! next.
 //!
 //! A session owns no connection. It borrows a reader (`query/session_reader`) or the draft
-//! (`write/calls`), and puts its [`Context`] on it. That holds what SQLite keeps on a connection
+//! (`write/calls`), and puts its [`SessionContext`] on it. That holds what SQLite keeps on a connection
 //! between transactions.
 
 use std::collections::BTreeMap;
@@ -55,27 +55,27 @@ const TEMPORARY_BYTES: u64 = 256 << 10;
 
 /// A statement in a batch.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct SessionStep {
     pub(crate) statement: Statement,
-    pub(crate) kind: Kind,
-    pub(crate) condition: Option<Condition>,
+    pub(crate) kind: StepAction,
+    pub(crate) condition: Option<StepCondition>,
     /// If false, the statement runs to its end and its rows are dropped.
     pub(crate) wants_rows: bool,
 }
 
 /// What is done with a step's statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum StepAction {
     Run(Class),
     /// The statement is only compiled.
     Describe,
     /// It fails without reaching SQLite.
-    Invalid(Failure),
+    Invalid(StepError),
 }
 
 /// Whether a step runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Condition {
+pub(crate) enum StepCondition {
     /// The earlier step at this place has run and succeeded.
     Succeeded(usize),
     Not(Box<Self>),
@@ -84,7 +84,7 @@ pub(crate) enum Condition {
     IsAutocommit,
 }
 
-impl Condition {
+impl StepCondition {
     fn holds(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
         let holds = |inner: &Self| inner.holds(succeeded, is_autocommit);
         match self {
@@ -97,11 +97,11 @@ impl Condition {
     }
 }
 
-impl Step {
+impl SessionStep {
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
-        let kind = Kind::of(&statement.sql);
-        if kind == Kind::Run(Class::BeginToRead) {
+        let kind = StepAction::of(&statement.sql);
+        if kind == StepAction::Run(Class::BeginToRead) {
             "BEGIN".clone_into(&mut statement.sql);
         }
         Self { statement, kind, condition: None, wants_rows: true }
@@ -111,12 +111,12 @@ impl Step {
     pub(crate) fn describing(sql: &str) -> Self {
         let first = Splitter::pieces(sql).first().copied().unwrap_or_default();
         let step = Self::new(Statement::plain(first));
-        Self { kind: if first.is_empty() { step.kind } else { Kind::Describe }, ..step }
+        Self { kind: if first.is_empty() { step.kind } else { StepAction::Describe }, ..step }
     }
 
     /// The class of the statement that it runs; `Blank` if it runs none.
     pub(crate) fn class(&self) -> Class {
-        if let Kind::Run(class) = self.kind { class } else { Class::Blank }
+        if let StepAction::Run(class) = self.kind { class } else { Class::Blank }
     }
 
     /// Whether the step runs, given which earlier steps have succeeded.
@@ -129,11 +129,11 @@ impl Step {
     pub(crate) fn is_described_apart(&self) -> bool {
         let sql = &self.statement.sql;
         let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
-        self.kind == Kind::Describe && (is_pragma() || Class::of(sql).is_control())
+        self.kind == StepAction::Describe && (is_pragma() || Class::of(sql).is_control())
     }
 }
 
-impl Kind {
+impl StepAction {
     pub(crate) fn of(sql: &str) -> Self {
         if scan::is_blank(sql) {
             return Self::invalid("SQL_NO_STATEMENT", "the SQL holds no statement");
@@ -146,21 +146,21 @@ impl Kind {
     }
 
     pub(crate) fn invalid(code: &'static str, message: &str) -> Self {
-        Self::Invalid(Failure::new(code, message))
+        Self::Invalid(StepError::new(code, message))
     }
 }
 
 /// What became of a step.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Done {
+pub(crate) enum SessionStepResult {
     /// Its condition did not hold.
     Skipped,
-    Ran(Yield),
-    Described(Description),
-    Failed(Failure),
+    Ran(StepOutput),
+    Described(StatementDescription),
+    Failed(StepError),
 }
 
-impl Done {
+impl SessionStepResult {
     pub(crate) fn has_succeeded(&self) -> bool {
         matches!(self, Self::Ran(_) | Self::Described(_))
     }
@@ -168,7 +168,7 @@ impl Done {
 
 /// The result of a statement. Declared types keep their case.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Yield {
+pub(crate) struct StepOutput {
     pub(crate) rows: Rows,
     /// 0 for anything but an INSERT, UPDATE or DELETE.
     pub(crate) rows_changed: u64,
@@ -179,7 +179,7 @@ pub(crate) struct Yield {
 
 /// A compiled statement.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Description {
+pub(crate) struct StatementDescription {
     /// The names with their prefixes; `None` for a bare `?`.
     pub(crate) parameters: Vec<Option<String>>,
     /// The columns, without values.
@@ -190,14 +190,14 @@ pub(crate) struct Description {
 
 /// An error with the code that clients match on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct StepError {
     pub(crate) code: &'static str,
     /// SQLite's extended code, if it says more.
     pub(crate) extended_code: Option<&'static str>,
     pub(crate) message: String,
 }
 
-impl Failure {
+impl StepError {
     pub(crate) fn new(code: &'static str, message: &str) -> Self {
         Self { code, extended_code: None, message: message.to_owned() }
     }
@@ -220,7 +220,7 @@ impl Failure {
 
 /// The state of a session outside a transaction. All of it but `temporary` fits into a token.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Context {
+pub(crate) struct SessionContext {
     pub(crate) foreign_keys: bool,
     #[serde(default)]
     keys_origin: KeysOrigin,
@@ -233,7 +233,7 @@ pub(crate) struct Context {
     /// The other pragmas that the session has set, with their values.
     pub(in crate::db) pragmas: BTreeMap<String, String>,
     #[serde(skip)]
-    pub(in crate::db) temporary: Option<Arc<Temporary>>,
+    pub(in crate::db) temporary: Option<Arc<TempDatabase>>,
 }
 
 /// Where a session's setting of `foreign_keys` comes from.
@@ -249,7 +249,7 @@ enum KeysOrigin {
     Chosen,
 }
 
-impl Context {
+impl SessionContext {
     /// Foreign keys are on unless the client chooses, as in libSQL.
     pub(crate) fn new(foreign_keys: Option<bool>) -> Self {
         let keys_origin =
@@ -258,7 +258,7 @@ impl Context {
     }
 
     /// Notes a step that has succeeded outside a transaction, if it reads or sets `foreign_keys`.
-    pub(crate) fn follow_pragma(&mut self, step: &Step) {
+    pub(crate) fn follow_pragma(&mut self, step: &SessionStep) {
         use KeysOrigin as O;
         let shows = || Pragma::of(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
         self.keys_origin = match (step.class(), self.keys_origin) {
@@ -276,7 +276,7 @@ impl Context {
     /// Whether a statement runs with foreign keys off although they are on. Clients close their
     /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP
     /// TABLE` would then delete the rows of other tables.
-    pub(in crate::db) fn spares_keys(&self, class: Class) -> bool {
+    pub(in crate::db) fn suspends_foreign_keys(&self, class: Class) -> bool {
         let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
         is_default && !Enforced::ForRows.covers(class)
     }
@@ -302,9 +302,9 @@ impl Context {
 
 /// A copy of a connection's database `temp`. SQLite deletes its file with the connection.
 #[derive(Debug)]
-pub(in crate::db) struct Temporary(Mutex<Connection>);
+pub(in crate::db) struct TempDatabase(Mutex<Connection>);
 
-impl Temporary {
+impl TempDatabase {
     /// Copies the temporary objects, if there are any. No transaction may be open.
     pub(in crate::db) fn of(connection: &Connection) -> Result<Option<Arc<Self>>> {
         let sql = "SELECT EXISTS(SELECT 1 FROM temp.sqlite_schema WHERE name!='sqlite_sequence')";
@@ -337,18 +337,18 @@ mod tests {
     #[test]
     fn a_step_is_exactly_one_statement() {
         let trigger = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one";
-        assert_eq!(Kind::of(trigger), Kind::Run(Class::Create));
+        assert_eq!(StepAction::of(trigger), StepAction::Run(Class::Create));
         for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
-            assert!(matches!(Kind::of(sql), Kind::Invalid(it) if it.code == code), "{sql}");
+            assert!(matches!(StepAction::of(sql), StepAction::Invalid(it) if it.code == code), "{sql}");
         }
     }
 
     #[test]
     fn a_skipped_step_has_not_succeeded() {
-        let failed = Condition::Not(Box::new(Condition::Succeeded(1)));
-        let both = Condition::All(vec![Condition::Succeeded(0), failed]);
+        let failed = StepCondition::Not(Box::new(StepCondition::Succeeded(1)));
+        let both = StepCondition::All(vec![StepCondition::Succeeded(0), failed]);
         assert!(both.holds(&[true, false], true) && !both.holds(&[true, true], true));
-        assert!(Condition::All(Vec::new()).holds(&[], true));
-        assert!(!Condition::Any(Vec::new()).holds(&[], true));
+        assert!(StepCondition::All(Vec::new()).holds(&[], true));
+        assert!(!StepCondition::Any(Vec::new()).holds(&[], true));
     }
 }

@@ -89,7 +89,7 @@ impl StateMachine {
     }
 
     /// Sets how much disk space the node can free for a checkpoint.
-    pub(crate) fn count_on(&mut self, freeable_bytes: u64) {
+    pub(crate) fn set_freeable_bytes(&mut self, freeable_bytes: u64) {
         self.freeable_bytes = freeable_bytes;
     }
 

@@ -35,7 +35,7 @@ use crate::storage::durable;
 
 /// How long the checkpoint before a replacement waits for readers. If it cannot finish, the undo
 /// point keeps its WAL. A longer wait would stall writes.
-const UNDO_PATIENCE: Duration = Duration::from_millis(50);
+const UNDO_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Options for opening a state machine.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub struct StateMachine {
     /// The draft in which SQL runs, created on demand.
     pub(super) drafting: Option<Drafting>,
     /// The changes that drafts capture.
-    pub(super) wanted: Option<Wanted>,
+    pub(super) capture_options: Option<Wanted>,
     pub(super) marked: Marked,
     pub(super) standing: Standing,
     pub(super) readers: Arc<Readers>,
@@ -100,7 +100,7 @@ impl StateMachine {
             base,
             write_back: WriteBack::default(),
             drafting: None,
-            wanted: None,
+            capture_options: None,
             marked,
             standing,
             readers,
@@ -139,7 +139,7 @@ impl StateMachine {
         file: &Path,
     ) -> Result<Result<(), String>, Fault> {
         let id = after.applied;
-        self.expect(id, 1);
+        self.assert_follows(id, 1);
         let replaced = self.replace_as(after, file)?;
         if replaced.is_err() {
             self.advance(id, Some(stamp), false);
@@ -156,7 +156,7 @@ impl StateMachine {
     ) -> Result<Result<(), LoadError>, Fault> {
         // All nodes now have identical files, so a new chain can start.
         after.chain = Some(Chain::begun_by(after.applied).0);
-        let old = self.checkpoint(UNDO_PATIENCE)?;
+        let old = self.checkpoint(UNDO_TIMEOUT)?;
         match replace::replace(&mut self.marked, Some(&old), file, after.clone()) {
             Ok(path) => self.switch_to(&path, after).map(Ok),
             Err(ReplaceError::Unusable(error)) => Ok(Err(error)),
@@ -197,7 +197,7 @@ impl StateMachine {
     /// # Panics
     /// As for [`Self::apply`].
     pub fn skip(&mut self, id: EntryId, stamp: Option<Stamp>) {
-        self.expect(id, 1);
+        self.assert_follows(id, 1);
         self.advance(id, stamp, false);
     }
 
@@ -214,27 +214,27 @@ impl StateMachine {
 
     /// Copies all changes into the main file as far as readers allow, and updates the mark. Waits
     /// up to `timeout` for readers so that the WAL can restart. The mark stays valid on error.
-    pub fn checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
-        self.checkpoint_with(patience, &mut || ())
+    pub fn checkpoint(&mut self, timeout: Duration) -> Result<Checkpoint, Fault> {
+        self.checkpoint_with(timeout, &mut || ())
     }
 
     /// Opens a snapshot at the last applied entry.
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
         let connection = connection.to(&self.marked.database())?;
-        let witness = self.witness()?;
+        let verifier = self.verifier()?;
         let pinned = connection.pin(self.standing.applied, &self.pins)?;
-        Ok(pinned.witnessed(witness, self.standing.clone()))
+        Ok(pinned.witnessed(verifier, self.standing.clone()))
     }
 
     /// Like `pin`, but for one slice of a corruption scan.
     pub fn pin_slice(&mut self, connection: Unpinned) -> Result<Slice, Fault> {
         let connection = connection.to(&self.marked.database())?;
-        let witness = self.witness()?;
-        Ok(Slice::new(connection.pin(self.standing.applied, &self.pins)?, witness))
+        let verifier = self.verifier()?;
+        Ok(Slice::new(connection.pin(self.standing.applied, &self.pins)?, verifier))
     }
 
     /// Flushes the cache, and creates a checksum verifier for the current state of the main file.
-    fn witness(&mut self) -> Result<Arc<Witness>, Fault> {
+    fn verifier(&mut self) -> Result<Arc<Witness>, Fault> {
         let (frames, copied) = self.on_base(|writer| checkpoint::count(writer))?;
         let frames = if frames == copied { 0 } else { frames };
         Ok(Arc::new(Witness::new(frames, self.marked.sums().clone())))
@@ -311,7 +311,7 @@ impl StateMachine {
     }
 
     /// Asserts that `id` is exactly `place` entries after the last applied one.
-    pub(super) fn expect(&self, id: EntryId, place: u64) {
+    pub(super) fn assert_follows(&self, id: EntryId, place: u64) {
         let applied = self.standing.applied.index;
         assert!(
             id.index == applied + place,

@@ -9,7 +9,7 @@ use super::scripts::{self, Act, Script};
 use super::visits::{Request, no_answer};
 use super::world::World;
 use crate::command::{Statement, Value};
-use crate::db::session::{Condition, Context, Done, Step};
+use crate::db::session::{StepCondition, SessionContext, SessionStepResult, SessionStep};
 use crate::node::requests::ProposeError;
 use crate::node::sessions::errand::{LOST, lost};
 use crate::node::sessions::session::Session;
@@ -147,14 +147,14 @@ impl World {
         self.enter(at);
         let handle = &self.nodes[at].running.as_ref()?.parts.handle;
         handle.limit_sessions(self.transactions.limits);
-        let gone = || Session::lost(Context::default(), lost(LOST, "this leader does not have it"));
+        let gone = || Session::lost(SessionContext::default(), lost(LOST, "this leader does not have it"));
         let session = match client.key {
             Some(key) => handle.take_session(key, None).unwrap_or_else(gone),
-            None => Session::new(Context::default()),
+            None => Session::new(SessionContext::default()),
         };
-        let step = |(place, (_, sql)): (usize, &(Act, String))| Step {
-            condition: place.checked_sub(1).map(Condition::Succeeded),
-            ..Step::new(Statement::plain(sql))
+        let step = |(place, (_, sql)): (usize, &(Act, String))| SessionStep {
+            condition: place.checked_sub(1).map(StepCondition::Succeeded),
+            ..SessionStep::new(Statement::plain(sql))
         };
         let steps = client.script.iter().take(client.at_once).enumerate().map(step).collect();
         if client.script.iter().take(client.at_once).any(|(act, _)| *act == Act::Commit) {
@@ -175,12 +175,12 @@ impl World {
             && board.wait_inherited(Duration::ZERO).is_ok()
     }
 
-    fn take_results(&mut self, client: &mut Client, all: &[Done]) {
+    fn take_results(&mut self, client: &mut Client, all: &[SessionStepResult]) {
         let (id, mut has_failed) = (client.record.id, false);
         let sent: Script = client.script.drain(..all.len()).collect();
         for ((act, sql), done) in sent.iter().zip(all) {
             match done {
-                Done::Ran(ran) => {
+                SessionStepResult::Ran(ran) => {
                     let may_run = !client.is_lost || *act == Act::Rollback;
                     assert!(may_run, "transaction {id} was lost, and then ran {sql}");
                     if *act == Act::Read {
@@ -192,12 +192,12 @@ impl World {
                     }
                     client.note(act);
                 }
-                Done::Failed(failure) => {
+                SessionStepResult::Failed(failure) => {
                     has_failed = true;
                     client.is_lost |= failure.code.starts_with("TRANSACTION_");
                     self.count(failure.code);
                 }
-                Done::Skipped | Done::Described(_) => {}
+                SessionStepResult::Skipped | SessionStepResult::Described(_) => {}
             }
         }
         if has_failed {

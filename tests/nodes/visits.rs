@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use crate::db::session::Step;
+use crate::db::session::SessionStep;
 use crate::db::stepping::Results;
 use crate::memory::Patience;
 use crate::node::handle::Inner;
@@ -33,7 +33,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn new(at: usize, session: Session, steps: Vec<Step>) -> Self {
+    pub(super) fn new(at: usize, session: Session, steps: Vec<SessionStep>) -> Self {
         let visit = Visit {
             sender: Sender { user: None, address: ([127, 0, 0, 1], 0).into() },
             may_write: true,

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::db::session::Context;
+use crate::db::session::SessionContext;
 use crate::node::SessionKey;
 use crate::os;
 
@@ -33,7 +33,7 @@ const USED_FOR: Duration = Duration::from_secs(30);
 pub(in crate::api) struct Baton {
     /// Makes each baton different.
     pub(super) nonce: u64,
-    pub(super) context: Context,
+    pub(super) context: SessionContext,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) kept: Option<SessionRef>,
 }
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_baton_is_read_only_for_its_owner_and_only_whole() {
-        let text = Baton { nonce: 7, context: Context::new(None), kept: None }.encode("c ann");
+        let text = Baton { nonce: 7, context: SessionContext::new(None), kept: None }.encode("c ann");
         assert!(Baton::decode(&text, "c ann").unwrap().context.foreign_keys);
         assert!(Baton::decode(&text, "c bob").is_none());
         for place in 0..text.len() {

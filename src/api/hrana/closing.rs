@@ -7,7 +7,7 @@
 use crate::db::class::{self, Class};
 use crate::db::connection::has_recursive_triggers;
 use crate::db::pragmas::{Pragma, Use, is_on};
-use crate::db::session::{Done, Failure, Kind, Step};
+use crate::db::session::{SessionStepResult, StepError, StepAction, SessionStep};
 
 const CODE: &str = "SESSION_CLOSES";
 
@@ -27,7 +27,7 @@ pub(super) enum RollbackLoss {
 }
 
 impl RollbackLoss {
-    pub(super) fn of(step: &Step) -> Self {
+    pub(super) fn of(step: &SessionStep) -> Self {
         match step.class() {
             class if class.is_write() => Self::Write,
             class if class.names_savepoint() => Self::Savepoint,
@@ -45,7 +45,7 @@ impl RollbackLoss {
 /// Takes back the success of what the close rolls back. `results` and `losses` have an element for
 /// each step of the request. The open transaction has the session's last `uncommitted` steps.
 pub(super) fn fail_rolled_back<'d>(
-    results: impl Iterator<Item = &'d mut Done>,
+    results: impl Iterator<Item = &'d mut SessionStepResult>,
     losses: &[RollbackLoss],
     uncommitted: usize,
 ) {
@@ -58,13 +58,13 @@ pub(super) fn fail_rolled_back<'d>(
             RollbackLoss::Write => true,
         };
         if misleads && done.has_succeeded() {
-            *done = Done::Failed(Failure::new(CODE, ROLLED_BACK));
+            *done = SessionStepResult::Failed(StepError::new(CODE, ROLLED_BACK));
         }
     }
 }
 
 /// `steps` are those of the closing request. `is_alone` says that it holds only one other request.
-pub(super) fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
+pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
     if !steps.iter().all(|step| only_prepares(step)) {
         return;
     }
@@ -92,12 +92,12 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut Step>, is_alone: bool) {
             "the client closes its session with this request, so the {what} would be lost before \
              any statement could use it: {way_out}"
         );
-        step.kind = Kind::invalid(CODE, &message);
+        step.kind = StepAction::invalid(CODE, &message);
     }
 }
 
 /// Whether the step neither reads nor writes the database.
-fn only_prepares(step: &Step) -> bool {
+fn only_prepares(step: &SessionStep) -> bool {
     let sql = &step.statement.sql;
     match step.class() {
         Class::Create => class::creates_temporary(sql),

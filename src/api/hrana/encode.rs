@@ -10,7 +10,7 @@ use crate::api::encode::json::{push_array, push_integer, push_string, push_unsig
 use crate::api::encode::pieces::{self, Spill};
 use crate::command::Value;
 use crate::db::outcome::Rows;
-use crate::db::session::{Description, Done, Failure, Yield};
+use crate::db::session::{StatementDescription, SessionStepResult, StepError, StepOutput};
 
 const TAKES_ALL: &str = "a Vec takes everything";
 
@@ -27,7 +27,7 @@ pub(super) fn pipeline(
 }
 
 /// Writes one line for each entry. Clients differ on the optional last line, so there is none.
-pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[Done], spill: Spill<'_>) {
+pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[SessionStepResult], spill: Spill<'_>) {
     // Each byte is escaped once, just before it may leave the buffer.
     let mut escaped = 0;
     let spill: Spill<'_> = &mut |out| {
@@ -39,7 +39,7 @@ pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[Done], spill
     out.extend(b"}\n");
     for (step, done) in all.iter().enumerate() {
         match done {
-            Done::Ran(ran) => {
+            SessionStepResult::Ran(ran) => {
                 write!(out, r#"{{"type":"step_begin","step":{step},"#).expect(TAKES_ALL);
                 push_columns(out, &ran.rows);
                 out.extend(b"}\n");
@@ -51,11 +51,11 @@ pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[Done], spill
                 out.extend(br#"{"type":"step_end","#);
                 push_counts(out, ran);
             }
-            Done::Failed(failure) => {
+            SessionStepResult::Failed(failure) => {
                 write!(out, r#"{{"type":"step_error","step":{step},"error":"#).expect(TAKES_ALL);
                 push_failure(out, failure);
             }
-            Done::Skipped | Done::Described(_) => continue,
+            SessionStepResult::Skipped | SessionStepResult::Described(_) => continue,
         }
         out.extend(b"}\n");
         spill(out);
@@ -75,7 +75,7 @@ fn escape_line_breaks(out: &mut Vec<u8>, from: usize) {
 pub(super) fn alone(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
     out.extend(br#"{"result":"#);
     match response {
-        HranaResponse::Execute(Done::Ran(ran)) => push_output(out, ran, spill),
+        HranaResponse::Execute(SessionStepResult::Ran(ran)) => push_output(out, ran, spill),
         HranaResponse::Batch(all) => push_batch(out, all, spill),
         _ => out.extend(b"null"),
     }
@@ -83,7 +83,7 @@ pub(super) fn alone(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_
 }
 
 /// Writes the body of a request that has failed as a whole. Clients differ in the field they read.
-pub(super) fn refusal(failure: &Failure) -> Vec<u8> {
+pub(super) fn refusal(failure: &StepError) -> Vec<u8> {
     let mut out = Vec::new();
     push_failure(&mut out, failure);
     out.pop();
@@ -105,18 +105,18 @@ fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) 
     };
     match response {
         HranaResponse::Failed(failure)
-        | HranaResponse::Execute(Done::Failed(failure))
-        | HranaResponse::Describe(Done::Failed(failure)) => {
+        | HranaResponse::Execute(SessionStepResult::Failed(failure))
+        | HranaResponse::Describe(SessionStepResult::Failed(failure)) => {
             out.extend(br#"{"type":"error","error":"#);
             push_failure(out, failure);
             return out.push(b'}');
         }
-        HranaResponse::Execute(Done::Ran(ran)) => {
+        HranaResponse::Execute(SessionStepResult::Ran(ran)) => {
             begin(out, "execute");
             out.extend(br#","result":"#);
             push_output(out, ran, spill);
         }
-        HranaResponse::Describe(Done::Described(description)) => {
+        HranaResponse::Describe(SessionStepResult::Described(description)) => {
             begin(out, "describe");
             out.extend(br#","result":"#);
             push_description(out, description);
@@ -137,13 +137,13 @@ fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) 
     spill(out);
 }
 
-fn push_batch(out: &mut Vec<u8>, all: &[Done], spill: Spill<'_>) {
+fn push_batch(out: &mut Vec<u8>, all: &[SessionStepResult], spill: Spill<'_>) {
     for (key, lists_errors) in [(r#"{"step_results":"#, false), (r#","step_errors":"#, true)] {
         out.extend(key.as_bytes());
         push_array(out, all, |out, done| {
             match done {
-                Done::Ran(ran) if !lists_errors => push_output(out, ran, spill),
-                Done::Failed(failure) if lists_errors => push_failure(out, failure),
+                SessionStepResult::Ran(ran) if !lists_errors => push_output(out, ran, spill),
+                SessionStepResult::Failed(failure) if lists_errors => push_failure(out, failure),
                 _ => out.extend(b"null"),
             }
             spill(out);
@@ -152,7 +152,7 @@ fn push_batch(out: &mut Vec<u8>, all: &[Done], spill: Spill<'_>) {
     out.push(b'}');
 }
 
-fn push_output(out: &mut Vec<u8>, ran: &Yield, spill: Spill<'_>) {
+fn push_output(out: &mut Vec<u8>, ran: &StepOutput, spill: Spill<'_>) {
     out.push(b'{');
     push_columns(out, &ran.rows);
     out.extend(br#","rows":"#);
@@ -169,7 +169,7 @@ fn push_output(out: &mut Vec<u8>, ran: &Yield, spill: Spill<'_>) {
         .expect(TAKES_ALL);
 }
 
-fn push_counts(out: &mut Vec<u8>, ran: &Yield) {
+fn push_counts(out: &mut Vec<u8>, ran: &StepOutput) {
     out.extend(br#""affected_row_count":"#);
     push_unsigned(out, ran.rows_changed);
     out.extend(br#","last_insert_rowid":"#);
@@ -179,8 +179,8 @@ fn push_counts(out: &mut Vec<u8>, ran: &Yield) {
     }
 }
 
-fn push_description(out: &mut Vec<u8>, description: &Description) {
-    let Description { parameters, rows, is_explain, is_read_only } = description;
+fn push_description(out: &mut Vec<u8>, description: &StatementDescription) {
+    let StatementDescription { parameters, rows, is_explain, is_read_only } = description;
     out.extend(br#"{"params":"#);
     push_array(out, parameters, |out, name| {
         out.extend(br#"{"name":"#);
@@ -245,7 +245,7 @@ fn push_value(out: &mut Vec<u8>, value: &Value, spill: Spill<'_>) {
     out.push(b'}');
 }
 
-fn push_failure(out: &mut Vec<u8>, Failure { code, extended_code, message }: &Failure) {
+fn push_failure(out: &mut Vec<u8>, StepError { code, extended_code, message }: &StepError) {
     out.extend(br#"{"message":"#);
     push_string(out, message);
     write!(out, r#","code":"{code}""#).expect(TAKES_ALL);

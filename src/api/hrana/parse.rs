@@ -18,7 +18,7 @@ use crate::api::guards::memory::BODY_COPIES;
 use crate::api::params::Params;
 use crate::command::{Parameters, Value};
 use crate::db::outcome::{Outcome, Rows, StatementResult};
-use crate::db::session::Condition;
+use crate::db::session::StepCondition;
 
 /// Clients differ in whether they pad.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -48,7 +48,7 @@ pub(in crate::api) struct Pipeline {
 
 pub(in crate::api) enum HranaRequest {
     Execute(HranaStatement),
-    Batch(Vec<(Option<Condition>, HranaStatement)>),
+    Batch(Vec<(Option<StepCondition>, HranaStatement)>),
     Sequence(SqlSource),
     Describe(SqlSource),
     StoreSql(i32, String),
@@ -208,25 +208,25 @@ enum ConditionType {
 
 impl WireCondition {
     /// `position` is that of its own step.
-    fn check(self, position: usize) -> Result<Condition, BadHranaBody> {
+    fn check(self, position: usize) -> Result<StepCondition, BadHranaBody> {
         let Self { r#type, step, cond, conds } = self;
         let succeeded = || match step {
-            Some(step) if step < position => Ok(Condition::Succeeded(step)),
+            Some(step) if step < position => Ok(StepCondition::Succeeded(step)),
             _ => Err(BadHranaBody::LaterStep(position)),
         };
-        let all = || -> Result<Vec<Condition>, BadHranaBody> {
+        let all = || -> Result<Vec<StepCondition>, BadHranaBody> {
             conds.ok_or(BadHranaBody::Missing("conds"))?.into_iter().map(|it| it.check(position)).collect()
         };
         Ok(match r#type {
             ConditionType::Ok => succeeded()?,
             // As in libSQL's server, a skipped step counts too.
-            ConditionType::Error => Condition::Not(Box::new(succeeded()?)),
+            ConditionType::Error => StepCondition::Not(Box::new(succeeded()?)),
             ConditionType::Not => {
-                Condition::Not(Box::new(cond.ok_or(BadHranaBody::Missing("cond"))?.check(position)?))
+                StepCondition::Not(Box::new(cond.ok_or(BadHranaBody::Missing("cond"))?.check(position)?))
             }
-            ConditionType::And => Condition::All(all()?),
-            ConditionType::Or => Condition::Any(all()?),
-            ConditionType::IsAutocommit => Condition::IsAutocommit,
+            ConditionType::And => StepCondition::All(all()?),
+            ConditionType::Or => StepCondition::Any(all()?),
+            ConditionType::IsAutocommit => StepCondition::IsAutocommit,
         })
     }
 }

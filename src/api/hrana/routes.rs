@@ -19,7 +19,7 @@ use crate::api::guards::memory::refusal;
 use crate::api::params::Params;
 use crate::api::remote::ForwardKind;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
-use crate::db::session::{Done, Failure};
+use crate::db::session::{SessionStepResult, StepError};
 use crate::db::stepping::Results;
 use crate::http::{Content, Reply};
 use crate::memory::Held;
@@ -81,7 +81,7 @@ pub(in crate::api) fn in_json(mut reply: Reply) -> Reply {
         507 => ("SQLITE_FULL", said),
         _ => ("UNAVAILABLE", said),
     };
-    reply.content = Content::Bytes(encode::refusal(&Failure::new(code, message)));
+    reply.content = Content::Bytes(encode::refusal(&StepError::new(code, message)));
     reply.status = if reply.status == 404 { 501 } else { reply.status };
     reply.headers.retain(|(name, _)| *name != "Content-Type");
     reply.with("Content-Type", JSON)
@@ -91,7 +91,7 @@ fn is_json(reply: &Reply) -> bool {
     reply.headers.iter().any(|(name, value)| *name == "Content-Type" && value == JSON)
 }
 
-fn failed(status: u16, failure: &Failure) -> Reply {
+fn failed(status: u16, failure: &StepError) -> Reply {
     Reply { status, ..reply::bytes(encode::refusal(failure)) }.with("Content-Type", JSON)
 }
 
@@ -238,7 +238,7 @@ fn answer(
     responses: Vec<HranaResponse>,
     held: (Held, Option<Held>),
 ) -> Reply {
-    if let (HranaEndpoint::Execute, Some(HranaResponse::Execute(Done::Failed(failure)))) =
+    if let (HranaEndpoint::Execute, Some(HranaResponse::Execute(SessionStepResult::Failed(failure)))) =
         (endpoint, responses.first())
     {
         return failed(400, failure);

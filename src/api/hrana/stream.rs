@@ -9,7 +9,7 @@ use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
 use crate::db::class::Class;
-use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
+use crate::db::session::{StepCondition, SessionContext, SessionStepResult, StepError, StepAction, SessionStep};
 use crate::db::splitter::Splitter;
 use crate::error_code::{ErrorCode, NOT_PERMITTED};
 use crate::memory::{Held, Short};
@@ -43,42 +43,42 @@ pub(super) struct HranaCaller<'a> {
 
 /// The answer to one request.
 pub(super) enum HranaResponse {
-    Execute(Done),
-    Batch(Vec<Done>),
-    Describe(Done),
+    Execute(SessionStepResult),
+    Batch(Vec<SessionStepResult>),
+    Describe(SessionStepResult),
     /// It has no fields but this type.
     Plain(&'static str),
     Autocommit(bool),
-    Failed(Failure),
+    Failed(StepError),
 }
 
 /// Why a whole body fails.
 #[derive(Debug)]
 pub(super) enum PipelineError {
     /// The client has made a mistake, or has lost its stored SQL. Nothing has run.
-    Refused(Failure),
+    Refused(StepError),
     /// The baton leads to no session. Nothing has run.
-    SessionLost(ErrorCode, Failure),
+    SessionLost(ErrorCode, StepError),
     TooManyStatements,
     Session(SessionError),
 }
 
 /// A request that is ready to run.
 enum PreparedRequest {
-    Steps(Vec<Step>, fn(Vec<Done>) -> HranaResponse),
+    Steps(Vec<SessionStep>, fn(Vec<SessionStepResult>) -> HranaResponse),
     Autocommit,
     Done(HranaResponse),
 }
 
 /// A request that has run. The results of its steps may still change.
 enum FinishedRequest {
-    Steps(Vec<Done>, fn(Vec<Done>) -> HranaResponse),
+    Steps(Vec<SessionStepResult>, fn(Vec<SessionStepResult>) -> HranaResponse),
     Other(HranaResponse),
 }
 
 /// Runs a batch of a session.
 type StepRunner<'r> =
-    &'r dyn Fn(&mut Session, Vec<Step>, &mut Visit) -> Result<Vec<Done>, SessionError>;
+    &'r dyn Fn(&mut Session, Vec<SessionStep>, &mut Visit) -> Result<Vec<SessionStepResult>, SessionError>;
 
 /// The next baton, and a response for each request.
 pub(super) type PipelineResponse = (Option<String>, Vec<HranaResponse>);
@@ -95,7 +95,7 @@ impl HranaCaller<'_> {
         }
         let run: StepRunner<'_> = &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
-            let session = Session::new(Context::new(self.foreign_keys));
+            let session = Session::new(SessionContext::new(self.foreign_keys));
             return self.run_requests(session, requests, run);
         };
         let baton = self.accept(&baton)?;
@@ -122,9 +122,9 @@ impl HranaCaller<'_> {
         }
         let (session, unserved) = if kept.is_some() && !(may_have_run && may_commit(&requests)) {
             let why = if may_have_run { "the leader has not answered" } else { said };
-            (Session::lost(context, lost(LOST, why)), Failure::new("UNAVAILABLE", why))
+            (Session::lost(context, lost(LOST, why)), StepError::new("UNAVAILABLE", why))
         } else if context.has_failed_commit && texts(&requests).all(|sql| class_of(sql).is_end()) {
-            (Session::new(context), Failure::new("UNAVAILABLE", said))
+            (Session::new(context), StepError::new("UNAVAILABLE", said))
         } else {
             let [HranaRequest::Execute(HranaStatement { sql, .. })] = &requests[..] else { return None };
             let leaves_none_open = kept.is_none() || class_of(sql) == Class::Commit;
@@ -132,7 +132,7 @@ impl HranaCaller<'_> {
                 return None;
             }
             let code = if may_have_run { "OUTCOME_UNKNOWN" } else { "UNAVAILABLE" };
-            (Session::new(context), Failure::new(code, said))
+            (Session::new(context), StepError::new(code, said))
         };
         let run: StepRunner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
         self.run_requests(session, requests, run).ok()
@@ -166,7 +166,7 @@ impl HranaCaller<'_> {
         if kept.has_temporary && !matches!(requests, [HranaRequest::Close]) {
             let message = format!("the temporary tables are lost, because {GONE}. Connect again");
             let code = if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" };
-            let failure = Failure::new(code, &message);
+            let failure = StepError::new(code, &message);
             return Err(PipelineError::SessionLost(ErrorCode::TemporaryTablesLost, failure));
         }
         if !kept.is_in_transaction {
@@ -176,7 +176,7 @@ impl HranaCaller<'_> {
             "the transaction is lost, because {GONE}. It was rolled back, unless an earlier request \
              with this baton has committed it. Send ROLLBACK"
         );
-        Ok(Session::lost(context, Failure::new(LOST, &message)))
+        Ok(Session::lost(context, StepError::new(LOST, &message)))
     }
 
     fn run_prepared(
@@ -275,7 +275,7 @@ fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSource> {
 /// `Blank` stands for stored SQL, and for a text that is not one statement.
 fn class_of(sql: &SqlSource) -> Class {
     let SqlSource::Text(text) = sql else { return Class::Blank };
-    if let Kind::Run(class) = Kind::of(text) { class } else { Class::Blank }
+    if let StepAction::Run(class) = StepAction::of(text) { class } else { Class::Blank }
 }
 
 /// Whether these requests could commit something if a transaction is open before them. Any failed
@@ -287,7 +287,7 @@ fn may_commit(requests: &[HranaRequest]) -> bool {
 }
 
 fn bad_baton(code: &'static str, message: &str) -> PipelineError {
-    PipelineError::SessionLost(ErrorCode::SessionLost, Failure::new(code, message))
+    PipelineError::SessionLost(ErrorCode::SessionLost, StepError::new(code, message))
 }
 
 /// Turns requests into steps.
@@ -305,9 +305,9 @@ impl StepBuilder<'_, '_> {
                 // A deferred foreign key leaves the transaction open, and the pool's next writes
                 // would be lost with it.
                 if self.caller.is_knex && steps[0].class() == Class::Commit {
-                    let condition = Some(Condition::Not(Box::new(Condition::IsAutocommit)));
-                    let rollback = Step::new(command::Statement::plain("ROLLBACK"));
-                    steps.push(Step { condition, ..rollback });
+                    let condition = Some(StepCondition::Not(Box::new(StepCondition::IsAutocommit)));
+                    let rollback = SessionStep::new(command::Statement::plain("ROLLBACK"));
+                    steps.push(SessionStep { condition, ..rollback });
                 }
                 PreparedRequest::Steps(steps, |mut done| HranaResponse::Execute(done.remove(0)))
             }
@@ -316,13 +316,13 @@ impl StepBuilder<'_, '_> {
                 PreparedRequest::Steps(steps.collect::<Result<_, _>>()?, HranaResponse::Batch)
             }
             HranaRequest::Sequence(sql) => PreparedRequest::Steps(self.script(sql)?, |done| {
-                let failed = |it| if let Done::Failed(failure) = it { Some(failure) } else { None };
+                let failed = |it| if let SessionStepResult::Failed(failure) = it { Some(failure) } else { None };
                 // The last error has ended the script. Any before it only report the rollback.
                 let failure = done.into_iter().rev().find_map(failed);
                 failure.map_or(HranaResponse::Plain("sequence"), HranaResponse::Failed)
             }),
             HranaRequest::Describe(sql) => {
-                let steps = vec![Step::describing(&self.text(sql)?)];
+                let steps = vec![SessionStep::describing(&self.text(sql)?)];
                 PreparedRequest::Steps(steps, |mut done| HranaResponse::Describe(done.remove(0)))
             }
             HranaRequest::StoreSql(id, text) => PreparedRequest::Done(self.store(id, text)),
@@ -339,43 +339,43 @@ impl StepBuilder<'_, '_> {
         self.session.texts.remove(&id);
         if text.len() > STORED_BYTES_MAX {
             let message = format!("a stored text may have {STORED_BYTES_MAX} bytes");
-            return HranaResponse::Failed(Failure::new("SQL_STORE_TOO_LARGE", &message));
+            return HranaResponse::Failed(StepError::new("SQL_STORE_TOO_LARGE", &message));
         }
         if self.session.texts.len() >= STORED_MAX {
             let message = format!("a session may store {STORED_MAX} texts: close one first");
-            return HranaResponse::Failed(Failure::new("SQL_STORE_TOO_MANY", &message));
+            return HranaResponse::Failed(StepError::new("SQL_STORE_TOO_MANY", &message));
         }
         self.session.texts.insert(id, text);
         HranaResponse::Plain("store_sql")
     }
 
-    fn script(&mut self, sql: SqlSource) -> Result<Vec<Step>, PipelineError> {
+    fn script(&mut self, sql: SqlSource) -> Result<Vec<SessionStep>, PipelineError> {
         let text = self.text(sql)?;
         self.charge(memchr::memchr_iter(b';', text.as_bytes()).count() as u64 * STEP_BYTES)?;
         let step = |(position, piece): (usize, &str)| {
             let (sql, parameters) =
                 (SqlSource::Text(piece.to_owned()), Parameters::Positional(Vec::new()));
-            let condition = position.checked_sub(1).map(Condition::Succeeded);
+            let condition = position.checked_sub(1).map(StepCondition::Succeeded);
             self.step(condition, HranaStatement { sql, parameters, wants_rows: false })
         };
         Splitter::pieces(&text).into_iter().enumerate().map(step).collect()
     }
 
-    fn step(&mut self, condition: Option<Condition>, it: HranaStatement) -> Result<Step, PipelineError> {
+    fn step(&mut self, condition: Option<StepCondition>, it: HranaStatement) -> Result<SessionStep, PipelineError> {
         let left = self.statements_left.checked_sub(1);
         self.statements_left = left.ok_or(PipelineError::TooManyStatements)?;
         let HranaStatement { sql, parameters, wants_rows } = it;
-        let mut step = Step::new(command::Statement { sql: self.text(sql)?, parameters });
+        let mut step = SessionStep::new(command::Statement { sql: self.text(sql)?, parameters });
         if matches!(step.statement.parameters, Parameters::Mixed { .. }) {
             let message = "a statement takes either args or named_args";
-            step.kind = Kind::invalid("ARGS_BOTH_POSITIONAL_AND_NAMED", message);
+            step.kind = StepAction::invalid("ARGS_BOTH_POSITIONAL_AND_NAMED", message);
         }
         let reads = step.class().may_read() && !step.class().is_pragma();
         if reads && !self.caller.may_read {
             let message = format!("not authorized: this statement {NOT_PERMITTED} query");
-            step.kind = Kind::invalid("SQLITE_AUTH", &message);
+            step.kind = StepAction::invalid("SQLITE_AUTH", &message);
         }
-        Ok(Step { condition, wants_rows, ..step })
+        Ok(SessionStep { condition, wants_rows, ..step })
     }
 
     fn text(&mut self, sql: SqlSource) -> Result<String, PipelineError> {
@@ -389,7 +389,7 @@ impl StepBuilder<'_, '_> {
                 return Err(PipelineError::Refused(loss.clone()));
             }
             let message = format!("the session has no SQL with the id {id}: store it again");
-            return Err(PipelineError::Refused(Failure::new("SQL_NOT_FOUND", &message)));
+            return Err(PipelineError::Refused(StepError::new("SQL_NOT_FOUND", &message)));
         };
         self.charge(text.len() as u64 * BODY_COPIES).map(|()| text)
     }

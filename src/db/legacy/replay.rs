@@ -29,7 +29,7 @@ impl StateMachine {
     /// If the entries do not directly follow the last applied one, because a gap would lose data.
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         for (task, place) in tasks.iter().zip(1..) {
-            self.expect(task.id, place);
+            self.assert_follows(task.id, place);
         }
         let applied = self.drafting_for_replay()?.applier.apply(tasks);
         // Dropping the draft discards a partly executed request.
@@ -55,7 +55,7 @@ impl StateMachine {
     /// # Panics
     /// As for [`Self::apply`].
     pub fn run_script(&mut self, id: EntryId, stamp: Stamp, path: &Path) -> Result<Outcome, Fault> {
-        self.expect(id, 1);
+        self.assert_follows(id, 1);
         let unreadable =
             |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
         let mut file = File::open(path).map_err(unreadable)?;
@@ -83,7 +83,7 @@ impl StateMachine {
         stamp: Stamp,
         (changed, sum): (u64, u64),
     ) -> Result<Written, Fault> {
-        self.expect(id, 1);
+        self.assert_follows(id, 1);
         let written = if self.standing.changed.index != changed || !self.standing.is_legacy() {
             Written::Void
         } else if self.sum_pages()? == sum {

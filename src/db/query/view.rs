@@ -10,7 +10,7 @@ use crate::db::run::execute::{Run, Stop};
 use crate::db::run::fault::Fault;
 use crate::db::run::refusal::Refusal;
 use crate::db::run::stepping::Results;
-use crate::db::session::{Context, Description, Done, Failure, Kind, Step};
+use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep};
 use crate::db::sql::class::Class;
 
 /// The memory of a connection before it has read anything.
@@ -25,7 +25,7 @@ impl Readers {
     /// Borrows a connection, and repeats the statements that have opened the session's transaction.
     pub(crate) fn view(
         &self,
-        context: &Context,
+        context: &SessionContext,
         opening: &[String],
         gone: &Gone,
     ) -> Result<View, ReadError> {
@@ -47,11 +47,11 @@ impl View {
     /// Runs a step. Returns `None` if it needs the draft.
     pub(crate) fn run(
         &mut self,
-        step: &Step,
-        context: &mut Context,
+        step: &SessionStep,
+        context: &mut SessionContext,
         results: &mut Results,
         time_max: Option<Duration>,
-    ) -> Result<Option<Done>, ReadError> {
+    ) -> Result<Option<SessionStepResult>, ReadError> {
         let (class, is_pragma) = (step.class(), Class::of(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
@@ -65,23 +65,23 @@ impl View {
             before_each: &|| reader.watch.limit(time_max),
             ..reader.run(&counts)
         };
-        reader.guard.controls.set(class.is_control() || step.kind == Kind::Describe);
+        reader.guard.controls.set(class.is_control() || step.kind == StepAction::Describe);
         reader.guard.ignored.take();
         let done = run.perform(step, context, &reader.counters, results);
         reader.guard.controls.set(false);
         let is_write = match &done {
-            Ok(Done::Failed(failure)) => failure.message == Refusal::WriteInQuery.to_string(),
+            Ok(SessionStepResult::Failed(failure)) => failure.message == Refusal::WriteInQuery.to_string(),
             _ => reader.guard.ignored.take(),
         };
         match done {
-            Ok(_) if is_write && step.kind == Kind::Describe => {
-                Ok(Some(Done::Described(Description::default())))
+            Ok(_) if is_write && step.kind == StepAction::Describe => {
+                Ok(Some(SessionStepResult::Described(StatementDescription::default())))
             }
             Ok(_) if is_write => Ok(None),
             Ok(done) => Ok(Some(done)),
             Err(Stop::Interrupted) => {
                 let message = reader.watch.interrupted()?;
-                Ok(Some(Done::Failed(Failure::new("SQLITE_INTERRUPT", &message))))
+                Ok(Some(SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", &message))))
             }
             Err(stop) => Err(ReadError::Fault(stop.into_fault())),
         }

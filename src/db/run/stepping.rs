@@ -9,7 +9,7 @@ use super::outcome::{Columns, Rows};
 use super::rows::{Enough, Fetched, Held, Sink};
 use super::{compile, raw};
 use crate::command::Statement;
-use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
+use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
 use crate::db::sql::class::Class;
 use crate::db::sql::pragmas;
 use crate::db::sql::redefinition::Redefinition;
@@ -28,7 +28,7 @@ pub(crate) struct Results {
 impl Run<'_> {
     /// Sets the session's pragmas. The authorizer checks them again, because the schema may have
     /// changed.
-    pub(in crate::db) fn set_pragmas(&self, context: &Context) -> Result<(), Stop> {
+    pub(in crate::db) fn set_pragmas(&self, context: &SessionContext) -> Result<(), Stop> {
         for (name, value) in &context.pragmas {
             if pragmas::is_of_session(name) {
                 let sql = format!("PRAGMA {name}='{}'", value.replace('\'', "''"));
@@ -41,20 +41,20 @@ impl Run<'_> {
     /// Runs a step and brings `context` up to date. `ExecError::Failed` is never returned.
     pub(in crate::db) fn perform(
         &self,
-        step: &Step,
-        context: &mut Context,
+        step: &SessionStep,
+        context: &mut SessionContext,
         counters: &Counters,
         results: &mut Results,
-    ) -> Result<Done, Stop> {
+    ) -> Result<SessionStepResult, Stop> {
         self.guard.take_code();
         let done = match &step.kind {
-            Kind::Invalid(failure) => return Ok(Done::Failed(failure.clone())),
-            Kind::Describe => self.describe(&step.statement.sql).map(Done::Described),
-            Kind::Run(_) => self.run_step(step, context, counters, results).map(Done::Ran),
+            StepAction::Invalid(failure) => return Ok(SessionStepResult::Failed(failure.clone())),
+            StepAction::Describe => self.describe(&step.statement.sql).map(SessionStepResult::Described),
+            StepAction::Run(_) => self.run_step(step, context, counters, results).map(SessionStepResult::Ran),
         };
         match done {
             Err(Stop::Failed(message)) => {
-                Ok(Done::Failed(Failure::of_sqlite(self.guard.take_code(), message)))
+                Ok(SessionStepResult::Failed(StepError::of_sqlite(self.guard.take_code(), message)))
             }
             done => done,
         }
@@ -62,15 +62,15 @@ impl Run<'_> {
 
     fn run_step(
         &self,
-        step: &Step,
-        context: &mut Context,
+        step: &SessionStep,
+        context: &mut SessionContext,
         counters: &Counters,
         results: &mut Results,
-    ) -> Result<Yield, Stop> {
+    ) -> Result<StepOutput, Stop> {
         let (connection, started) = (self.connection, Instant::now());
         let (class, total_before) = (step.class(), connection.total_changes());
         raw::set_last_insert_rowid(connection, context.last_insert_id);
-        let Context { changes, total_changes, .. } = *context;
+        let SessionContext { changes, total_changes, .. } = *context;
         raw::set_changes(connection, changes);
         counters.carry(Some(Carried { total_changes, total_before }));
         self.guard.has_run.take();
@@ -96,7 +96,7 @@ impl Run<'_> {
         if connection.is_autocommit() {
             context.follow_pragma(step);
         }
-        Ok(Yield {
+        Ok(StepOutput {
             rows: sink.held.into_rows(),
             rows_changed: rows_changed.unwrap_or(0),
             last_insert_id: (class == Class::Insert).then_some(context.last_insert_id),
@@ -104,18 +104,18 @@ impl Run<'_> {
         })
     }
 
-    fn describe(&self, sql: &str) -> Result<Description, Stop> {
+    fn describe(&self, sql: &str) -> Result<StatementDescription, Stop> {
         if Redefinition::of(sql).is_some() {
-            return Ok(Description::default());
+            return Ok(StatementDescription::default());
         }
         (self.before_each)();
         let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error));
         self.guard.take_concern();
         self.guard.take_pragmas();
-        let Some(compiled) = compiled? else { return Ok(Description::default()) };
+        let Some(compiled) = compiled? else { return Ok(StatementDescription::default()) };
         let name = |place| compiled.parameter_name(place).map(str::to_owned);
         let Columns { names, declared } = self.columns(&compiled);
-        Ok(Description {
+        Ok(StatementDescription {
             parameters: (1..=compiled.parameter_count()).map(name).collect(),
             rows: Rows { columns: names, declared, values: Vec::new() },
             is_explain: compiled.is_explain() != 0,
@@ -127,7 +127,7 @@ impl Run<'_> {
 /// Buffers the rows if the step wants them.
 struct Wanted<'s> {
     held: Held,
-    step: &'s Step,
+    step: &'s SessionStep,
     left: u64,
     /// 0: no limit.
     bytes_max: u64,

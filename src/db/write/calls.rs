@@ -18,7 +18,7 @@ use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::stepping::Results;
-use crate::db::session::{Context, Done, Failure, Step, Temporary};
+use crate::db::session::{SessionContext, SessionStepResult, StepError, SessionStep, TempDatabase};
 use crate::db::sql::class::Class;
 use crate::db::sql::scan;
 use crate::memory;
@@ -28,10 +28,10 @@ const DEFER: &str = "defer_foreign_keys";
 
 /// The steps of a batch that are left, with all that is needed to run them again.
 pub(crate) struct Call {
-    pub(crate) steps: Arc<[Step]>,
+    pub(crate) steps: Arc<[SessionStep]>,
     /// For each step before this call, whether it has succeeded.
     pub(crate) succeeded: Vec<bool>,
-    pub(crate) context: Context,
+    pub(crate) context: SessionContext,
     /// The statements that have opened a transaction which has not written so far.
     pub(crate) opening: Vec<String>,
     /// Whether it goes on with the transaction that is open in the draft.
@@ -45,8 +45,8 @@ pub(crate) struct Call {
 /// The result of a call.
 pub(crate) struct Called {
     /// At least one.
-    pub(crate) done: Vec<Done>,
-    pub(crate) context: Context,
+    pub(crate) done: Vec<SessionStepResult>,
+    pub(crate) context: SessionContext,
     pub(crate) results: Results,
     pub(crate) end: End,
     /// The statements for the log entry.
@@ -78,12 +78,12 @@ pub(super) struct Served {
 
 impl Call {
     /// The steps that are left.
-    pub(crate) fn rest(&self) -> &[Step] {
+    pub(crate) fn rest(&self) -> &[SessionStep] {
         &self.steps[self.succeeded.len()..]
     }
 
     /// Its one step, if that is a write that needs no state of a connection.
-    pub(super) fn only_write(&self) -> Option<&Step> {
+    pub(super) fn only_write(&self) -> Option<&SessionStep> {
         let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
         let is_alone = !self.continues && self.opening.is_empty();
         match self.rest() {
@@ -93,7 +93,7 @@ impl Call {
     }
 
     /// A read has the lower of both limits.
-    fn limit_of(&self, step: &Step) -> u64 {
+    fn limit_of(&self, step: &SessionStep) -> u64 {
         let of_reads = if step.class().may_read() { self.results.read_instructions_max } else { 0 };
         [of_reads, self.instructions_max].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
     }
@@ -110,7 +110,7 @@ impl Call {
             Value::Text(text) => text.len(),
             Value::Blob(bytes) => "255,".len() * bytes.len(),
         };
-        let bytes = |Step { statement, .. }: &Step| {
+        let bytes = |SessionStep { statement, .. }: &SessionStep| {
             let values: usize = match &statement.parameters {
                 Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
                     values.iter().map(value_bytes).sum()
@@ -135,8 +135,8 @@ impl Applier {
         match entered {
             Ok(()) => self.run_steps(call, &mut called)?,
             Err(Stop::Failed(message)) => {
-                let failure = Failure::of_sqlite(self.writer.guard.take_code(), message);
-                called.done.push(Done::Failed(failure));
+                let failure = StepError::of_sqlite(self.writer.guard.take_code(), message);
+                called.done.push(SessionStepResult::Failed(failure));
                 called.end = if call.opening.is_empty() { End::Committed } else { End::Aborted };
             }
             Err(stop) => return Err(stop.into_fault()),
@@ -218,14 +218,14 @@ impl Applier {
                 self.writer.meter.serve(None);
                 done?
             } else {
-                Done::Skipped
+                SessionStepResult::Skipped
             };
             has_run |= is_due;
             succeeded.push(done.has_succeeded());
             let end = match &done {
                 _ if !was_open || self.is_in_transaction() => None,
-                Done::Failed(failure) if !failure.is_constraint() => Some(End::Aborted),
-                Done::Ran(_) if step.class().commits() => Some(End::Committed),
+                SessionStepResult::Failed(failure) if !failure.is_constraint() => Some(End::Aborted),
+                SessionStepResult::Ran(_) if step.class().commits() => Some(End::Committed),
                 _ => Some(End::RolledBack),
             };
             called.done.push(done);
@@ -238,11 +238,11 @@ impl Applier {
         Ok(())
     }
 
-    fn run_step(&mut self, step: &Step, limit: u64, called: &mut Called) -> Result<Done, Fault> {
+    fn run_step(&mut self, step: &SessionStep, limit: u64, called: &mut Called) -> Result<SessionStepResult, Fault> {
         if !self.is_in_transaction() {
             self.served.is_read_only = step.class() == Class::BeginToRead;
         } else if self.served.is_read_only && step.class().is_write() {
-            return Ok(Done::Failed(Failure::read_only()));
+            return Ok(SessionStepResult::Failed(StepError::read_only()));
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
@@ -254,7 +254,7 @@ impl Applier {
             ..self.run(RowsOf::All, false)
         };
         let Called { context, results, .. } = called;
-        let spares_keys = context.spares_keys(class);
+        let spares_keys = context.suspends_foreign_keys(class);
         let mut perform = || run.perform(step, context, &self.writer.counters, results);
         let done = if spares_keys {
             without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?
@@ -264,19 +264,19 @@ impl Applier {
         let done = match done {
             Ok(done) => done,
             Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
-                Done::Failed(Failure::new("SQLITE_INTERRUPT", "execute timeout"))
+                SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
             }
             Err(stop) => return Err(stop.into_fault()),
         };
         // The first words do not show every write: a pragma or a function may write too.
         if self.served.is_read_only && self.has_written() {
-            return self.rollback().map(|()| Done::Failed(Failure::read_only()));
+            return self.rollback().map(|()| SessionStepResult::Failed(StepError::read_only()));
         }
         self.note_rows(sql, total);
         let has_changed = self.writer.connection.total_changes() != total;
         let is_read = class.may_read() && !has_changed && !class.is_pragma();
         if !is_read && class != Class::Blank {
-            let rows = if let Done::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
+            let rows = if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
             self.served.note(&step.statement, rows);
             self.end_text(&step.statement, rows.is_some());
         } else {
@@ -304,7 +304,7 @@ impl Applier {
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
         if self.writer.guard.session_state.get() {
-            context.temporary = self.unguarded(Temporary::of).map_err(fault)?;
+            context.temporary = self.unguarded(TempDatabase::of).map_err(fault)?;
         }
         let served = std::mem::take(&mut self.served);
         called.asked =

@@ -116,7 +116,7 @@ pub enum Written {
 impl StateMachine {
     /// Records the changed rows of all later drafts.
     pub fn capture(&mut self, wanted: Wanted) {
-        (self.wanted, self.drafting) = (Some(wanted), None);
+        (self.capture_options, self.drafting) = (Some(wanted), None);
     }
 
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
@@ -320,7 +320,7 @@ impl StateMachine {
             let draft = Arc::new(Mutex::new(Draft::new(self.base.cache.clone(), &folder, chain)));
             let files = draft::Files { draft: Arc::clone(&draft), folder };
             let settings = WriterSettings { foreign_keys: self.standing.settings.foreign_keys };
-            let place = place(files, self.wanted.clone());
+            let place = place(files, self.capture_options.clone());
             let applier = Applier::at(place, settings, self.interrupter.clone())?;
             Drafting { applier, draft }
         };

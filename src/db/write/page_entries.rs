@@ -20,7 +20,7 @@ impl StateMachine {
     /// As for [`Self::apply`].
     pub fn write_pages(&mut self, entries: &mut [PagesTask<'_>]) -> Result<Vec<Written>, Fault> {
         for (entry, place) in entries.iter().zip(1..) {
-            self.expect(entry.id, place);
+            self.assert_follows(entry.id, place);
         }
         let mut chain = self.standing.chain;
         if let Some(first) = entries.first_mut()

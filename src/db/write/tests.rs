@@ -18,7 +18,7 @@ use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
 use crate::db::run::stepping::Results;
 use crate::db::run::vfs;
-use crate::db::session::{self, Context, Done, Failure};
+use crate::db::session::{self, SessionContext, SessionStepResult, StepError};
 use crate::db::state_machine::{Options, StateMachine};
 use crate::raft::EntryId;
 
@@ -314,9 +314,9 @@ fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
 
 fn call(statements: &[&str]) -> Call {
     Call {
-        steps: statements.iter().map(|sql| session::Step::new(Statement::plain(*sql))).collect(),
+        steps: statements.iter().map(|sql| session::SessionStep::new(Statement::plain(*sql))).collect(),
         succeeded: Vec::new(),
-        context: Context::default(),
+        context: SessionContext::default(),
         opening: Vec::new(),
         continues: false,
         instructions_max: 0,
@@ -339,7 +339,7 @@ fn a_read_only_transaction_in_the_draft_changes_nothing() {
             .machine
             .draft_entries(&[Request::Call(Stamp::default(), &call)], true, &mut |_| ())
             .unwrap();
-        assert_eq!(all[0].done[2], Done::Failed(Failure::read_only()), "{sql}");
+        assert_eq!(all[0].done[2], SessionStepResult::Failed(StepError::read_only()), "{sql}");
         assert_eq!(all[0].done.len(), steps, "{sql}");
         assert_eq!((all[0].end, parts[0].has_changes), (end, false), "{sql}");
     }
@@ -364,7 +364,7 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
         all.extend(called);
     }
     assert!(bytes < 1_000, "the entries have {bytes} bytes");
-    let Done::Ran(read) = &all[2].done[1] else { panic!("{:?}", all[2].done) };
+    let SessionStepResult::Ran(read) = &all[2].done[1] else { panic!("{:?}", all[2].done) };
     let expected = ["ok", "before", "ok", "before"].map(|text| Value::Text(text.to_owned()));
     assert_eq!(read.rows.values, expected);
 }

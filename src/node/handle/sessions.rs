@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Handle, Inner, writes};
 use crate::command::Statement;
-use crate::db::session::{Done, Step};
+use crate::db::session::{SessionStepResult, SessionStep};
 use crate::node::board::Holding;
 use crate::node::messages::Order;
 use crate::node::proposals::Request;
@@ -59,10 +59,10 @@ impl Session {
     pub(crate) fn run_steps(
         &mut self,
         node: &Handle,
-        steps: Vec<Step>,
+        steps: Vec<SessionStep>,
         visit: &mut Visit,
         wait_max: Duration,
-    ) -> Result<Vec<Done>, SessionError> {
+    ) -> Result<Vec<SessionStepResult>, SessionError> {
         let (Inner { board, readers, .. }, mut progress) = (&*node.inner, Progress::new(steps));
         self.pass.get_or_insert_with(|| board.turnstile.enter());
         // Even a statement that is only compiled needs the tables that earlier leaders made.
@@ -90,7 +90,7 @@ impl Session {
     /// Ends a session. The next write need not wait until the writer notices that.
     pub(crate) fn close(mut self, node: &Handle, visit: &mut Visit, wait_max: Duration) {
         if self.is_writing() {
-            let rollback = vec![Step::new(Statement::plain("ROLLBACK"))];
+            let rollback = vec![SessionStep::new(Statement::plain("ROLLBACK"))];
             // If this fails, the transaction ends with the session.
             drop(self.run_steps(node, rollback, visit, wait_max));
         }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::errand::Errand;
-use crate::db::session::{Done, Step};
+use crate::db::session::{SessionStepResult, SessionStep};
 use crate::memory::Short;
 use crate::node::requests::{ProposeError, ReadError};
 
 /// A batch, and how far it has got.
 pub(in crate::node) struct Progress {
-    pub(super) steps: Arc<[Step]>,
-    pub(in crate::node) done: Vec<Done>,
+    pub(super) steps: Arc<[SessionStep]>,
+    pub(in crate::node) done: Vec<SessionStepResult>,
     pub(super) succeeded: Vec<bool>,
 }
 
@@ -33,11 +33,11 @@ pub(crate) enum SessionError {
 }
 
 impl Progress {
-    pub(in crate::node) fn new(steps: Vec<Step>) -> Self {
+    pub(in crate::node) fn new(steps: Vec<SessionStep>) -> Self {
         Self { done: Vec::with_capacity(steps.len()), steps: steps.into(), succeeded: Vec::new() }
     }
 
-    pub(super) fn push(&mut self, done: Done) {
+    pub(super) fn push(&mut self, done: SessionStepResult) {
         self.succeeded.push(done.has_succeeded());
         self.done.push(done);
     }

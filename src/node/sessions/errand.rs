@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::command::{Asked, with_user};
 use crate::db::calls::{Call, Called};
-use crate::db::session::Failure;
+use crate::db::session::StepError;
 use crate::os;
 use crate::raft::EntryId;
 
@@ -50,7 +50,7 @@ impl Errand {
 pub(in crate::node) struct Ticket {
     pub(in crate::node) sender: Sender,
     /// Why the writer has rolled it back.
-    pub(in crate::node) loss: OnceLock<Failure>,
+    pub(in crate::node) loss: OnceLock<StepError>,
 }
 
 /// Who sends a session's requests.
@@ -63,12 +63,12 @@ pub(crate) struct Sender {
 }
 
 /// The error for every statement of a transaction that the node has rolled back.
-pub(crate) fn lost(code: &'static str, why: &str) -> Failure {
+pub(crate) fn lost(code: &'static str, why: &str) -> StepError {
     let message = format!(
         "the transaction was rolled back, and nothing of it was written: {why}; send ROLLBACK, \
          and run all of it again"
     );
-    Failure::new(code, &message)
+    StepError::new(code, &message)
 }
 
 /// The code of a loss that was no time-out.

@@ -14,7 +14,7 @@ pub(crate) use super::visit::Visit;
 use crate::db::calls::{Call, Called, End};
 use crate::db::class::Class;
 use crate::db::readers::Readers;
-use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
+use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
 use crate::db::view::View;
 use crate::error_code::NOT_PERMITTED;
 use crate::flaw::{Flaw, planted};
@@ -35,7 +35,7 @@ const OPENING_MAX: usize = 1_000;
 
 /// A client's logical connection. Dropping it rolls its transaction back.
 pub(crate) struct Session {
-    pub(crate) context: Context,
+    pub(crate) context: SessionContext,
     /// The SQL that the client has stored, by its number.
     pub(crate) texts: BTreeMap<i32, String>,
     transaction: Transaction,
@@ -52,7 +52,7 @@ enum Transaction {
     /// It is open in the draft.
     Writing(Arc<Ticket>),
     /// The node has rolled it back, and the client has not ended it.
-    Lost(Failure),
+    Lost(StepError),
 }
 
 struct Reading {
@@ -72,7 +72,7 @@ struct Snapshot {
 }
 
 impl Session {
-    pub(crate) fn new(context: Context) -> Self {
+    pub(crate) fn new(context: SessionContext) -> Self {
         Self {
             context,
             texts: BTreeMap::new(),
@@ -83,7 +83,7 @@ impl Session {
     }
 
     /// Stands for a session that this leader does not have, until its client ends the transaction.
-    pub(crate) fn lost(context: Context, loss: Failure) -> Self {
+    pub(crate) fn lost(context: SessionContext, loss: StepError) -> Self {
         Self { transaction: Transaction::Lost(loss), ..Self::new(context) }
     }
 
@@ -97,7 +97,7 @@ impl Session {
         if self.is_autocommit() { 0 } else { self.latest_steps }
     }
 
-    pub(crate) fn loss(&self) -> Option<&Failure> {
+    pub(crate) fn loss(&self) -> Option<&StepError> {
         if let Transaction::Lost(loss) = &self.transaction { Some(loss) } else { None }
     }
 
@@ -105,7 +105,7 @@ impl Session {
     ///
     /// A failed COMMIT ends the transaction, because pools send nothing more. Other clients send
     /// ROLLBACK then, whose error would hide the first one.
-    fn answer_lost(&mut self, step: &Step) -> Option<Done> {
+    fn answer_lost(&mut self, step: &SessionStep) -> Option<SessionStepResult> {
         let class = step.class();
         let loss = match self.loss() {
             Some(loss) => loss.clone(),
@@ -119,9 +119,9 @@ impl Session {
         };
         self.end_lost(class);
         Some(if class == Class::Rollback {
-            Done::Ran(Yield::default())
+            SessionStepResult::Ran(StepOutput::default())
         } else {
-            Done::Failed(loss)
+            SessionStepResult::Failed(loss)
         })
     }
 
@@ -134,15 +134,15 @@ impl Session {
     }
 
     /// Answers steps without a leader. Only the ROLLBACK of a lost transaction succeeds.
-    pub(crate) fn refuse_steps(&mut self, steps: &[Step], unserved: &Failure) -> Vec<Done> {
+    pub(crate) fn refuse_steps(&mut self, steps: &[SessionStep], unserved: &StepError) -> Vec<SessionStepResult> {
         let mut succeeded = Vec::with_capacity(steps.len());
-        let answer = |step: &Step| {
+        let answer = |step: &SessionStep| {
             let done = if !step.is_due(&succeeded, self.is_autocommit()) {
-                Done::Skipped
-            } else if step.kind == Kind::Describe && Class::of(&step.statement.sql).is_control() {
-                Done::Described(Description::default())
+                SessionStepResult::Skipped
+            } else if step.kind == StepAction::Describe && Class::of(&step.statement.sql).is_control() {
+                SessionStepResult::Described(StatementDescription::default())
             } else {
-                self.answer_lost(step).unwrap_or_else(|| Done::Failed(unserved.clone()))
+                self.answer_lost(step).unwrap_or_else(|| SessionStepResult::Failed(unserved.clone()))
             };
             succeeded.push(done.has_succeeded());
             done
@@ -193,7 +193,7 @@ impl Session {
             self.notice_loss(readers);
             self.latest_steps = self.uncommitted_steps();
             if !step.is_due(&progress.succeeded, self.is_autocommit()) {
-                self.finish_step(progress, Done::Skipped);
+                self.finish_step(progress, SessionStepResult::Skipped);
                 continue;
             }
             let done = match self.route(step, later) {
@@ -214,7 +214,7 @@ impl Session {
         Ok(Need::Nothing)
     }
 
-    fn finish_step(&mut self, progress: &mut Progress, done: Done) {
+    fn finish_step(&mut self, progress: &mut Progress, done: SessionStepResult) {
         self.latest_steps = self.latest_steps.saturating_add(1);
         progress.push(done);
     }
@@ -232,15 +232,15 @@ impl Session {
         self.lose(lost(LOST, why));
     }
 
-    fn lose(&mut self, loss: Failure) {
+    fn lose(&mut self, loss: StepError) {
         let slips = planted(Flaw::LostSlipsIntoAutocommit);
         self.transaction = if slips { Transaction::None } else { Transaction::Lost(loss) };
     }
 
-    fn route(&mut self, step: &Step, later: &[Step]) -> Route {
-        let nothing = || Route::Done(Done::Ran(Yield::default()));
-        if let Kind::Invalid(failure) = &step.kind {
-            return Route::Done(Done::Failed(failure.clone()));
+    fn route(&mut self, step: &SessionStep, later: &[SessionStep]) -> Route {
+        let nothing = || Route::Done(SessionStepResult::Ran(StepOutput::default()));
+        if let StepAction::Invalid(failure) = &step.kind {
+            return Route::Done(SessionStepResult::Failed(failure.clone()));
         }
         if step.is_described_apart() {
             return Route::Reader;
@@ -259,7 +259,7 @@ impl Session {
             _ if self.context.has_temporary() => Route::Writer,
             (Transaction::Reading(_), Class::BeginToWrite) => {
                 let message = "cannot start a transaction within a transaction";
-                Route::Done(Done::Failed(Failure::new("SQLITE_ERROR", message)))
+                Route::Done(SessionStepResult::Failed(StepError::new("SQLITE_ERROR", message)))
             }
             (Transaction::Reading(reading), Class::Savepoint)
                 if reading.opening.len() >= OPENING_MAX =>
@@ -275,28 +275,28 @@ impl Session {
         }
     }
 
-    fn refuse_write(&self, step: &Step, visit: &Visit) -> Option<Done> {
+    fn refuse_write(&self, step: &SessionStep, visit: &Visit) -> Option<SessionStepResult> {
         if matches!(&self.transaction, Transaction::Reading(reading) if reading.is_read_only) {
-            return Some(Done::Failed(Failure::read_only()));
+            return Some(SessionStepResult::Failed(StepError::read_only()));
         }
         if visit.may_write || step.class() == Class::Rollback {
             return None;
         }
         let message = format!("not authorized: this statement {NOT_PERMITTED} execute");
-        Some(Done::Failed(Failure::new("SQLITE_AUTH", &message)))
+        Some(SessionStepResult::Failed(StepError::new("SQLITE_AUTH", &message)))
     }
 
     /// Runs a step on a reader. Returns `None` if it needs the draft.
     fn read(
         &mut self,
-        step: &Step,
+        step: &SessionStep,
         visit: &mut Visit,
         (board, readers): (&Board, &Readers),
-    ) -> Result<Option<Done>, SessionError> {
+    ) -> Result<Option<SessionStepResult>, SessionError> {
         let mut job =
             Job::begin(READ_BYTES, visit.patience.clone()).map_err(SessionError::Memory)?;
         let done = job.run(|| {
-            if step.kind != Kind::Describe {
+            if step.kind != StepAction::Describe {
                 return self.read_in_transaction(step, visit, (board, readers));
             }
             let mut context = self.context.clone();
@@ -310,10 +310,10 @@ impl Session {
 
     fn read_in_transaction(
         &mut self,
-        step: &Step,
+        step: &SessionStep,
         visit: &mut Visit,
         (board, readers): (&Board, &Readers),
-    ) -> Result<Option<Done>, crate::db::readers::ReadError> {
+    ) -> Result<Option<SessionStepResult>, crate::db::readers::ReadError> {
         let was_open = !self.is_autocommit();
         let mut reading = match std::mem::replace(&mut self.transaction, Transaction::None) {
             Transaction::Reading(reading) => Some(reading),
@@ -329,7 +329,7 @@ impl Session {
             Snapshot { view: readers.view(&self.context, opening, &visit.gone)?, changed }
         };
         let done = view.run(step, &mut self.context, &mut visit.results, visit.query_time_max)?;
-        let has_succeeded = done.as_ref().is_some_and(Done::has_succeeded);
+        let has_succeeded = done.as_ref().is_some_and(SessionStepResult::has_succeeded);
         if !view.is_in_transaction() {
             if was_open && !has_succeeded {
                 self.lose(lost(LOST, "a statement has exceeded a limit of the node"));
@@ -431,13 +431,13 @@ impl Session {
 /// Where a step runs.
 enum Route {
     /// It needs no connection.
-    Done(Done),
+    Done(SessionStepResult),
     Reader,
     Writer,
 }
 
 /// Whether a step writes before the transaction may end.
-fn writes_before_end(later: &[Step]) -> bool {
-    let is_inside = |step: &&Step| !step.class().is_end();
+fn writes_before_end(later: &[SessionStep]) -> bool {
+    let is_inside = |step: &&SessionStep| !step.class().is_end();
     later.iter().take_while(is_inside).any(|step| step.class().is_write())
 }

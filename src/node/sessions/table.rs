@@ -141,10 +141,10 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::session::Context;
+    use crate::db::session::SessionContext;
 
     fn session(bytes: usize) -> Session {
-        let mut session = Session::new(Context::default());
+        let mut session = Session::new(SessionContext::default());
         session.texts.insert(0, "x".repeat(bytes));
         session
     }

@@ -127,7 +127,7 @@ impl Writer {
         // Take the entries out of the saver, because it may save more while they are applied.
         let mut run = self.saver().take_run(next, entries_max);
         let bodies = self.saver().bodies.bytes_in(..=next);
-        self.machine.count_on(bodies + self.room.held_bytes());
+        self.machine.set_freeable_bytes(bodies + self.room.held_bytes());
         self.applied_at = os::now();
         let done = self.apply_run(&run);
         let spent = os::since(self.applied_at);

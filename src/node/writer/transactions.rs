@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Writer;
 use crate::command::Asked;
 use crate::db::calls::{Called, End};
-use crate::db::session::{Done, Failure};
+use crate::db::session::{SessionStepResult, StepError};
 use crate::flaw::{Flaw, planted};
 use crate::node::board::Holding;
 use crate::node::proposals::Request;
@@ -132,7 +132,7 @@ impl Writer {
     }
 
     /// Returns the loss of a transaction that has exceeded a limit.
-    fn time(&self, open: &mut OpenTransaction) -> Option<Failure> {
+    fn time(&self, open: &mut OpenTransaction) -> Option<StepError> {
         let now = os::now();
         if open.unanswered.is_some()
             && self.shows_only_committed()
@@ -185,7 +185,7 @@ impl Writer {
             return Some(request);
         }
         *os::lock(called) = Some(Called {
-            done: vec![Done::Failed(Failure::new("SQLITE_BUSY", STALE))],
+            done: vec![SessionStepResult::Failed(StepError::new("SQLITE_BUSY", STALE))],
             context: call.context.after_failure(&call.rest()[0].statement.sql),
             results: call.results,
             end: End::Stale,
