@@ -16,7 +16,7 @@ use std::{io, ptr};
 
 use rusqlite::{Connection, OpenFlags, ffi};
 
-use super::{Cache, Version};
+use super::{WriteBackCache, CacheVersion};
 use crate::db::files::resident::Shelf;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
 use crate::db::run::{checked, raw, vfs};
@@ -31,14 +31,14 @@ const PREFETCHED_BYTES_MAX: usize = 4096;
 
 thread_local! {
     /// The cache for the connection that this thread is opening.
-    static OPENING: Cell<Option<Cache>> = const { Cell::new(None) };
+    static OPENING: Cell<Option<WriteBackCache>> = const { Cell::new(None) };
 }
 
 /// The state of a connection's database file.
-struct Shown {
-    cache: Cache,
+struct ReaderState {
+    cache: WriteBackCache,
     /// Set during a read transaction.
-    version: Option<Version>,
+    version: Option<CacheVersion>,
     /// The version that the index stands for.
     number: u64,
     /// Whether SQLite is about to lock again, because the header has changed.
@@ -46,17 +46,17 @@ struct Shown {
     /// The first block of the index, of which only the start is ever touched.
     index: *mut u8,
     /// Set with the version.
-    shelf: Option<Arc<Shelf>>,
+    arena: Option<Arc<Shelf>>,
     /// How many pages SQLite has the address of. It gives all back before it ends a transaction.
     fetched: usize,
 }
 
 /// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
 #[repr(C)]
-struct File {
+struct CacheFile {
     base: ffi::sqlite3_file,
     /// Null for the WAL.
-    shown: *mut Shown,
+    reader_state: *mut ReaderState,
 }
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
@@ -77,7 +77,7 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
 
 /// Opens a connection on the cache of the database at `path`.
 pub(in crate::db) fn open_connection(
-    cache: &Cache,
+    cache: &WriteBackCache,
     path: &Path,
     flags: OpenFlags,
 ) -> rusqlite::Result<Connection> {
@@ -85,7 +85,7 @@ pub(in crate::db) fn open_connection(
     REGISTERED.get_or_init(|| {
         // SAFETY: the default VFS is static, and is plain data that may be copied.
         let mut ours = unsafe { *vfs::default() };
-        vfs::without_named_files(&mut ours, size_of::<File>());
+        vfs::without_named_files(&mut ours, size_of::<CacheFile>());
         (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
         ours.xOpen = Some(open);
         ours.xCurrentTimeInt64 = Some(raw::time_of_query);
@@ -99,9 +99,9 @@ pub(in crate::db) fn open_connection(
     opened.and_then(|it| it.execute_batch("PRAGMA main.mmap_size=1").map(|()| it))
 }
 
-impl Shown {
+impl ReaderState {
     /// SQLite reads the database's header before it takes a lock.
-    fn with_version<T>(&self, work: impl FnOnce(&Version) -> T) -> T {
+    fn with_version<T>(&self, work: impl FnOnce(&CacheVersion) -> T) -> T {
         match &self.version {
             Some(version) => work(version),
             None => work(&self.cache.version()),
@@ -130,7 +130,7 @@ impl Shown {
         self.end();
         let version = self.version.insert(self.cache.version());
         let number = version.number;
-        self.shelf = version.stored.sums().resident().shelf();
+        self.arena = version.stored.sums().resident().shelf();
         if number != self.number {
             (self.number, self.is_retrying) = (number, true);
             self.write_header();
@@ -138,7 +138,7 @@ impl Shown {
     }
 
     fn end(&mut self) {
-        let held = (self.version.take(), self.shelf.take());
+        let held = (self.version.take(), self.arena.take());
         if self.fetched > 0 {
             // It would be a defect of SQLite's. A leak is better than a read of freed memory.
             std::mem::forget(held);
@@ -159,17 +159,17 @@ unsafe extern "C" fn open(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    let shown = if flags & ffi::SQLITE_OPEN_WAL != 0 {
+    let reader_state = if flags & ffi::SQLITE_OPEN_WAL != 0 {
         ptr::null_mut()
     } else if let Some(cache) = OPENING.take() {
         let index = ptr::null_mut();
-        Box::into_raw(Box::new(Shown {
+        Box::into_raw(Box::new(ReaderState {
             cache,
             version: None,
             number: 0,
             is_retrying: false,
             index,
-            shelf: None,
+            arena: None,
             fetched: 0,
         }))
     } else {
@@ -182,7 +182,7 @@ unsafe extern "C" fn open(
     let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
     // SAFETY: SQLite has allocated the size that the VFS asks for. The flags are valid or null.
     unsafe {
-        ptr::write(file.cast::<File>(), File { base, shown });
+        ptr::write(file.cast::<CacheFile>(), CacheFile { base, reader_state });
         if let Some(out) = out_flags.as_mut() {
             *out = flags;
         }
@@ -194,15 +194,15 @@ unsafe extern "C" fn open(
 ///
 /// # Safety
 /// `file` must come from `open`, still be open, and be used by one thread at a time.
-unsafe fn shown<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Shown> {
+unsafe fn reader_state<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut ReaderState> {
     // SAFETY: the caller guarantees an open file and exclusive access.
-    unsafe { (*file.cast::<File>()).shown.as_mut() }
+    unsafe { (*file.cast::<CacheFile>()).reader_state.as_mut() }
 }
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     // SAFETY: SQLite closes a file once, and uses neither it nor its index afterwards.
     unsafe {
-        if let Some(shown) = shown(file) {
+        if let Some(shown) = reader_state(file) {
             libc::free(Box::from_raw(shown).index.cast());
         }
     }
@@ -216,7 +216,7 @@ unsafe extern "C" fn read(
     at: ffi::sqlite3_int64,
 ) -> c_int {
     // SAFETY: SQLite passes an open file and a writable buffer of `length` bytes.
-    let (shown, into) = unsafe { (shown(file), vfs::zeroed(into, length)) };
+    let (shown, into) = unsafe { (reader_state(file), vfs::zeroed(into, length)) };
     match shown.map(|shown| shown.read(into, at.cast_unsigned())) {
         Some(Ok(())) => ffi::SQLITE_OK,
         Some(Err(error)) => checked::code_of(&error),
@@ -232,14 +232,14 @@ unsafe extern "C" fn fetch(
     address: *mut *mut c_void,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    let found = unsafe { shown(file) }.and_then(|shown| {
+    let found = unsafe { reader_state(file) }.and_then(|shown| {
         let number = u32::try_from(at.checked_div(length.into())? + 1).ok()?;
-        let fits = |version: &&Version| version.page_bytes() == length.unsigned_abs() as usize;
+        let fits = |version: &&CacheVersion| version.page_bytes() == length.unsigned_abs() as usize;
         let version = shown.version.as_ref().filter(fits)?;
-        version.fetch(number, shown.shelf.as_deref()).inspect(|page| {
+        version.fetch(number, shown.arena.as_deref()).inspect(|page| {
             shown.fetched += 1;
-            if let Some(shelf) = &shown.shelf {
-                shelf.pin(*page);
+            if let Some(arena) = &shown.arena {
+                arena.pin(*page);
             }
             // SAFETY: the version or the arena keeps the page.
             prefetch(unsafe { std::slice::from_raw_parts(*page, version.page_bytes()) });
@@ -271,12 +271,12 @@ unsafe extern "C" fn unfetch(
     address: *mut c_void,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    if let Some(shown) = unsafe { shown(file) }
+    if let Some(shown) = unsafe { reader_state(file) }
         && !address.is_null()
     {
         shown.fetched -= 1;
-        if let Some(shelf) = &shown.shelf {
-            shelf.unpin(address.cast());
+        if let Some(arena) = &shown.arena {
+            arena.unpin(address.cast());
         }
     }
     ffi::SQLITE_OK
@@ -296,9 +296,9 @@ unsafe extern "C" fn truncate(_: *mut ffi::sqlite3_file, _: ffi::sqlite3_int64) 
 }
 
 unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
-    let bytes = |version: &Version| u64::from(version.pages) * version.page_bytes() as u64;
+    let bytes = |version: &CacheVersion| u64::from(version.pages) * version.page_bytes() as u64;
     // SAFETY: SQLite passes an open file and a valid output pointer.
-    unsafe { *size = shown(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed() };
+    unsafe { *size = reader_state(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed() };
     ffi::SQLITE_OK
 }
 
@@ -310,7 +310,7 @@ unsafe extern "C" fn map_index(
     address: *mut *mut c_void,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    let Some(shown) = (unsafe { shown(file) }) else { return ffi::SQLITE_IOERR_SHMMAP };
+    let Some(shown) = (unsafe { reader_state(file) }) else { return ffi::SQLITE_IOERR_SHMMAP };
     if block != 0 {
         return ffi::SQLITE_IOERR_SHMMAP;
     }
@@ -336,7 +336,7 @@ unsafe extern "C" fn lock_index(
     flags: c_int,
 ) -> c_int {
     // SAFETY: SQLite passes an open file.
-    let Some(shown) = (unsafe { shown(file) }) else { return ffi::SQLITE_READONLY };
+    let Some(shown) = (unsafe { reader_state(file) }) else { return ffi::SQLITE_READONLY };
     if flags & ffi::SQLITE_SHM_SHARED == 0 {
         return ffi::SQLITE_READONLY;
     }

@@ -3,7 +3,7 @@
 //! The log already holds each change durably. So an entry is applied to this cache, and a page that
 //! many entries change goes to the WAL once. After a crash, the log restores what the cache held.
 //!
-//! The writer publishes a [`Version`] after each entry. A read keeps the one that it began with.
+//! The writer publishes a [`CacheVersion`] after each entry. A read keeps the one that it began with.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -26,15 +26,15 @@ use super::files::seal::PageId;
 use crate::os;
 
 pub(in crate::db) use file::open_connection;
-pub(in crate::db) use slots::{Page, Slots};
-pub(in crate::db) use stored::{OldReads, Stored};
+pub(in crate::db) use slots::{CachedPage, PageSlots};
+pub(in crate::db) use stored::{OldReads, StoredPages};
 
 /// Cached pages by number. A clone shares them and costs nothing.
-pub(in crate::db) type Pages = page_map::PageMap<Arc<Page>>;
+pub(in crate::db) type CachedPages = page_map::PageMap<Arc<CachedPage>>;
 
 /// Why a page is read.
 #[derive(Clone, Copy)]
-pub(in crate::db) enum Purpose {
+pub(in crate::db) enum ReadPurpose {
     /// SQL reads the page. After two such reads it is kept in memory for all readers.
     Lookup,
     /// The writer is about to replace the page, so the old version is not worth keeping.
@@ -43,19 +43,19 @@ pub(in crate::db) enum Purpose {
 
 /// The database after one entry.
 #[derive(Clone)]
-pub(in crate::db) struct Version {
+pub(in crate::db) struct CacheVersion {
     /// It rises with every change.
     number: u64,
     /// Pages in the database.
     pub(in crate::db) pages: u32,
     /// The pages that have changed since the last flush began.
-    pub(in crate::db) newer: Pages,
+    pub(in crate::db) newer: CachedPages,
     /// The pages that a flush is writing, or has failed to write.
-    pub(in crate::db) older: Pages,
-    pub(in crate::db) stored: Arc<Stored>,
+    pub(in crate::db) older: CachedPages,
+    pub(in crate::db) stored: Arc<StoredPages>,
 }
 
-impl Version {
+impl CacheVersion {
     pub(in crate::db) fn page_bytes(&self) -> usize {
         self.stored.page_bytes()
     }
@@ -74,13 +74,13 @@ impl Version {
             into.copy_from_slice(&page[from..from + into.len()]);
             return Ok(());
         }
-        self.read_for(Purpose::Lookup, number, into)
+        self.read_for(ReadPurpose::Lookup, number, into)
     }
 
     /// Reads a whole page.
     pub(in crate::db) fn read_for(
         &self,
-        purpose: Purpose,
+        purpose: ReadPurpose,
         number: u32,
         into: &mut [u8],
     ) -> io::Result<()> {
@@ -91,11 +91,11 @@ impl Version {
     }
 
     /// Returns the address of a page in memory. It is valid as long as this version and the arena.
-    fn fetch(&self, number: u32, shelf: Option<&Shelf>) -> Option<*const u8> {
-        self.changed(number).map_or_else(|| self.stored.fetch(number, shelf?), |it| it.address())
+    fn fetch(&self, number: u32, arena: Option<&Shelf>) -> Option<*const u8> {
+        self.changed(number).map_or_else(|| self.stored.fetch(number, arena?), |it| it.address())
     }
 
-    fn changed(&self, number: u32) -> Option<&Arc<Page>> {
+    fn changed(&self, number: u32) -> Option<&Arc<CachedPage>> {
         self.newer.get(number).or_else(|| self.older.get(number))
     }
 
@@ -112,21 +112,21 @@ impl Version {
 
 /// The latest version of one database file. Clones share it, and only the writer changes it.
 #[derive(Clone)]
-pub(in crate::db) struct Cache(Arc<Mutex<Version>>);
+pub(in crate::db) struct WriteBackCache(Arc<Mutex<CacheVersion>>);
 
-impl Cache {
-    pub(in crate::db) fn new(stored: Stored) -> Self {
-        let (pages, newer, older) = (stored.pages(), Pages::default(), Pages::default());
-        let version = Version { number: 1, pages, newer, older, stored: Arc::new(stored) };
+impl WriteBackCache {
+    pub(in crate::db) fn new(stored: StoredPages) -> Self {
+        let (pages, newer, older) = (stored.pages(), CachedPages::default(), CachedPages::default());
+        let version = CacheVersion { number: 1, pages, newer, older, stored: Arc::new(stored) };
         Self(Arc::new(Mutex::new(version)))
     }
 
-    pub(in crate::db) fn version(&self) -> Version {
+    pub(in crate::db) fn version(&self) -> CacheVersion {
         os::lock(&self.0).clone()
     }
 
     /// Publishes the next version. `change` runs under the lock that every read begins with.
-    pub(in crate::db) fn publish<T>(&self, change: impl FnOnce(&mut Version) -> T) -> T {
+    pub(in crate::db) fn publish<T>(&self, change: impl FnOnce(&mut CacheVersion) -> T) -> T {
         let mut version = os::lock(&self.0);
         version.number += 1;
         change(&mut version)

@@ -11,24 +11,24 @@ const WIDTH: usize = 1 << BITS;
 
 #[derive(Clone)]
 pub(in crate::db) struct PageMap<T> {
-    root: Slot<T>,
+    root: TrieSlot<T>,
     size: usize,
 }
 
 #[derive(Clone)]
-enum Slot<T> {
+enum TrieSlot<T> {
     Empty,
     Entry(u32, T),
     Node(Arc<[Self; WIDTH]>),
 }
 
-const fn place(number: u32, level: u32) -> usize {
+const fn child_index(number: u32, level: u32) -> usize {
     (number >> (level * BITS)) as usize % WIDTH
 }
 
 impl<T> Default for PageMap<T> {
     fn default() -> Self {
-        Self { root: Slot::Empty, size: 0 }
+        Self { root: TrieSlot::Empty, size: 0 }
     }
 }
 
@@ -41,9 +41,9 @@ impl<T: Clone> PageMap<T> {
         let (mut slot, mut level) = (&self.root, 0);
         loop {
             match slot {
-                Slot::Empty => return None,
-                Slot::Entry(found, value) => return (*found == number).then_some(value),
-                Slot::Node(slots) => (slot, level) = (&slots[place(number, level)], level + 1),
+                TrieSlot::Empty => return None,
+                TrieSlot::Entry(found, value) => return (*found == number).then_some(value),
+                TrieSlot::Node(slots) => (slot, level) = (&slots[child_index(number, level)], level + 1),
             }
         }
     }
@@ -52,17 +52,17 @@ impl<T: Clone> PageMap<T> {
         let (mut slot, mut level) = (&mut self.root, 0);
         loop {
             match *slot {
-                Slot::Node(ref mut slots) => {
-                    (slot, level) = (&mut Arc::make_mut(slots)[place(number, level)], level + 1);
+                TrieSlot::Node(ref mut slots) => {
+                    (slot, level) = (&mut Arc::make_mut(slots)[child_index(number, level)], level + 1);
                 }
-                Slot::Entry(other, _) if other != number => {
-                    let mut slots = [const { Slot::Empty }; WIDTH];
-                    std::mem::swap(&mut slots[place(other, level)], slot);
-                    *slot = Slot::Node(Arc::new(slots));
+                TrieSlot::Entry(other, _) if other != number => {
+                    let mut slots = [const { TrieSlot::Empty }; WIDTH];
+                    std::mem::swap(&mut slots[child_index(other, level)], slot);
+                    *slot = TrieSlot::Node(Arc::new(slots));
                 }
-                Slot::Empty | Slot::Entry(..) => {
-                    self.size += usize::from(matches!(slot, Slot::Empty));
-                    *slot = Slot::Entry(number, value);
+                TrieSlot::Empty | TrieSlot::Entry(..) => {
+                    self.size += usize::from(matches!(slot, TrieSlot::Empty));
+                    *slot = TrieSlot::Entry(number, value);
                     return;
                 }
             }
@@ -74,9 +74,9 @@ impl<T: Clone> PageMap<T> {
         let mut left = vec![&self.root];
         while let Some(slot) = left.pop() {
             match slot {
-                Slot::Empty => {}
-                Slot::Entry(number, value) => visit(*number, value),
-                Slot::Node(slots) => left.extend(slots.iter()),
+                TrieSlot::Empty => {}
+                TrieSlot::Entry(number, value) => visit(*number, value),
+                TrieSlot::Node(slots) => left.extend(slots.iter()),
             }
         }
     }

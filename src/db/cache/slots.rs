@@ -32,16 +32,16 @@ const UNUSED_BYTES_MAX: u64 = 64 << 20;
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The storage for the pages of one database.
-pub(in crate::db) struct Slots {
+pub(in crate::db) struct PageSlots {
     folder: PathBuf,
     page_bytes: usize,
     memory_bytes_max: usize,
-    memory: Mutex<Row<Mapping>>,
-    spill: Mutex<Row<File>>,
+    memory: Mutex<SlotPool<Mapping>>,
+    spill: Mutex<SlotPool<File>>,
 }
 
 /// The slots of a mapping or of a file.
-struct Row<T> {
+struct SlotPool<T> {
     /// It exists while a slot is in use.
     store: Option<Arc<T>>,
     /// The slots up to the last one in use.
@@ -52,7 +52,7 @@ struct Row<T> {
     length: u32,
 }
 
-impl<T> Row<T> {
+impl<T> SlotPool<T> {
     const EMPTY: Self = Self { store: None, count: 0, free: BTreeSet::new(), length: 0 };
 
     fn take(&mut self, open: impl FnOnce() -> Option<T>) -> Option<(Arc<T>, u32)> {
@@ -66,7 +66,7 @@ impl<T> Row<T> {
     }
 
     /// Calls `cut` with the slots that are left, if much at the end has become free.
-    fn give_back(&mut self, slot: u32, page_bytes: usize, cut: impl FnOnce(u32)) {
+    fn release(&mut self, slot: u32, page_bytes: usize, cut: impl FnOnce(u32)) {
         let was_in_use = self.free.insert(slot);
         debug_assert!(was_in_use && slot < self.count, "a slot is freed once");
         while self.free.last().is_some_and(|last| last + 1 == self.count) {
@@ -83,21 +83,21 @@ impl<T> Row<T> {
 }
 
 /// One version of a page. Dropping it frees its slot.
-pub(in crate::db) struct Page {
-    content: Content,
-    slots: Arc<Slots>,
+pub(in crate::db) struct CachedPage {
+    content: PageStorage,
+    slots: Arc<PageSlots>,
 }
 
-enum Content {
+enum PageStorage {
     /// The slot.
     Memory(Arc<Mapping>, u32),
     /// The slot, and the page's checksum.
     File(Arc<File>, u32, u32),
 }
 
-impl Slots {
+impl PageSlots {
     pub(in crate::db) fn new(folder: &Path, page_bytes: usize, memory_bytes_max: usize) -> Self {
-        let (memory, spill) = (Mutex::new(Row::EMPTY), Mutex::new(Row::EMPTY));
+        let (memory, spill) = (Mutex::new(SlotPool::EMPTY), Mutex::new(SlotPool::EMPTY));
         Self { folder: folder.to_owned(), page_bytes, memory_bytes_max, memory, spill }
     }
 
@@ -118,7 +118,7 @@ impl Slots {
     }
 
     /// Stores a page. Returns `None` if there is no space for it.
-    pub(in crate::db) fn keep(self: &Arc<Self>, bytes: &[u8]) -> Option<Page> {
+    pub(in crate::db) fn store(self: &Arc<Self>, bytes: &[u8]) -> Option<CachedPage> {
         let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire));
         if left >= self.entries_bytes() + self.slot_bytes() + ENTRY_BYTES
             && let Some((mapping, slot)) = self.take_in_memory()
@@ -128,19 +128,19 @@ impl Slots {
                 std::slice::from_raw_parts_mut(self.address(&mapping, slot), self.page_bytes)
             };
             into.copy_from_slice(bytes);
-            return Some(self.page(Content::Memory(mapping, slot)));
+            return Some(self.page(PageStorage::Memory(mapping, slot)));
         }
         if left < ENTRY_BYTES {
             return None;
         }
         let (file, slot) = self.take_in_file()?;
-        let page = self.page(Content::File(Arc::clone(&file), slot, seal::sum(bytes)));
+        let page = self.page(PageStorage::File(Arc::clone(&file), slot, seal::sum(bytes)));
         file.write_all_at(bytes, self.offset(slot)).ok().map(|()| page)
     }
 
-    fn page(self: &Arc<Self>, content: Content) -> Page {
+    fn page(self: &Arc<Self>, content: PageStorage) -> CachedPage {
         USED_BYTES.fetch_add(self.memory_bytes(&content), Ordering::Relaxed);
-        Page { content, slots: Arc::clone(self) }
+        CachedPage { content, slots: Arc::clone(self) }
     }
 
     fn take_in_memory(&self) -> Option<(Arc<Mapping>, u32)> {
@@ -165,8 +165,8 @@ impl Slots {
         self.page_bytes + PADDING_BYTES
     }
 
-    fn memory_bytes(&self, content: &Content) -> usize {
-        ENTRY_BYTES + if let Content::Memory(..) = content { self.slot_bytes() } else { 0 }
+    fn memory_bytes(&self, content: &PageStorage) -> usize {
+        ENTRY_BYTES + if let PageStorage::Memory(..) = content { self.slot_bytes() } else { 0 }
     }
 
     fn address(&self, mapping: &Mapping, slot: u32) -> *mut u8 {
@@ -178,21 +178,21 @@ impl Slots {
     }
 }
 
-impl Page {
+impl CachedPage {
     pub(super) fn address(&self) -> Option<*const u8> {
-        let Content::Memory(mapping, slot) = &self.content else { return None };
+        let PageStorage::Memory(mapping, slot) = &self.content else { return None };
         Some(self.slots.address(mapping, *slot))
     }
 
     pub(in crate::db) fn read(&self, into: &mut [u8]) -> io::Result<()> {
         match &self.content {
-            Content::Memory(mapping, slot) => {
+            PageStorage::Memory(mapping, slot) => {
                 let (address, length) = (self.slots.address(mapping, *slot), self.slots.page_bytes);
                 // SAFETY: nobody writes the slot until this page has given it back.
                 into.copy_from_slice(unsafe { std::slice::from_raw_parts(address, length) });
                 Ok(())
             }
-            Content::File(file, slot, sum) => {
+            PageStorage::File(file, slot, sum) => {
                 file.read_exact_at(into, self.slots.offset(*slot))?;
                 // The writer exits if this lasts, and the next start takes the page from the log.
                 if seal::sum(into) != *sum {
@@ -206,20 +206,20 @@ impl Page {
     }
 }
 
-impl Drop for Page {
+impl Drop for CachedPage {
     fn drop(&mut self) {
         let slots = &self.slots;
         match &self.content {
-            Content::Memory(mapping, slot) => {
+            PageStorage::Memory(mapping, slot) => {
                 // SAFETY: the slots behind `count` are free, and the lock keeps them so.
                 let cut =
                     |count| unsafe { mapping.release_from(count as usize * slots.slot_bytes()) };
-                os::lock(&slots.memory).give_back(*slot, slots.page_bytes, cut);
+                os::lock(&slots.memory).release(*slot, slots.page_bytes, cut);
             }
-            Content::File(file, slot, _) => {
+            PageStorage::File(file, slot, _) => {
                 // If this fails, the file only stays larger.
                 let cut = |count| drop(file.set_len(slots.offset(count)));
-                os::lock(&slots.spill).give_back(*slot, slots.page_bytes, cut);
+                os::lock(&slots.spill).release(*slot, slots.page_bytes, cut);
             }
         }
         // Only now, so that the mapping has a slot for each page that the count allows.
@@ -234,9 +234,9 @@ mod tests {
     #[test]
     fn pages_keep_their_bytes_while_slots_are_reused_and_memory_is_given_back() {
         let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
-        let slots = Arc::new(Slots::new(folder.path(), page_bytes, 100 << 20));
+        let slots = Arc::new(PageSlots::new(folder.path(), page_bytes, 100 << 20));
         let content = |number: u32| number.to_le_bytes().repeat(page_bytes / 4);
-        let keep = |number| (number, slots.keep(&content(number)).unwrap());
+        let keep = |number| (number, slots.store(&content(number)).unwrap());
         let mut pages: Vec<_> = (1..1600).map(keep).collect();
         assert!(pages[0].1.address().is_some() && pages[1598].1.address().is_none());
         pages.retain(|(number, _)| number % 3 == 0 && *number < 100);
@@ -253,19 +253,19 @@ mod tests {
     #[test]
     fn the_file_shrinks_while_a_page_is_still_in_it() {
         let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
-        let slots = Arc::new(Slots::new(folder.path(), page_bytes, 0));
+        let slots = Arc::new(PageSlots::new(folder.path(), page_bytes, 0));
         let spill = |_| {
             let (file, slot) = slots.take_in_file().unwrap();
             file.set_len(slots.offset(os::lock(&slots.spill).length)).unwrap();
-            slots.page(Content::File(file, slot, 0))
+            slots.page(PageStorage::File(file, slot, 0))
         };
-        let mut pages: Vec<Page> = (0..2000).map(spill).collect();
+        let mut pages: Vec<CachedPage> = (0..2000).map(spill).collect();
         let last = pages.pop();
         pages.clear();
         assert_eq!(slots.disk_bytes(), page_bytes as u64);
         let next = spill(0);
         drop(last);
-        let Content::File(file, 0, _) = &next.content else { panic!("the first slot is free") };
+        let PageStorage::File(file, 0, _) = &next.content else { panic!("the first slot is free") };
         assert_eq!(file.metadata().unwrap().len(), page_bytes as u64);
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the pages that the main file and the WAL held at one commit, without a connection.
 //!
-//! It takes none of SQLite's locks. So no checkpoint may copy later frames while a [`Stored`] is in
+//! It takes none of SQLite's locks. So no checkpoint may copy later frames while a [`StoredPages`] is in
 //! use. The WAL may start over at any time, because the main file then holds all of its frames.
 
 use std::fs::{File, OpenOptions};
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
-use super::Purpose;
+use super::ReadPurpose;
 use crate::db::files::page_sums::{Place, Sums};
 use crate::db::files::resident::Shelf;
 use crate::db::files::seal::PageId;
@@ -24,7 +24,7 @@ use crate::storage::durable;
 
 /// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
 /// as long as the writer's connection.
-struct Files {
+struct DatabaseFiles {
     main: File,
     wal: File,
     index: File,
@@ -32,8 +32,8 @@ struct Files {
 }
 
 /// The database in its files.
-pub(in crate::db) struct Stored {
-    files: Arc<Files>,
+pub(in crate::db) struct StoredPages {
+    files: Arc<DatabaseFiles>,
     pages: u32,
     at: Position,
     /// Each page that is in the WAL, with its last frame. Sorted.
@@ -44,11 +44,11 @@ pub(in crate::db) struct Stored {
 
 /// The reads that began before the last commit. No checkpoint may copy while one exists.
 #[derive(Clone, Default)]
-pub(in crate::db) struct OldReads(Vec<Weak<Stored>>);
+pub(in crate::db) struct OldReads(Vec<Weak<StoredPages>>);
 
 impl OldReads {
     /// Adds the reads of a state that a commit has just replaced.
-    pub(in crate::db) fn add(&mut self, stored: &Arc<Stored>) {
+    pub(in crate::db) fn add(&mut self, stored: &Arc<StoredPages>) {
         self.0.retain(|stored| stored.strong_count() > 0);
         self.0.push(Arc::downgrade(stored));
     }
@@ -61,7 +61,7 @@ impl OldReads {
     }
 }
 
-impl Stored {
+impl StoredPages {
     /// Opens the files of a database that the writer's connection has read.
     pub(in crate::db) fn open(sums: Sums, pages: u32) -> io::Result<Self> {
         let path = sums.database();
@@ -69,7 +69,7 @@ impl Stored {
             let file = OpenOptions::new().read(true).write(writes).open(path);
             file.map_err(|error| durable::at(path, &error))
         };
-        let files = Files {
+        let files = DatabaseFiles {
             main: open(path, true)?,
             wal: open(&wal::path_of(path), true)?,
             index: open(&wal::shared_memory_of(path), false)?,
@@ -78,7 +78,7 @@ impl Stored {
         Self::of(Arc::new(files), pages, Position::default(), Vec::new()).after(pages)
     }
 
-    fn of(files: Arc<Files>, pages: u32, at: Position, frames: Vec<(u32, u32)>) -> Self {
+    fn of(files: Arc<DatabaseFiles>, pages: u32, at: Position, frames: Vec<(u32, u32)>) -> Self {
         Self { files, pages, at, frames, is_copied: AtomicBool::new(false) }
     }
 
@@ -121,7 +121,7 @@ impl Stored {
     /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
     /// trouble, so that a bad frame is healed and a full disk is reported as usual.
     pub(in crate::db) fn copy_rest(&self, slices: &mut Slices) -> Option<()> {
-        let (Files { main, wal, sums, .. }, mut bytes) = (&*self.files, vec![0; self.page_bytes()]);
+        let (DatabaseFiles { main, wal, sums, .. }, mut bytes) = (&*self.files, vec![0; self.page_bytes()]);
         let copied = self.position().ok()?.copied;
         for &(page, frame) in self.frames.iter().take_while(|(page, _)| *page <= self.pages) {
             if frame < copied || slices.is_done(frame) {
@@ -142,7 +142,7 @@ impl Stored {
 
     /// Keeps other programs from checkpointing, which would change pages without their checksums.
     /// Each checkpoint of this process takes the same lock and then drops it.
-    pub(in crate::db) fn bar_checkpoints(&self) {
+    pub(in crate::db) fn block_checkpoints(&self) {
         // It fails while another program holds the lock, and the next call tries again.
         os::lock_shared(&self.files.index, wal_index::CHECKPOINT_LOCK_AT).ok();
     }
@@ -180,8 +180,8 @@ impl Stored {
     }
 
     /// Reads a whole page, and checks it.
-    pub(super) fn read(&self, purpose: Purpose, number: u32, into: &mut [u8]) -> io::Result<()> {
-        let Files { main, wal, sums, .. } = &*self.files;
+    pub(super) fn read(&self, purpose: ReadPurpose, number: u32, into: &mut [u8]) -> io::Result<()> {
+        let DatabaseFiles { main, wal, sums, .. } = &*self.files;
         if sums.is_unproven() {
             return Err(Damage::Unknown(sums.database().to_owned()).into());
         }
@@ -202,20 +202,20 @@ impl Stored {
         if sums.resident().read(number, into) {
             return Ok(());
         }
-        let place = Place::Main(number);
-        let id = sums.at(place)?.expect("each page of the main file has a checksum");
-        sums.read(main, place, into)?;
-        sums.check_as(place, id, into)?;
-        if matches!(purpose, Purpose::Lookup) {
+        let location = Place::Main(number);
+        let id = sums.at(location)?.expect("each page of the main file has a checksum");
+        sums.read(main, location, into)?;
+        sums.check_as(location, id, into)?;
+        if matches!(purpose, ReadPurpose::Lookup) {
             sums.resident().note_read(id, into);
         }
         Ok(())
     }
 
     /// Returns the address of a page that is in the arena.
-    pub(super) fn fetch(&self, number: u32, shelf: &Shelf) -> Option<*const u8> {
+    pub(super) fn fetch(&self, number: u32, arena: &Shelf) -> Option<*const u8> {
         let is_in_main = number <= self.pages && self.frame_of(number).is_none();
-        if is_in_main { shelf.find(number).map(<*mut u8>::cast_const) } else { None }
+        if is_in_main { arena.find(number).map(<*mut u8>::cast_const) } else { None }
     }
 
     /// The last frame of a page that the main file may lack.
@@ -229,10 +229,10 @@ impl Stored {
 
     /// Reads a version of a page from wherever the files have it intact. It heals nothing.
     pub(super) fn find(&self, id: PageId, into: &mut [u8]) -> bool {
-        let Files { main, wal, sums, .. } = &*self.files;
-        sums.places_of(id).into_iter().any(|place| {
-            let file = if let Place::Main(_) = place { main } else { wal };
-            sums.read(file, place, into).is_ok() && seal::sum(into) == id.sum
+        let DatabaseFiles { main, wal, sums, .. } = &*self.files;
+        sums.places_of(id).into_iter().any(|location| {
+            let file = if let Place::Main(_) = location { main } else { wal };
+            sums.read(file, location, into).is_ok() && seal::sum(into) == id.sum
         })
     }
 }

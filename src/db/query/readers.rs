@@ -13,7 +13,7 @@ use super::clock::{self, Clock};
 use super::reading::Reader;
 use super::watch::Watch;
 use crate::command::Statement;
-use crate::db::cache::{Cache, Version};
+use crate::db::cache::{WriteBackCache, CacheVersion};
 use crate::db::check::load::immutable_uri;
 use crate::db::files::healing::Healer;
 use crate::db::files::seal::PageId;
@@ -102,7 +102,7 @@ struct Shared {
 struct Pool {
     path: PathBuf,
     /// Set if the file is a node's database, which lacks the pages of its cache.
-    cache: Option<Cache>,
+    cache: Option<WriteBackCache>,
     /// Incremented when the file or its schema changes. Connections of older generations are not
     /// reused.
     generation: u64,
@@ -194,7 +194,7 @@ impl Readers {
     }
 
     /// Like `switch`, for a file with a cache in front of it.
-    pub(in crate::db) fn switch_to(&self, path: &Path, cache: Option<Cache>) {
+    pub(in crate::db) fn switch_to(&self, path: &Path, cache: Option<WriteBackCache>) {
         let mut pool = lock(&self.shared.pool);
         let _old_cache = (cache.is_some() || pool.path != path)
             .then(|| std::mem::replace(&mut pool.cache, cache));
@@ -264,8 +264,8 @@ impl Readers {
         self.version().is_some_and(|version| version.stored.sums().is_unproven())
     }
 
-    fn version(&self) -> Option<Version> {
-        lock(&self.shared.pool).cache.as_ref().map(Cache::version)
+    fn version(&self) -> Option<CacheVersion> {
+        lock(&self.shared.pool).cache.as_ref().map(WriteBackCache::version)
     }
 
     /// Returns the error of the first statement in `sql` that does not compile, if any.
@@ -332,7 +332,7 @@ impl Shared {
         }
     }
 
-    fn open(&self, path: &Path, cache: Option<&Cache>, generation: u64) -> Result<Reader, Fault> {
+    fn open(&self, path: &Path, cache: Option<&WriteBackCache>, generation: u64) -> Result<Reader, Fault> {
         let opened = connection::open_reader(path, cache).and_then(|(mut connection, guard)| {
             let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
             let watched = Arc::clone(&watch);

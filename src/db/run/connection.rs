@@ -22,7 +22,7 @@ use super::kept::Keeping;
 use super::random::{self, Generator};
 use super::vfs::Clock;
 use super::{extensions, raw, search};
-use crate::db::cache::{self, Cache};
+use crate::db::cache::{self, WriteBackCache};
 use crate::db::legacy::rules;
 use crate::db::sql::splitter::DUMPED_BYTES_MAX;
 use crate::db::write::draft;
@@ -319,7 +319,7 @@ fn with_seeded_random(writer: Writer) -> Result<Writer> {
 /// Opens a connection that can only read.
 pub(in crate::db) fn open_reader(
     path: &Path,
-    cache: Option<&Cache>,
+    cache: Option<&WriteBackCache>,
 ) -> Result<(Keeping, Arc<Guard>)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = match cache {

@@ -14,7 +14,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 use super::changes::{Chain, PAGE_COUNT, without_counters};
 use super::draft::Step;
 use super::page_writer::Writing;
-use crate::db::cache::{Cache, OldReads, Slots, Stored};
+use crate::db::cache::{WriteBackCache, OldReads, PageSlots, StoredPages};
 use crate::db::files::page_sums::Sums;
 use crate::db::run::checked::{self, Watch};
 use crate::db::run::fault::{Fault, FaultKind};
@@ -37,8 +37,8 @@ pub(in crate::db) struct Base {
     connection: Connection,
     _files: Clock,
     _watch: Watch,
-    pub(in crate::db) cache: Cache,
-    pub(in crate::db) slots: Arc<Slots>,
+    pub(in crate::db) cache: WriteBackCache,
+    pub(in crate::db) slots: Arc<PageSlots>,
     pub(in crate::db) old_reads: OldReads,
     /// The WAL file is known to have this much disk space.
     pub(in crate::db) reserved_bytes: u64,
@@ -99,16 +99,16 @@ impl Base {
             return Err(Fault::damaged("its header is not that of a database"));
         }
         let stored =
-            Stored::open(sums.clone(), pages).map_err(|error| Fault::unreadable(&error))?;
-        stored.bar_checkpoints();
-        let cache = Cache::new(stored);
+            StoredPages::open(sums.clone(), pages).map_err(|error| Fault::unreadable(&error))?;
+        stored.block_checkpoints();
+        let cache = WriteBackCache::new(stored);
         let (page_bytes, folder) = (page_bytes as usize, path.parent().unwrap_or(path));
         let mut base = Self {
             connection,
             _files: files,
             _watch: watch,
             cache,
-            slots: Arc::new(Slots::new(folder, page_bytes, memory::shares().cache_bytes())),
+            slots: Arc::new(PageSlots::new(folder, page_bytes, memory::shares().cache_bytes())),
             old_reads: OldReads::default(),
             reserved_bytes: 0,
             page_bytes,
@@ -138,7 +138,7 @@ impl Base {
         // After a checkpoint, this sends reads straight to the main file.
         let stored = self.cache.version().stored;
         stored.note_copied();
-        stored.bar_checkpoints();
+        stored.block_checkpoints();
         result
     }
 

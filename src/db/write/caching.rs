@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::base::{Base, Changed, Ending, Files as _, PENDING_BYTE, SCHEMA_COOKIE};
 use super::changes::{Decoder, without_counters};
-use crate::db::cache::{Page, Pages, Purpose, Version};
+use crate::db::cache::{CachedPage, CachedPages, ReadPurpose, CacheVersion};
 use crate::db::files::wal;
 use crate::db::run::fault::Fault;
 use crate::os;
@@ -18,11 +18,11 @@ use crate::os;
 const RESERVED_STEP_BYTES: u64 = 256 << 10;
 
 /// Pages with their numbers.
-type Staged = Vec<(u32, Arc<Page>)>;
+type Staged = Vec<(u32, Arc<CachedPage>)>;
 
 /// A transaction that writes the older pages of the cache. It stays open between its slices.
 pub(in crate::db) struct Flush {
-    older: Pages,
+    older: CachedPages,
     /// The pages that are left. The next one is the last.
     left: Vec<u32>,
     /// Pages in the database afterwards.
@@ -62,7 +62,7 @@ impl Base {
     /// Returns the pages that a step changes, and the page count after it.
     fn stage(
         &self,
-        version: &Version,
+        version: &CacheVersion,
         Changed { changes, step }: &mut Changed<'_>,
         room: usize,
     ) -> Option<(Staged, u32)> {
@@ -75,7 +75,7 @@ impl Base {
         let mut staged = Vec::new();
         let mut page = vec![0; page_bytes];
         let mut keep = |number, page: &[u8]| {
-            staged.push((number, Arc::new(self.slots.keep(page)?)));
+            staged.push((number, Arc::new(self.slots.store(page)?)));
             (staged.len() <= room).then_some(())
         };
         let (mut last, unused) = (version.pages, PENDING_BYTE / page_bytes + 1);
@@ -88,7 +88,7 @@ impl Base {
             }
             let Some(number) = next else { break };
             last = last.max(number);
-            version.read_for(Purpose::Change, number, &mut page).ok()?;
+            version.read_for(ReadPurpose::Change, number, &mut page).ok()?;
             without_counters(number, &mut page);
             let cookie = (number == 1).then(|| page[SCHEMA_COOKIE].to_vec());
             changes.patch(&mut page).ok()?;
@@ -102,7 +102,7 @@ impl Base {
 
     /// Allocates the WAL up to this many frames. A backup needs a flush, also on a disk that
     /// another program has filled since.
-    fn reserve(&mut self, version: &Version, frames: usize) -> io::Result<()> {
+    fn reserve(&mut self, version: &CacheVersion, frames: usize) -> io::Result<()> {
         let bytes = frames as u64 * (version.page_bytes() + wal::FRAME_HEADER_BYTES) as u64;
         if bytes > self.reserved_bytes {
             let bytes = bytes.next_multiple_of(RESERVED_STEP_BYTES);

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 use super::*;
 use crate::chance::Random;
 use crate::command::{Batch, Changes, Pages, Stamp, Statement};
-use crate::db::cache::Slots;
+use crate::db::cache::PageSlots;
 use crate::db::copies::snapshot::{self, Limits};
 use crate::db::run::vfs;
 use crate::db::state_machine::Options;
@@ -103,7 +103,7 @@ fn open(folder: &Path, memory_bytes: usize) -> StateMachine {
         Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
     let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
     let mut machine = StateMachine::open(&options).unwrap();
-    machine.base.slots = Arc::new(Slots::new(folder, machine.base.page_bytes(), memory_bytes));
+    machine.base.slots = Arc::new(PageSlots::new(folder, machine.base.page_bytes(), memory_bytes));
     machine.allow_cache(8 << 20);
     machine
 }

@@ -18,8 +18,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
-use crate::db::cache::Cache;
-use crate::db::cache::Purpose::{self, Change};
+use crate::db::cache::WriteBackCache;
+use crate::db::cache::ReadPurpose::{self, Change};
 use crate::os;
 
 pub(in crate::db) use file::{FILE_BYTES, Files, open};
@@ -82,7 +82,7 @@ impl Kept {
 
 /// The overlay of changed pages on top of the database.
 pub(in crate::db) struct Draft {
-    base: Cache,
+    base: WriteBackCache,
     /// The database's page size. The overlay keeps it even if a VACUUM gives the draft another.
     page_bytes: usize,
     /// Whether a batch has changed the page size. No other batch may follow.
@@ -126,7 +126,7 @@ pub(in crate::db) struct Step {
 
 impl Draft {
     /// Creates an empty overlay on the current database.
-    pub(super) fn new(base: Cache, folder: &Path, chain: Chain) -> Self {
+    pub(super) fn new(base: WriteBackCache, folder: &Path, chain: Chain) -> Self {
         let (page_bytes, pages) = (base.version().page_bytes(), base.version().pages);
         Self {
             base,
@@ -341,7 +341,7 @@ impl Draft {
 
     fn read_version(
         &self,
-        purpose: Purpose,
+        purpose: ReadPurpose,
         number: u32,
         version: Option<Version>,
         shared: u32,

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use super::{Draft, JOURNAL_BYTES, VERSION_BYTES, Version, WITH_WAL, WITHOUT_WAL};
-use crate::db::cache::Purpose::Lookup;
+use crate::db::cache::ReadPurpose::Lookup;
 use crate::memory;
 
 impl Draft {
