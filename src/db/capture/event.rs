@@ -5,13 +5,13 @@ use base64::engine::general_purpose::STANDARD;
 use rusqlite::types::ValueRef;
 use serde_json::Value;
 
-use super::hooks::{Change, Operation, Side};
+use super::hooks::{RowChange, RowOperation, RowImage};
 
 /// A larger event has no values. Every node holds an event in memory several times.
 const EVENT_BYTES_MAX: usize = 8 << 20;
 
 /// The parts of a table's definition that its events need.
-pub(super) struct Table {
+pub(super) struct CapturedTable {
     pub(super) has_rowid: bool,
     /// The number and the JSON string of each column to report.
     pub(super) columns: Vec<(i32, String)>,
@@ -19,9 +19,9 @@ pub(super) struct Table {
 
 /// Why an event has no values.
 #[derive(Debug, thiserror::Error)]
-enum NoValues<'a> {
+enum EventValuesError<'a> {
     #[error("the columns cannot be read: {0}")]
-    Table(&'a rusqlite::Error),
+    CapturedTable(&'a rusqlite::Error),
     #[error("column {name} cannot be read: {error}")]
     Column { name: &'a str, error: rusqlite::Error },
     #[error("the values have more than {EVENT_BYTES_MAX} bytes: read the row from the database")]
@@ -29,23 +29,23 @@ enum NoValues<'a> {
 }
 
 /// Encodes a change. If its values cannot be reported, the field `error` says why.
-pub(super) fn encode_event(change: &Change<'_>, table: Result<&Table, &rusqlite::Error>) -> String {
-    let (name, sides): (&str, &[Side]) = match change.operation {
-        Operation::Insert => ("INSERT", &[Side::New]),
-        Operation::Update => ("UPDATE", &[Side::Old, Side::New]),
-        Operation::Delete => ("DELETE", &[Side::Old]),
+pub(super) fn encode_event(change: &RowChange<'_>, table: Result<&CapturedTable, &rusqlite::Error>) -> String {
+    let (name, sides): (&str, &[RowImage]) = match change.operation {
+        RowOperation::Insert => ("INSERT", &[RowImage::New]),
+        RowOperation::Update => ("UPDATE", &[RowImage::Old, RowImage::New]),
+        RowOperation::Delete => ("DELETE", &[RowImage::Old]),
     };
     let mut event = format!(r#"{{"op":"{name}","table":{}"#, Value::from(change.table));
     if table.map_or(true, |table| table.has_rowid) {
         for side in sides {
             event += &match side {
-                Side::Old => format!(r#","old_row_id":{}"#, change.old_row_id),
-                Side::New => format!(r#","new_row_id":{}"#, change.new_row_id),
+                RowImage::Old => format!(r#","old_row_id":{}"#, change.old_row_id),
+                RowImage::New => format!(r#","new_row_id":{}"#, change.new_row_id),
             };
         }
     }
     let head = event.len();
-    let pushed = table.map_err(NoValues::Table).and_then(|table| {
+    let pushed = table.map_err(EventValuesError::CapturedTable).and_then(|table| {
         sides.iter().try_for_each(|side| push_row(&mut event, change, table, *side))
     });
     if let Err(why) = pushed {
@@ -64,17 +64,17 @@ pub(super) fn notice(table: Option<&str>) -> String {
 
 fn push_row<'t>(
     event: &mut String,
-    change: &Change<'_>,
-    table: &'t Table,
-    side: Side,
-) -> Result<(), NoValues<'t>> {
+    change: &RowChange<'_>,
+    table: &'t CapturedTable,
+    side: RowImage,
+) -> Result<(), EventValuesError<'t>> {
     if table.columns.is_empty() {
         return Ok(());
     }
-    event.push_str(if side == Side::Old { r#","before":{"# } else { r#","after":{"# });
+    event.push_str(if side == RowImage::Old { r#","before":{"# } else { r#","after":{"# });
     for (number, name) in &table.columns {
         let value = change.value(side, *number);
-        let value = value.map_err(|error| NoValues::Column { name, error })?;
+        let value = value.map_err(|error| EventValuesError::Column { name, error })?;
         check_size(event.len().saturating_add(json_bytes_min(value)))?;
         event.extend([name, ":", &json(value).to_string(), ","]);
     }
@@ -83,8 +83,8 @@ fn push_row<'t>(
     check_size(event.len())
 }
 
-fn check_size(bytes: usize) -> Result<(), NoValues<'static>> {
-    if bytes <= EVENT_BYTES_MAX { Ok(()) } else { Err(NoValues::TooLarge) }
+fn check_size(bytes: usize) -> Result<(), EventValuesError<'static>> {
+    if bytes <= EVENT_BYTES_MAX { Ok(()) } else { Err(EventValuesError::TooLarge) }
 }
 
 /// A lower bound for the size of a value's JSON, so that a huge value is never encoded.

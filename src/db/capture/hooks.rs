@@ -1,4 +1,4 @@
-//! Connects an [`Observer`] to SQLite's pre-update hook and to its transactions.
+//! Connects an [`ChangeObserver`] to SQLite's pre-update hook and to its transactions.
 //!
 //! No hook reports that a failed statement or `ROLLBACK TO` has undone changes. SQLite reports that
 //! only to the virtual tables of a transaction. So an empty virtual table joins each transaction.
@@ -17,14 +17,14 @@ use rusqlite::{Connection, Error, Result};
 pub(super) const JOIN: &str = "DELETE FROM main.sqlite_capture WHERE 0";
 
 /// Receives the callbacks of one connection.
-pub(super) trait Observer: Send + Sync {
-    fn row(&self, change: &Change<'_>);
-    fn transaction(&self, step: Step);
+pub(super) trait ChangeObserver: Send + Sync {
+    fn row(&self, change: &RowChange<'_>);
+    fn transaction(&self, event: TransactionEvent);
 }
 
 /// A step of a transaction. Only `Rollback` is reported without [`JOIN`].
 #[derive(Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum TransactionEvent {
     Begin,
     Commit,
     Rollback,
@@ -34,7 +34,7 @@ pub(super) enum Step {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Operation {
+pub(super) enum RowOperation {
     Insert,
     Update,
     Delete,
@@ -42,21 +42,21 @@ pub(super) enum Operation {
 
 /// The row before or after its change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum RowImage {
     Old,
     New,
 }
 
 /// A row of the main database that is about to change. It exists only during the hook.
-pub(super) struct Change<'a> {
+pub(super) struct RowChange<'a> {
     handle: *mut sqlite3,
-    pub(super) operation: Operation,
+    pub(super) operation: RowOperation,
     pub(super) table: &'a str,
     pub(super) old_row_id: i64,
     pub(super) new_row_id: i64,
 }
 
-impl Change<'_> {
+impl RowChange<'_> {
     /// Lends the connection for reading the schema. SQLite's session extension does the same.
     pub(super) fn with_connection<T>(
         &self,
@@ -66,10 +66,10 @@ impl Change<'_> {
         read(&unsafe { Connection::from_handle(self.handle) }?)
     }
 
-    pub(super) fn value(&self, side: Side, column: i32) -> Result<ValueRef<'_>> {
+    pub(super) fn value(&self, side: RowImage, column: i32) -> Result<ValueRef<'_>> {
         let get = match side {
-            Side::Old => ffi::sqlite3_preupdate_old,
-            Side::New => ffi::sqlite3_preupdate_new,
+            RowImage::Old => ffi::sqlite3_preupdate_old,
+            RowImage::New => ffi::sqlite3_preupdate_new,
         };
         let mut value = ptr::null_mut();
         // SAFETY: the hook is running, and its values live until it returns. Each length is read
@@ -92,12 +92,12 @@ impl Change<'_> {
     }
 }
 
-type Shared = Arc<dyn Observer>;
+type SharedObserver = Arc<dyn ChangeObserver>;
 
 #[repr(C)]
-struct Table {
+struct HookTable {
     base: sqlite3_vtab,
-    observer: Shared,
+    observer: SharedObserver,
 }
 
 /// Without `xCreate`, the table exists in every database and is in no schema.
@@ -118,7 +118,7 @@ static MODULE: ffi::sqlite3_module = ffi::sqlite3_module {
 };
 
 /// Reports to `observer` until the connection closes. Call it before any user SQL is compiled.
-pub(super) fn install(connection: &mut Connection, observer: Shared) -> Result<()> {
+pub(super) fn install(connection: &mut Connection, observer: SharedObserver) -> Result<()> {
     let data: *mut c_void = Box::into_raw(Box::new(Arc::clone(&observer))).cast();
     // SAFETY: SQLite owns `data` from here on. It calls `release` on failure or when the connection
     // closes, and no hook runs after that.
@@ -127,7 +127,7 @@ pub(super) fn install(connection: &mut Connection, observer: Shared) -> Result<(
         check(ffi::sqlite3_create_module_v2(handle, name, &raw const MODULE, data, Some(release)))?;
         ffi::sqlite3_preupdate_hook(handle, Some(before_change), data);
     }
-    connection.rollback_hook(Some(move || observer.transaction(Step::Rollback)))
+    connection.rollback_hook(Some(move || observer.transaction(TransactionEvent::Rollback)))
 }
 
 fn check(code: c_int) -> Result<()> {
@@ -140,7 +140,7 @@ fn failure(code: c_int) -> Error {
 
 unsafe extern "C" fn release(data: *mut c_void) {
     // SAFETY: `install` boxed it, and SQLite calls this once.
-    drop(unsafe { Box::from_raw(data.cast::<Shared>()) });
+    drop(unsafe { Box::from_raw(data.cast::<SharedObserver>()) });
 }
 
 unsafe extern "C" fn before_change(
@@ -154,18 +154,18 @@ unsafe extern "C" fn before_change(
 ) {
     // SAFETY: `data` comes from `install`, and SQLite passes two C strings.
     let (observer, database, table) =
-        unsafe { (&*data.cast::<Shared>(), CStr::from_ptr(database), CStr::from_ptr(table)) };
+        unsafe { (&*data.cast::<SharedObserver>(), CStr::from_ptr(database), CStr::from_ptr(table)) };
     let operation = match operation {
-        ffi::SQLITE_INSERT => Operation::Insert,
-        ffi::SQLITE_UPDATE => Operation::Update,
-        _ => Operation::Delete,
+        ffi::SQLITE_INSERT => RowOperation::Insert,
+        ffi::SQLITE_UPDATE => RowOperation::Update,
+        _ => RowOperation::Delete,
     };
     // SQLite reports a write into a blob as a DELETE. Only virtual tables write that way.
     // SAFETY: the hook is running.
     let is_of_blob = unsafe { ffi::sqlite3_preupdate_blobwrite(handle) } >= 0;
     if database == c"main" && !is_of_blob {
         let table = &table.to_string_lossy();
-        observer.row(&Change { handle, operation, table, old_row_id, new_row_id });
+        observer.row(&RowChange { handle, operation, table, old_row_id, new_row_id });
     }
 }
 
@@ -183,8 +183,8 @@ unsafe extern "C" fn connect(
         let code = ffi::sqlite3_declare_vtab(handle, c"CREATE TABLE x(unused)".as_ptr());
         if code == SQLITE_OK {
             ffi::sqlite3_vtab_config(handle, ffi::SQLITE_VTAB_DIRECTONLY);
-            let observer = Arc::clone(&*data.cast::<Shared>());
-            *table = Box::into_raw(Box::new(Table { base: mem::zeroed(), observer })).cast();
+            let observer = Arc::clone(&*data.cast::<SharedObserver>());
+            *table = Box::into_raw(Box::new(HookTable { base: mem::zeroed(), observer })).cast();
         }
         code
     }
@@ -192,7 +192,7 @@ unsafe extern "C" fn connect(
 
 unsafe extern "C" fn disconnect(table: *mut sqlite3_vtab) -> c_int {
     // SAFETY: `connect` boxed it, and SQLite calls this once.
-    drop(unsafe { Box::from_raw(table.cast::<Table>()) });
+    drop(unsafe { Box::from_raw(table.cast::<HookTable>()) });
     SQLITE_OK
 }
 
@@ -215,23 +215,23 @@ extern "C" fn refuse_write(
 
 /// # Safety
 /// `table` must come from `connect`. SQLite passes only such tables to the four callbacks below.
-unsafe fn report(table: *mut sqlite3_vtab, step: Step) -> c_int {
-    unsafe { &*table.cast::<Table>() }.observer.transaction(step);
+unsafe fn report(table: *mut sqlite3_vtab, event: TransactionEvent) -> c_int {
+    unsafe { &*table.cast::<HookTable>() }.observer.transaction(event);
     SQLITE_OK
 }
 
 unsafe extern "C" fn begin(table: *mut sqlite3_vtab) -> c_int {
-    unsafe { report(table, Step::Begin) }
+    unsafe { report(table, TransactionEvent::Begin) }
 }
 
 unsafe extern "C" fn commit(table: *mut sqlite3_vtab) -> c_int {
-    unsafe { report(table, Step::Commit) }
+    unsafe { report(table, TransactionEvent::Commit) }
 }
 
 unsafe extern "C" fn savepoint(table: *mut sqlite3_vtab, number: c_int) -> c_int {
-    unsafe { report(table, Step::Savepoint(usize::try_from(number).unwrap_or(0))) }
+    unsafe { report(table, TransactionEvent::Savepoint(usize::try_from(number).unwrap_or(0))) }
 }
 
 unsafe extern "C" fn roll_back_to(table: *mut sqlite3_vtab, number: c_int) -> c_int {
-    unsafe { report(table, Step::RollbackTo(usize::try_from(number).ok())) }
+    unsafe { report(table, TransactionEvent::RollbackTo(usize::try_from(number).ok())) }
 }

@@ -14,10 +14,10 @@
 mod ddl;
 mod event;
 mod hooks;
-mod journal;
+mod buffer;
 mod recorder;
 #[cfg(test)]
 mod tests;
 
-pub(in crate::db) use recorder::Recorder;
+pub(in crate::db) use recorder::ChangeRecorder;
 pub use recorder::Wanted;

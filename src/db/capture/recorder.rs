@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use rusqlite::{Connection, Result};
 
-use super::ddl::{Survey, may_change};
-use super::event::{self, Table};
-use super::hooks::{self, Change, Observer, Step};
-use super::journal::Journal;
+use super::ddl::{TableSummaries, may_change};
+use super::event::{self, CapturedTable};
+use super::hooks::{self, RowChange, ChangeObserver, TransactionEvent};
+use super::buffer::EventBuffer;
 use crate::db::once;
 use crate::db::run::raw;
 use crate::db::run::schema::Schema;
@@ -30,23 +30,23 @@ pub struct Wanted {
 }
 
 /// Records the events of one draft.
-pub(in crate::db) struct Recorder {
+pub(in crate::db) struct ChangeRecorder {
     wanted: Wanted,
     /// Whether the running statement can change the user's rows. VACUUM, for one, only moves them.
     is_on: AtomicBool,
     /// The tables seen since the schema may have changed; `None` for a table without events.
-    tables: Mutex<BTreeMap<String, Option<Arc<Table>>>>,
-    journal: Mutex<Journal>,
+    tables: Mutex<BTreeMap<String, Option<Arc<CapturedTable>>>>,
+    buffer: Mutex<EventBuffer>,
 }
 
-impl Recorder {
+impl ChangeRecorder {
     /// The events of a large transaction go to a temporary file in `folder`.
     pub(in crate::db) fn new(wanted: Wanted, folder: &Path) -> Arc<Self> {
-        let journal = Mutex::new(Journal::new(folder, wanted.bytes_max));
-        Arc::new(Self { wanted, is_on: AtomicBool::new(false), tables: Mutex::default(), journal })
+        let buffer = Mutex::new(EventBuffer::new(folder, wanted.bytes_max));
+        Arc::new(Self { wanted, is_on: AtomicBool::new(false), tables: Mutex::default(), buffer })
     }
 
-    pub(in crate::db) fn watch(self: Arc<Self>, connection: &mut Connection) -> Result<()> {
+    pub(in crate::db) fn install_hooks(self: Arc<Self>, connection: &mut Connection) -> Result<()> {
         hooks::install(connection, self)
     }
 
@@ -58,14 +58,14 @@ impl Recorder {
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<Result<T, E>> {
         let class = Class::of(sql);
-        let (is_alone, is_of_rows) = (connection.is_autocommit(), class.changes_rows());
+        let (is_autocommit, is_of_rows) = (connection.is_autocommit(), class.changes_rows());
         // Dropping a table runs the actions of foreign keys that refer to it.
         let is_on = is_of_rows || class == Class::Drop;
-        let survey = || Survey::take(connection, sql, |name| self.describe(connection, name));
-        let before = (!is_of_rows && may_change(sql)).then(survey);
-        if is_alone {
-            lock(&self.journal).follow(Step::Begin);
-        } else if (is_on || before.is_some()) && !lock(&self.journal).is_in_transaction() {
+        let summarize = || TableSummaries::take(connection, sql, |name| self.describe(connection, name));
+        let before = (!is_of_rows && may_change(sql)).then(summarize);
+        if is_autocommit {
+            lock(&self.buffer).on_transaction_event(TransactionEvent::Begin);
+        } else if (is_on || before.is_some()) && !lock(&self.buffer).is_in_transaction() {
             let changes = connection.changes();
             connection.prepare_cached(hooks::JOIN)?.execute([])?;
             raw::set_changes(connection, changes);
@@ -77,16 +77,16 @@ impl Recorder {
             && let Some(before) = before
         {
             // The statement has run, so a failed summary must not fail it.
-            let surveys = before.and_then(|before| Ok((before, survey()?)));
-            let tables = surveys.as_ref().map_or(vec![None], |(before, after)| {
+            let summaries = before.and_then(|before| Ok((before, summarize()?)));
+            let tables = summaries.as_ref().map_or(vec![None], |(before, after)| {
                 before.changed(after, sql).into_iter().map(Some).collect()
             });
             for table in tables {
-                lock(&self.journal).push(|| event::notice(table));
+                lock(&self.buffer).push(|| event::notice(table));
             }
         }
-        if is_alone {
-            lock(&self.journal).follow(Step::Commit);
+        if is_autocommit {
+            lock(&self.buffer).on_transaction_event(TransactionEvent::Commit);
         }
         if !is_of_rows {
             lock(&self.tables).clear();
@@ -96,20 +96,20 @@ impl Recorder {
 
     /// Moves the events to `into` and returns their size. Call it between transactions.
     pub(in crate::db) fn take(&self, into: &mut impl Write) -> io::Result<u64> {
-        lock(&self.journal).take(into)
+        lock(&self.buffer).take(into)
     }
 
     /// Marks the events so far, for `take_kept`.
     pub(in crate::db) fn keep(&self) {
-        lock(&self.journal).keep();
+        lock(&self.buffer).keep();
     }
 
     /// Like `take`, but only up to the last `keep`.
     pub(in crate::db) fn take_kept(&self, into: &mut impl Write) -> io::Result<u64> {
-        lock(&self.journal).take_kept(into)
+        lock(&self.buffer).take_kept(into)
     }
 
-    fn table(&self, change: &Change<'_>) -> Result<Option<Arc<Table>>> {
+    fn table(&self, change: &RowChange<'_>) -> Result<Option<Arc<CapturedTable>>> {
         if let Some(known) = lock(&self.tables).get(change.table) {
             return Ok(known.clone());
         }
@@ -119,7 +119,7 @@ impl Recorder {
         Ok(table)
     }
 
-    fn describe(&self, connection: &Connection, name: &str) -> Result<Option<Table>> {
+    fn describe(&self, connection: &Connection, name: &str) -> Result<Option<CapturedTable>> {
         // The stored answers of idempotency keys are not application data.
         if name.starts_with("sqlite_") || name == once::TABLE || !(self.wanted.table)(name) {
             return Ok(None);
@@ -142,23 +142,23 @@ impl Recorder {
         })?;
         // SQLite goes by the name, which a table of the user can have too.
         let is_shadow = is_shadow && Schema::read(connection)?.has_shadow(name);
-        Ok((!is_shadow).then_some(Table { has_rowid, columns }))
+        Ok((!is_shadow).then_some(CapturedTable { has_rowid, columns }))
     }
 }
 
-impl Observer for Recorder {
-    fn row(&self, change: &Change<'_>) {
+impl ChangeObserver for ChangeRecorder {
+    fn row(&self, change: &RowChange<'_>) {
         if self.is_on.load(Ordering::Relaxed)
             && let Some(table) = self.table(change).transpose()
         {
-            lock(&self.journal).push(|| event::encode_event(change, table.as_deref()));
+            lock(&self.buffer).push(|| event::encode_event(change, table.as_deref()));
         }
     }
 
-    fn transaction(&self, step: Step) {
-        let mut journal = lock(&self.journal);
-        journal.follow(step);
-        if matches!(step, Step::Rollback) {
+    fn transaction(&self, step: TransactionEvent) {
+        let mut buffer = lock(&self.buffer);
+        buffer.on_transaction_event(step);
+        if matches!(step, TransactionEvent::Rollback) {
             lock(&self.tables).clear();
         }
     }

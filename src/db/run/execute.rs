@@ -20,7 +20,7 @@ use super::trail::Trail;
 use super::uncommitted::Uncommitted;
 use super::{compile, redefine, schema};
 use crate::command::Statement;
-use crate::db::capture::Recorder;
+use crate::db::capture::ChangeRecorder;
 use crate::db::sql::class::Class;
 use crate::db::sql::foreign_keys::ForeignKeys;
 use crate::db::sql::redefinition::Redefinition;
@@ -107,7 +107,7 @@ pub(in crate::db) struct Run<'c> {
     /// Called before each compile or run, to reset the instruction limit or timeout.
     pub(in crate::db) before_each: &'c dyn Fn(),
     /// Set if changed rows are captured.
-    pub(in crate::db) recorder: Option<&'c Recorder>,
+    pub(in crate::db) recorder: Option<&'c ChangeRecorder>,
     /// Set if a log entry records the SQL.
     pub(in crate::db) trail: Option<&'c RefCell<Trail>>,
     /// Set in a request with `transaction`.

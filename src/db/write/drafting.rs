@@ -12,7 +12,7 @@ use super::changes::Chain;
 use super::draft::{self, Draft, Scratch, Step};
 use super::place::Place;
 use crate::command::{Pages, Stamp};
-use crate::db::capture::{Recorder, Wanted};
+use crate::db::capture::{ChangeRecorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
@@ -251,7 +251,7 @@ impl StateMachine {
         let (mut changes, step, has_changes) = self.take_changes(part)?;
         let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).room_needed();
         let recorder = self.drafting()?.applier.place.recorder();
-        let take = |recorder: &Recorder| match part {
+        let take = |recorder: &ChangeRecorder| match part {
             Part::Kept => recorder.take_kept(&mut changes),
             Part::All => recorder.take(&mut changes),
         };
@@ -303,7 +303,7 @@ impl StateMachine {
     /// Returns the draft, creating one from the current database if needed.
     pub(super) fn drafting(&mut self) -> Result<&mut Drafting, Fault> {
         self.drafting_at(|files, wanted| {
-            let recorder = wanted.map(|wanted| Recorder::new(wanted, &files.folder));
+            let recorder = wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder));
             Place::Draft(files, recorder)
         })
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::draft;
-use crate::db::capture::Recorder;
+use crate::db::capture::ChangeRecorder;
 use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, Writer, WriterSettings};
 use crate::db::run::fault::Fault;
@@ -14,7 +14,7 @@ use crate::db::run::instruction_limit::Interrupter;
 pub(in crate::db) enum Place {
     File(PathBuf),
     /// The leader's draft, with a recorder if changes are captured.
-    Draft(draft::Files, Option<Arc<Recorder>>),
+    Draft(draft::Files, Option<Arc<ChangeRecorder>>),
     /// A draft for SQL from the log. All nodes must run it alike, so it has no extensions.
     Legacy(draft::Files),
 }
@@ -35,13 +35,13 @@ impl Place {
         };
         if let Self::Draft(_, Some(recorder)) = self {
             Arc::clone(recorder)
-                .watch(writer.connection.exclusively())
+                .install_hooks(writer.connection.exclusively())
                 .map_err(|error| Fault::of(&error))?;
         }
         Ok(writer)
     }
 
-    pub(super) fn recorder(&self) -> Option<&Recorder> {
+    pub(super) fn recorder(&self) -> Option<&ChangeRecorder> {
         match self {
             Self::Draft(_, recorder) => recorder.as_deref(),
             Self::File(_) | Self::Legacy(_) => None,

@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
-use super::hooks::Step;
+use super::hooks::TransactionEvent;
 use crate::db::write::draft::Scratch;
 use crate::os;
 
@@ -23,7 +23,7 @@ const TOO_MANY: &str = concat!(
 );
 
 /// A stream of events. All positions are byte offsets in it.
-pub(super) struct Journal {
+pub(super) struct EventBuffer {
     folder: PathBuf,
     bytes_max: u64,
     /// The size limit of this entry, once it is large enough to need one.
@@ -44,7 +44,7 @@ pub(super) struct Journal {
     failure: Option<io::Error>,
 }
 
-impl Journal {
+impl EventBuffer {
     pub(super) fn new(folder: &Path, bytes_max: u64) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -83,7 +83,7 @@ impl Journal {
             let tail = std::mem::take(&mut self.tail);
             let written = self.stored.write_at(&tail, self.stored_bytes);
             self.stored_bytes += tail.len() as u64;
-            self.note(written);
+            self.record_failure(written);
         }
     }
 
@@ -91,22 +91,22 @@ impl Journal {
         self.transaction.is_some()
     }
 
-    pub(super) fn follow(&mut self, step: Step) {
-        match step {
-            Step::Begin => self.transaction = self.transaction.or(Some(self.end())),
-            Step::Commit => {
+    pub(super) fn on_transaction_event(&mut self, event: TransactionEvent) {
+        match event {
+            TransactionEvent::Begin => self.transaction = self.transaction.or(Some(self.end())),
+            TransactionEvent::Commit => {
                 self.transaction = None;
                 self.savepoints.clear();
             }
-            Step::Rollback => {
+            TransactionEvent::Rollback => {
                 self.roll_back_to(None);
-                self.follow(Step::Commit);
+                self.on_transaction_event(TransactionEvent::Commit);
             }
-            Step::Savepoint(number) => {
+            TransactionEvent::Savepoint(number) => {
                 self.savepoints.truncate(number);
                 self.savepoints.resize(number + 1, self.end());
             }
-            Step::RollbackTo(number) => self.roll_back_to(number),
+            TransactionEvent::RollbackTo(number) => self.roll_back_to(number),
         }
     }
 
@@ -159,11 +159,11 @@ impl Journal {
         if end < self.stored_bytes {
             self.stored_bytes = end;
             let truncated = self.stored.truncate(end);
-            self.note(truncated);
+            self.record_failure(truncated);
         }
     }
 
-    fn note(&mut self, result: io::Result<()>) {
+    fn record_failure(&mut self, result: io::Result<()>) {
         self.failure = self.failure.take().or(result.err());
     }
 }
