@@ -14,7 +14,7 @@ use super::interrupt::TempPath;
 use super::private_folder;
 use super::terminal::Terminal;
 use crate::db::inventory::{self, Element, Form};
-use crate::db::load::{self, LoadError, Verdict};
+use crate::db::load::{self, LoadError, IntegrityReport};
 use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
@@ -260,7 +260,7 @@ impl FileCheck<'_> {
             return Ok(None);
         }
         let waiting = self.terminal.spinner("checking");
-        let Verdict { warnings, index_damage } = load::examine(path, || true)?;
+        let IntegrityReport { warnings, index_damage } = load::examine(path, || true)?;
         drop(waiting);
         for warning in warnings {
             self.terminal.remark(format_args!("the database is sound, but: {warning}"));

@@ -13,7 +13,7 @@ pub struct Archive {
     /// Offset of the magic bytes.
     at: usize,
     /// The magic bytes.
-    mark: &'static [u8],
+    magic: &'static [u8],
     /// Completes the phrase "the file is ...".
     name: &'static str,
     /// The shell command that extracts it.
@@ -21,23 +21,23 @@ pub struct Archive {
 }
 
 const ARCHIVES: &[Archive] = &[
-    Archive { at: 0, mark: b"PK\x03\x04", name: "a zip archive", command: "unzip FILE" },
-    Archive { at: 257, mark: b"ustar", name: "a tar archive", command: "tar xf FILE" },
-    Archive { at: 0, mark: b"7z\xbc\xaf\x27\x1c", name: "a 7z archive", command: "7z x FILE" },
-    Archive { at: 0, mark: b"Rar!\x1a\x07", name: "a rar archive", command: "unrar x FILE" },
-    Archive { at: 0, mark: b"\xfd7zXZ\0", name: "packed by xz", command: "xz -d FILE" },
-    Archive { at: 0, mark: b"BZh", name: "packed by bzip2", command: "bzip2 -d FILE" },
+    Archive { at: 0, magic: b"PK\x03\x04", name: "a zip archive", command: "unzip FILE" },
+    Archive { at: 257, magic: b"ustar", name: "a tar archive", command: "tar xf FILE" },
+    Archive { at: 0, magic: b"7z\xbc\xaf\x27\x1c", name: "a 7z archive", command: "7z x FILE" },
+    Archive { at: 0, magic: b"Rar!\x1a\x07", name: "a rar archive", command: "unrar x FILE" },
+    Archive { at: 0, magic: b"\xfd7zXZ\0", name: "packed by xz", command: "xz -d FILE" },
+    Archive { at: 0, magic: b"BZh", name: "packed by bzip2", command: "bzip2 -d FILE" },
 ];
 
 /// Its marks are those of [`is_encrypted`].
 const ENCRYPTED: Archive =
-    Archive { at: 0, mark: b"", name: "encrypted", command: "age -d -i KEY FILE" };
+    Archive { at: 0, magic: b"", name: "encrypted", command: "age -d -i KEY FILE" };
 
 impl Archive {
     /// Detects the format from a file's first bytes.
     pub(super) fn of(head: &[u8]) -> Option<Archive> {
         let has = |archive: &&Archive| {
-            head.get(archive.at..).is_some_and(|rest| rest.starts_with(archive.mark))
+            head.get(archive.at..).is_some_and(|rest| rest.starts_with(archive.magic))
         };
         ARCHIVES.iter().find(has).copied().or(is_encrypted(head).then_some(ENCRYPTED))
     }

@@ -7,21 +7,21 @@ use std::path::Path;
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use super::untrusted::{Watch, distrust};
-use super::{schema, soundness};
+use super::untrusted::{CheckCancellation, harden};
+use super::{schema, integrity};
 use crate::db::run::authorizer;
 use crate::db::run::schema::SchemaSize;
 use crate::memory;
 
 pub use super::error::{LoadError, Pack};
-pub(crate) use super::soundness::Verdict;
+pub(crate) use super::integrity::IntegrityReport;
 pub(in crate::db) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
 pub(crate) use crate::db::run::schema::LargeSchema;
 #[doc(hidden)]
 pub use crate::released::load::check_stranger;
 
-impl Verdict {
+impl IntegrityReport {
     /// Returns the warnings of a file that can be loaded. A broken index rules that out, because
     /// deleting a row that an index lacks fails as corruption.
     pub(crate) fn loadable(self) -> Result<Vec<String>, LoadError> {
@@ -30,7 +30,7 @@ impl Verdict {
     }
 }
 
-/// Describes [`Verdict::index_damage`] and how to repair it.
+/// Describes [`IntegrityReport::index_damage`] and how to repair it.
 pub(crate) fn broken_index(how: &str) -> String {
     format!(
         "an index is broken ({how}); `quorlite restore --reindex` builds it anew from its table"
@@ -59,16 +59,16 @@ pub fn check(
 pub(crate) fn examine(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
-) -> Result<Verdict, LoadError> {
-    verify(path, &Watch::new(goes_on))
+) -> Result<IntegrityReport, LoadError> {
+    verify(path, &CheckCancellation::new(goes_on))
 }
 
-fn verify(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
-    let mut verdict = soundness::check(path, watch)?;
-    let connection = watch.open(path)?;
-    verdict.warnings.extend(schema::check(&connection)?);
+fn verify(path: &Path, cancel: &CheckCancellation) -> Result<IntegrityReport, LoadError> {
+    let mut report = integrity::check(path, cancel)?;
+    let connection = cancel.open(path)?;
+    report.warnings.extend(schema::check(&connection)?);
     let foreign = find_table_of_pages(&connection)?;
-    foreign.map_or(Ok(verdict), |table| Err(LoadError::OfPages(table)))
+    foreign.map_or(Ok(report), |table| Err(LoadError::OfPages(table)))
 }
 
 /// Builds the indexes anew in a scratch file that has passed [`examine`], and checks it again.
@@ -77,13 +77,13 @@ pub(crate) fn reindex(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
 ) -> Result<(), LoadError> {
-    let watch = Watch::new(goes_on);
+    let cancel = CheckCancellation::new(goes_on);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = watch.over(distrust(Connection::open_with_flags(path, flags)?)?)?;
+    let connection = cancel.attach(harden(Connection::open_with_flags(path, flags)?)?)?;
     connection.execute_batch(
         "PRAGMA locking_mode=EXCLUSIVE; PRAGMA synchronous=OFF; PRAGMA journal_mode=OFF",
     )?;
-    soundness::reindex(&connection).map_err(|error| match error.sqlite_error_code() {
+    integrity::reindex(&connection).map_err(|error| match error.sqlite_error_code() {
         Some(ErrorCode::ConstraintViolation) => LoadError::Damaged(format!(
             "an index cannot be built anew, because rows repeat its key ({error}); in a copy of \
              the file, drop that index or take the rows from `sqlite3 FILE .dump` without the \
@@ -93,7 +93,7 @@ pub(crate) fn reindex(
     })?;
     drop(connection);
     let remains = |how| Err(LoadError::Damaged(format!("with new indexes still: {how}")));
-    verify(path, &watch)?.index_damage.map_or(Ok(()), remains)
+    verify(path, &cancel)?.index_damage.map_or(Ok(()), remains)
 }
 
 /// Moves the committed content of a scratch file's WAL into the file, and removes the WAL.
@@ -103,7 +103,7 @@ pub(crate) fn absorb_wal(path: &Path) -> Result<(), LoadError> {
         return Err(LoadError::Damaged("the file is empty".to_owned()));
     }
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = distrust(Connection::open_with_flags(path, flags)?)?;
+    let connection = harden(Connection::open_with_flags(path, flags)?)?;
     Ok(connection.execute_batch("PRAGMA journal_mode=DELETE")?)
 }
 
@@ -121,6 +121,6 @@ pub(crate) fn large_schema(path: &Path) -> Result<Option<LargeSchema>, LoadError
 
 /// Finds a virtual table that gives access to the raw pages.
 fn find_table_of_pages(connection: &Connection) -> rusqlite::Result<Option<String>> {
-    let mut tables = soundness::virtual_tables(connection)?.into_iter();
+    let mut tables = integrity::virtual_tables(connection)?.into_iter();
     Ok(tables.find(|(_, module)| authorizer::shows_pages(&module.name)).map(|(name, _)| name))
 }

@@ -35,9 +35,9 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
     if was_whole && connection.query_row(sql, [], |_| Ok(())).optional()?.is_none() {
         return Ok(());
     }
-    let head = Page::read(connection, 1)?;
-    let layout = Layout::of(&head);
-    let mut pages = Pages::new(connection)?;
+    let head = RawPage::read(connection, 1)?;
+    let layout = ReservedPages::of(&head);
+    let mut pages = PageBitmap::new(connection)?;
     // Without `temp`, a user's table of this name would hide SQLite's.
     let mut statement = connection.prepare("SELECT pageno FROM temp.dbstat('main')")?;
     let mut rows = statement.query([])?;
@@ -53,12 +53,12 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
 
 /// Claims all pages on the free list. Each trunk page holds the next trunk's number, a count, and
 /// that many leaf page numbers (fileformat2.html, section 1.5).
-fn claim_free(connection: &Connection, head: &Page, pages: &mut Pages) -> Result<(), LoadError> {
+fn claim_free(connection: &Connection, head: &RawPage, pages: &mut PageBitmap) -> Result<(), LoadError> {
     let mut trunk = head.word(FREE_AT);
     while trunk != 0 {
         // Claiming a page twice fails, so a cycle ends the loop.
         pages.claim(trunk)?;
-        let page = Page::read(connection, trunk)?;
+        let page = RawPage::read(connection, trunk)?;
         for leaf in 0..page.word(4) as usize {
             pages.claim(page.word(8 + 4 * leaf))?;
         }
@@ -67,9 +67,9 @@ fn claim_free(connection: &Connection, head: &Page, pages: &mut Pages) -> Result
     Ok(())
 }
 
-struct Page(Vec<u8>);
+struct RawPage(Vec<u8>);
 
-impl Page {
+impl RawPage {
     fn read(connection: &Connection, number: u32) -> rusqlite::Result<Self> {
         let sql = "SELECT data FROM sqlite_dbpage('main') WHERE pgno = ?1";
         connection.prepare_cached(sql)?.query_row([number], |row| row.get(0).map(Self))
@@ -83,7 +83,7 @@ impl Page {
 }
 
 /// Checks the root pages of an `auto_vacuum` database against its header and pointer map.
-fn check_roots(connection: &Connection, head: &Page, layout: &Layout) -> Result<(), LoadError> {
+fn check_roots(connection: &Connection, head: &RawPage, layout: &ReservedPages) -> Result<(), LoadError> {
     let sql = "SELECT rootpage FROM sqlite_schema WHERE rootpage > 1 ORDER BY rootpage";
     let mut statement = connection.prepare(sql)?;
     let roots = statement.query_map([], |row| row.get(0))?;
@@ -94,7 +94,7 @@ fn check_roots(connection: &Connection, head: &Page, layout: &Layout) -> Result<
     for root in roots {
         let map = layout.map_of(root).unwrap_or(1);
         let at = (MAP_ENTRY_BYTES * root.saturating_sub(map + 1)) as usize;
-        if Page::read(connection, map)?.0.get(at..at + MAP_ROOT.len()) != Some(&MAP_ROOT) {
+        if RawPage::read(connection, map)?.0.get(at..at + MAP_ROOT.len()) != Some(&MAP_ROOT) {
             return damaged(format!("its map has page {root} for something else than a root"));
         }
     }
@@ -102,15 +102,15 @@ fn check_roots(connection: &Connection, head: &Page, layout: &Layout) -> Result<
 }
 
 /// Locates the reserved pages, which have no owner.
-struct Layout {
+struct ReservedPages {
     /// The lock-byte page (fileformat2.html, section 1.2).
     lock_page: u32,
     /// With `auto_vacuum`, the distance between pointer map pages.
     map_stride: Option<u32>,
 }
 
-impl Layout {
-    fn of(head: &Page) -> Self {
+impl ReservedPages {
+    fn of(head: &RawPage) -> Self {
         let page_bytes = u32::try_from(head.0.len()).unwrap_or(u32::MAX);
         let usable = page_bytes - u32::from(head.0[RESERVED_AT]);
         Self {
@@ -126,18 +126,18 @@ impl Layout {
         Some(if map == self.lock_page { map + 1 } else { map })
     }
 
-    fn is_kept(&self, page: u32) -> bool {
+    fn is_reserved(&self, page: u32) -> bool {
         page == self.lock_page || self.map_of(page) == Some(page)
     }
 }
 
 /// A bitmap of the pages that have an owner.
-struct Pages {
+struct PageBitmap {
     count: u32,
     claimed: Vec<u64>,
 }
 
-impl Pages {
+impl PageBitmap {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
         let count = connection.query_row("PRAGMA main.page_count", [], |row| row.get(0))?;
         Ok(Self { count, claimed: vec![0; count as usize / 64 + 1] })
@@ -158,9 +158,9 @@ impl Pages {
         self.claimed[page as usize / 64] & (1 << (page % 64)) != 0
     }
 
-    fn check_all(&self, layout: &Layout) -> Result<(), LoadError> {
+    fn check_all(&self, layout: &ReservedPages) -> Result<(), LoadError> {
         for page in 1..=self.count {
-            let is_reserved = layout.is_kept(page);
+            let is_reserved = layout.is_reserved(page);
             let is_claimed = self.is_claimed(page);
             if is_reserved && is_claimed {
                 return damaged(format!("page {page} is reserved but in use"));

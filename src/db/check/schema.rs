@@ -40,7 +40,7 @@ const FINDS_SQL: &str =
     "SELECT 1 FROM main.sqlite_schema WHERE rowid = ?1 AND name = ?2 AND tbl_name = ?3";
 
 /// A row of `sqlite_schema`.
-struct Entry {
+struct SchemaRow {
     rowid: i64,
     kind: String,
     name: Vec<u8>,
@@ -51,7 +51,7 @@ struct Entry {
 }
 
 /// The rows by their [`key`].
-type Entries<'e> = BTreeMap<(&'e str, Vec<u8>), &'e Entry>;
+type SchemaRows<'e> = BTreeMap<(&'e str, Vec<u8>), &'e SchemaRow>;
 
 /// Tables and views share their names, and SQLite ignores the case of ASCII letters.
 fn key<'e>(kind: &'e str, name: &[u8]) -> (&'e str, Vec<u8>) {
@@ -63,8 +63,8 @@ fn key<'e>(kind: &'e str, name: &[u8]) -> (&'e str, Vec<u8>) {
 pub(in crate::db) fn check(connection: &Connection) -> Result<Option<String>, LoadError> {
     let sql = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
     let mut statement = connection.prepare(sql)?;
-    let list: Vec<_> = statement.query_and_then([], Entry::read)?.collect::<Result<_, _>>()?;
-    let mut entries = Entries::new();
+    let list: Vec<_> = statement.query_and_then([], SchemaRow::read)?.collect::<Result<_, _>>()?;
+    let mut entries = SchemaRows::new();
     let mut warning = None;
     for entry in &list {
         warning = warning.or(entry.check_alone()?);
@@ -87,7 +87,7 @@ pub(in crate::db) fn check(connection: &Connection) -> Result<Option<String>, Lo
     Ok(warning)
 }
 
-impl Entry {
+impl SchemaRow {
     fn read(row: &Row<'_>) -> Result<Self, LoadError> {
         let rowid = row.get(0)?;
         let text = |at, column| match row.get_ref(at)? {
@@ -132,7 +132,7 @@ impl Entry {
     }
 
     /// Checks `tbl_name`.
-    fn check_table(&self, entries: &Entries<'_>) -> Result<Option<String>, LoadError> {
+    fn check_table(&self, entries: &SchemaRows<'_>) -> Result<Option<String>, LoadError> {
         let named = if self.sql.is_empty() { table_of_automatic(&self.name) } else { &self.table };
         let Some(table) = entries.get(&key("table", named)) else {
             return self.refuse("belongs to no table");
@@ -169,7 +169,7 @@ impl Entry {
     fn check_constraints(
         &self,
         connection: &Connection,
-        entries: &Entries<'_>,
+        entries: &SchemaRows<'_>,
     ) -> Result<(), LoadError> {
         let Ok(name) = str::from_utf8(&self.name) else { return Ok(()) };
         let sql = format!("PRAGMA main.index_list({})", quote_name(name));
@@ -192,7 +192,7 @@ impl Entry {
     fn check_internal(
         &self,
         connection: &Connection,
-        entries: &Entries<'_>,
+        entries: &SchemaRows<'_>,
     ) -> Result<(), LoadError> {
         let is_this = |name: &&str| self.table.eq_ignore_ascii_case(name.as_bytes());
         let Some(name) = INTERNAL.into_iter().find(is_this) else {

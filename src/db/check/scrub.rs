@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use rusqlite::{Connection, ErrorCode};
 
-use super::soundness::{self, PAGES, Scope};
+use super::integrity::{self, PAGES, CheckScope};
 use crate::db::copies::dump::lossy;
 use crate::db::copies::snapshot::{Snapshot, read_page};
 use crate::db::files::page_sums::Witness;
@@ -22,10 +22,10 @@ const FAULTS_MAX: usize = 20;
 const STEPS_PER_PAUSE: i32 = 500;
 
 /// Ratio of sleep time to work time during a table check.
-const RESTS_PER_WORK: u32 = 3;
+const PAUSE_PER_WORK: u32 = 3;
 
 /// Maximum single pause, because shutdown has to wait for it.
-const REST_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// WAL growth in bytes that aborts a table check, because the check blocks checkpoints. The table's
 /// page checksums are verified anyway.
@@ -38,7 +38,7 @@ const CHANGED: &str = "it has changed, and no transaction wrote it";
 #[derive(Debug)]
 pub struct Slice {
     snapshot: Snapshot,
-    witness: Arc<Witness>,
+    verifier: Arc<Witness>,
 }
 
 /// A defect found in the database.
@@ -82,13 +82,13 @@ impl Finding {
 }
 
 impl Slice {
-    pub(in crate::db) fn new(snapshot: Snapshot, witness: Arc<Witness>) -> Self {
-        Self { snapshot, witness }
+    pub(in crate::db) fn new(snapshot: Snapshot, verifier: Arc<Witness>) -> Self {
+        Self { snapshot, verifier }
     }
 
     /// The name of the database file.
     pub fn database(&self) -> &str {
-        self.witness.name()
+        self.verifier.name()
     }
 
     /// Pages of the database.
@@ -109,7 +109,7 @@ impl Slice {
                 let what = match read_page(connection, page, |_| ()) {
                     Ok(()) => continue,
                     Err(error) if is_corrupt(&error) => CHANGED.to_owned(),
-                    Err(error) if spares_file(&error) => return Err(io::Error::other(error)),
+                    Err(error) if is_unrelated_to_file(&error) => return Err(io::Error::other(error)),
                     Err(error) => format!("it cannot be read: {error}"),
                 };
                 findings.push(Finding { page: Some(page), table: None, what });
@@ -127,7 +127,7 @@ impl Slice {
             return None;
         }
         let page = finding.page?;
-        self.witness.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
+        self.verifier.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
     }
 
     /// Whether the page exists and has this checksum.
@@ -154,7 +154,7 @@ impl Slice {
                 what: error.to_string(),
             };
             match read() {
-                Err(error) if spares_file(&error) => Err(io::Error::other(error)),
+                Err(error) if is_unrelated_to_file(&error) => Err(io::Error::other(error)),
                 tables => Ok(tables.map_err(whole)),
             }
         })
@@ -167,12 +167,12 @@ impl Slice {
         table: &str,
         goes_on: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<Structure> {
-        let wal = wal::path_of(self.witness.sums.database());
+        let wal = wal::path_of(self.verifier.sums.database());
         let length = move || std::fs::metadata(&wal).map_or(0, |metadata| metadata.len());
         let limit = length().saturating_add(WAL_GROWTH_MAX);
         let mut since = Instant::now();
         let rest = move || {
-            std::thread::sleep((since.elapsed() * RESTS_PER_WORK).min(REST_MAX));
+            std::thread::sleep((since.elapsed() * PAUSE_PER_WORK).min(PAUSE_MAX));
             since = Instant::now();
             !goes_on() || length() > limit
         };
@@ -183,7 +183,7 @@ impl Slice {
             connection.progress_handler(0, None::<fn() -> bool>).map_err(io::Error::other)?;
             Ok(match checked {
                 Ok(findings) => Structure::Checked(findings),
-                Err(error) => judge_error(table, &error),
+                Err(error) => classify_error(table, &error),
             })
         })
     }
@@ -193,17 +193,17 @@ fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Fin
     let mut names = vec![table.as_bytes().to_vec()];
     // Names that are not UTF-8 are listed with U+FFFD, so several may look alike.
     if table.contains(char::REPLACEMENT_CHARACTER) {
-        names = soundness::tables(connection)?.into_iter().map(|(name, _)| name).collect();
+        names = integrity::tables(connection)?.into_iter().map(|(name, _)| name).collect();
         names.retain(|name| String::from_utf8_lossy(name) == table);
     }
     let mut findings = Vec::new();
     for name in names {
         // SQLite reads an all-digit name as an error limit, and then checks the whole database.
-        let mut statement = soundness::prepare(connection, PAGES, Scope::Table(&name))?;
+        let mut statement = integrity::prepare(connection, PAGES, CheckScope::Table(&name))?;
         let mut rows = statement.raw_query();
         while let Some(row) = rows.next()? {
             let what = lossy(row, 0)?;
-            if soundness::is_of_rows(&what) {
+            if integrity::is_of_rows(&what) {
                 continue;
             }
             let faults = what.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
@@ -228,7 +228,7 @@ fn is_corrupt(error: &rusqlite::Error) -> bool {
 }
 
 /// Whether an error says nothing about the file: SQLite lacks a feature, memory or a lock.
-fn spares_file(error: &rusqlite::Error) -> bool {
+fn is_unrelated_to_file(error: &rusqlite::Error) -> bool {
     use ErrorCode::{DatabaseBusy, DatabaseLocked, OperationInterrupted, OutOfMemory};
     let code = error.sqlite_error_code();
     // A missing table, function, module or collation has no code of its own.
@@ -237,7 +237,7 @@ fn spares_file(error: &rusqlite::Error) -> bool {
 }
 
 /// Classifies a check's error as damage or as a reason to skip the table.
-fn judge_error(table: &str, error: &rusqlite::Error) -> Structure {
+fn classify_error(table: &str, error: &rusqlite::Error) -> Structure {
     let what = error.to_string();
     match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::SystemIoFailure) => {
@@ -297,10 +297,10 @@ mod tests {
         let connection = Connection::open_in_memory().unwrap();
         for sql in ["SELECT * FROM absent", "SELECT absent()"] {
             let error = connection.prepare(sql).unwrap_err();
-            assert!(spares_file(&error), "{error}");
-            assert!(matches!(judge_error("t", &error), Structure::Skipped(_)), "{error}");
+            assert!(is_unrelated_to_file(&error), "{error}");
+            assert!(matches!(classify_error("t", &error), Structure::Skipped(_)), "{error}");
         }
         let corrupt = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
-        assert!(!spares_file(&rusqlite::Error::SqliteFailure(corrupt, None)));
+        assert!(!is_unrelated_to_file(&rusqlite::Error::SqliteFailure(corrupt, None)));
     }
 }

@@ -22,13 +22,13 @@ pub fn open_untrusted(path: &Path) -> Result<Connection, LoadError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = distrust(Connection::open_with_flags(immutable_uri(path), flags)?)?;
+    let connection = harden(Connection::open_with_flags(immutable_uri(path), flags)?)?;
     connection.execute_batch("PRAGMA query_only=ON")?;
     Ok(connection)
 }
 
 /// Turns off triggers, views and CHECK constraints, and makes SQLite check each cell.
-pub(super) fn distrust(connection: Connection) -> rusqlite::Result<Connection> {
+pub(super) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, false)?;
@@ -44,19 +44,19 @@ pub(in crate::db) fn immutable_uri(path: &Path) -> String {
     format!("file:{}?immutable=1", percent_encode(path.as_os_str().as_encoded_bytes(), ESCAPED))
 }
 
-type GoesOn = Box<dyn FnMut() -> bool + Send>;
+type ShouldContinue = Box<dyn FnMut() -> bool + Send>;
 
 /// Stops all connections and scans of a check when the caller's callback or a thread asks for it.
 #[derive(Clone)]
-pub(super) struct Watch(Arc<Mutex<Option<GoesOn>>>);
+pub(super) struct CheckCancellation(Arc<Mutex<Option<ShouldContinue>>>);
 
-impl Watch {
+impl CheckCancellation {
     pub(super) fn new(goes_on: impl FnMut() -> bool + Send + 'static) -> Self {
         Self(Arc::new(Mutex::new(Some(Box::new(goes_on)))))
     }
 
     /// Once this is false, it stays false.
-    pub(super) fn goes_on(&self) -> bool {
+    pub(super) fn should_continue(&self) -> bool {
         let mut asked = os::lock(&self.0);
         asked.take_if(|goes_on| !goes_on());
         asked.is_some()
@@ -68,13 +68,13 @@ impl Watch {
 
     /// Opens an untrusted file. Its statements are interrupted when the check stops.
     pub(super) fn open(&self, path: &Path) -> Result<Connection, LoadError> {
-        self.over(open_untrusted(path)?)
+        self.attach(open_untrusted(path)?)
     }
 
     /// Interrupts the statements of `connection` when the check stops.
-    pub(super) fn over(&self, mut connection: Connection) -> Result<Connection, LoadError> {
-        let watch = self.clone();
-        connection.progress_handler(CHECK_INSTRUCTIONS, Some(move || !watch.goes_on()))?;
+    pub(super) fn attach(&self, mut connection: Connection) -> Result<Connection, LoadError> {
+        let cancel = self.clone();
+        connection.progress_handler(CHECK_INSTRUCTIONS, Some(move || !cancel.should_continue()))?;
         Ok(connection)
     }
 }

@@ -65,10 +65,10 @@ pub struct Upload<'a> {
     header: Option<Header>,
     is_wal: bool,
     head: Cursor<Vec<u8>>,
-    handed_on: u64,
+    bytes_read: u64,
     room: Room,
-    room_check_at: u64,
-    text: Text,
+    space_check_at: u64,
+    text: Utf8Validator,
 }
 
 impl<'a> Upload<'a> {
@@ -104,10 +104,10 @@ impl<'a> Upload<'a> {
             header: None,
             is_wal: false,
             head: Cursor::new(Vec::new()),
-            handed_on: 0,
+            bytes_read: 0,
             room,
-            room_check_at: 0,
-            text: Text::default(),
+            space_check_at: 0,
+            text: Utf8Validator::default(),
         };
         let head = streams::start(&mut upload.source, archive::HEAD_BYTES as u64);
         let head = head.map_err(|error| upload.explain(error))?;
@@ -153,24 +153,24 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    fn check_room(&mut self) -> Result<(), LoadError> {
+    fn check_disk_space(&mut self) -> Result<(), LoadError> {
         let free = os::free_bytes(&self.room.folder).map_err(LoadError::Read)?;
         let needed = self.header.and_then(|header| header.bytes()).unwrap_or(0);
-        let needed = needed.saturating_sub(self.handed_on).saturating_add(self.room.reserve);
+        let needed = needed.saturating_sub(self.bytes_read).saturating_add(self.room.reserve);
         if free < needed {
             return Err(LoadError::NoSpace { free, needed });
         }
-        self.room_check_at = self.handed_on + SPACE_CHECK_BYTES;
+        self.space_check_at = self.bytes_read + SPACE_CHECK_BYTES;
         Ok(())
     }
 
     fn next(&mut self, buffer: &mut [u8]) -> Result<usize, LoadError> {
-        if self.handed_on >= self.room_check_at {
-            self.check_room()?;
+        if self.bytes_read >= self.space_check_at {
+            self.check_disk_space()?;
         }
         // Bytes after the last page are preallocated space. Read and discard them.
         let promised = self.header.and_then(|header| header.bytes()).unwrap_or(u64::MAX);
-        let wanted = promised - self.handed_on;
+        let wanted = promised - self.bytes_read;
         if wanted == 0 {
             let rest = self.head.by_ref().chain(&mut self.source);
             io::copy(&mut { rest }, &mut io::sink()).map_err(|error| self.explain(error))?;
@@ -182,9 +182,9 @@ impl<'a> Upload<'a> {
         if count == 0 {
             count = self.source.read(buffer).map_err(|error| self.explain(error))?;
         }
-        self.handed_on += count as u64;
+        self.bytes_read += count as u64;
         match (self.kind, self.header) {
-            (Kind::Database, Some(header)) if count == 0 => header.check_length(self.handed_on)?,
+            (Kind::Database, Some(header)) if count == 0 => header.check_length(self.bytes_read)?,
             (Kind::Database, _) => {}
             _ if count == 0 => self.text.finish()?,
             _ => self.text.take(&buffer[..count])?,
@@ -224,19 +224,19 @@ impl Read for Upload<'_> {
 
 impl fmt::Debug for Upload<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Upload({:?}, {} bytes)", self.kind, self.handed_on)
+        write!(f, "Upload({:?}, {} bytes)", self.kind, self.bytes_read)
     }
 }
 
 /// Checks incrementally that a stream is UTF-8 without NUL.
 #[derive(Default)]
-struct Text {
+struct Utf8Validator {
     /// The bytes of an incomplete character, at most 3.
     partial: Vec<u8>,
     checked: u64,
 }
 
-impl Text {
+impl Utf8Validator {
     fn take(&mut self, mut bytes: &[u8]) -> Result<(), LoadError> {
         while !self.partial.is_empty() && !bytes.is_empty() {
             self.partial.extend(bytes.split_off_first());
@@ -298,16 +298,16 @@ mod tests {
     fn text_is_judged_alike_however_it_is_cut() {
         let text = "a\u{e9}\u{20ac}\u{1f600}z".as_bytes();
         for at in 0..text.len() {
-            let mut check = Text::default();
+            let mut check = Utf8Validator::default();
             check.take(&text[..at]).unwrap();
             check.take(&text[at..]).unwrap();
             check.finish().unwrap();
         }
-        let mut broken = Text::default();
+        let mut broken = Utf8Validator::default();
         broken.take(b"ok \xe2").unwrap();
         assert!(matches!(broken.finish(), Err(LoadError::Unknown { at: 3 })));
         assert!(matches!(broken.take(b"x"), Err(LoadError::Unknown { at: 3 })));
-        let mut with_nul = Text::default();
+        let mut with_nul = Utf8Validator::default();
         assert!(matches!(with_nul.take(b"ab\0"), Err(LoadError::Unknown { at: 2 })));
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::Unproven;
 use super::record::varint;
-use crate::db::check::untrusted::Watch;
+use crate::db::check::untrusted::CheckCancellation;
 use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
 
 /// Header offset of the number of reserved bytes per page.
@@ -31,10 +31,10 @@ const ENTRY_BYTES_MAX: usize = 256 << 10;
 const WATCH_PAGES: u64 = 128;
 
 /// Takes the beginning of an entry, and whether that is all of it.
-type Visit<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unproven>;
+type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unproven>;
 
 /// A database file.
-pub(super) struct Trees {
+pub(super) struct BtreeFile {
     file: File,
     pages: u64,
     page_bytes: usize,
@@ -43,7 +43,7 @@ pub(super) struct Trees {
     pub(super) encoding: Encoding,
 }
 
-impl Trees {
+impl BtreeFile {
     pub(super) fn open(path: &Path) -> Result<Self, Unproven> {
         let file = File::open(path).or(Err(Unproven))?;
         let mut head = [0; HEADER_BYTES];
@@ -55,19 +55,19 @@ impl Trees {
         Ok(Self { file, pages, page_bytes, usable, encoding: header.encoding })
     }
 
-    pub(super) fn walk(&self, root: u32, watch: &Watch, visit: Visit<'_>) -> Result<(), Unproven> {
-        Walk { trees: self, watch, visit, pages_read: 0 }.descend(root, 0)
+    pub(super) fn walk(&self, root: u32, cancel: &CheckCancellation, visit: EntryVisitor<'_>) -> Result<(), Unproven> {
+        BtreeWalk { trees: self, cancel, visit, pages_read: 0 }.descend(root, 0)
     }
 }
 
-struct Walk<'a, 'v> {
-    trees: &'a Trees,
-    watch: &'a Watch,
-    visit: Visit<'v>,
+struct BtreeWalk<'a, 'v> {
+    trees: &'a BtreeFile,
+    cancel: &'a CheckCancellation,
+    visit: EntryVisitor<'v>,
     pages_read: u64,
 }
 
-impl Walk<'_, '_> {
+impl BtreeWalk<'_, '_> {
     fn descend(&mut self, number: u32, depth: usize) -> Result<(), Unproven> {
         let page = self.read(number)?;
         let (is_leaf, pointers_at) = match page[0] {
@@ -115,7 +115,7 @@ impl Walk<'_, '_> {
     /// Returns the usable bytes of a page, which are at least 480.
     fn read(&mut self, number: u32) -> Result<Vec<u8>, Unproven> {
         self.pages_read += 1;
-        let is_stopped = self.pages_read.is_multiple_of(WATCH_PAGES) && !self.watch.goes_on();
+        let is_stopped = self.pages_read.is_multiple_of(WATCH_PAGES) && !self.cancel.should_continue();
         // Page 1 belongs to the schema.
         if number < 2 || self.pages_read > self.trees.pages || is_stopped {
             return Err(Unproven);

@@ -30,11 +30,11 @@ use std::thread;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use self::btree::Trees;
-use self::plan::{Index, Role};
-use self::record::Record;
+use self::btree::BtreeFile;
+use self::plan::{IndexTree, TreeContent};
+use self::record::IndexRecord;
 use super::error::LoadError;
-use super::untrusted::Watch;
+use super::untrusted::CheckCancellation;
 use crate::db::files::header::Encoding;
 
 pub(super) use self::plan::filter_of;
@@ -54,7 +54,7 @@ impl From<rusqlite::Error> for Unproven {
 
 /// What is left for `integrity_check`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Doubts {
+pub(super) enum UnprovenTables {
     /// These tables. The indexes of all others are sound.
     Tables(BTreeSet<String>),
     /// The schema is not as SQLite writes it.
@@ -62,44 +62,44 @@ pub(super) enum Doubts {
 }
 
 /// Scans all indexes on two threads. This thread first runs `pages`, whose failure ends the scans.
-pub(super) fn beside<T>(
+pub(super) fn scan_during<T>(
     path: &Path,
-    watch: &Watch,
+    cancel: &CheckCancellation,
     pages: impl FnOnce(&Connection) -> Result<T, LoadError>,
-) -> Result<(T, Doubts), LoadError> {
-    let connection = watch.open(path)?;
+) -> Result<(T, UnprovenTables), LoadError> {
+    let connection = cancel.open(path)?;
     let planned =
-        Trees::open(path).and_then(|trees| Ok((plan::read(&connection, trees.encoding)?, trees)));
+        BtreeFile::open(path).and_then(|trees| Ok((plan::read(&connection, trees.encoding)?, trees)));
     let Ok((plan, trees)) = planned else {
-        return Ok((pages(&connection)?, Doubts::Everything));
+        return Ok((pages(&connection)?, UnprovenTables::Everything));
     };
     let mut tables = plan.unproven;
     if plan.indexes.is_empty() {
-        return Ok((pages(&connection)?, Doubts::Tables(tables)));
+        return Ok((pages(&connection)?, UnprovenTables::Tables(tables)));
     }
     let (indexes, next, key) = (&plan.indexes, AtomicUsize::new(0), RandomState::new());
-    let scans = Scans { path, watch, trees, indexes, next, key };
+    let scans = IndexScans { path, cancel, trees, indexes, next, key };
     thread::scope(|scope| {
         // Without a second thread, this one does all the work. The fuzzer has none, because the
         // code that an input reaches must not depend on a race.
         let helper = (!cfg!(fuzzing)).then(|| thread::Builder::new().name("check".to_owned()));
         let helper = helper.and_then(|helper| helper.spawn_scoped(scope, || scans.work()).ok());
-        let found = pages(&connection).inspect_err(|_| watch.stop())?;
+        let found = pages(&connection).inspect_err(|_| cancel.stop())?;
         drop(connection);
-        tables.extend(scans.work().inspect_err(|_| watch.stop())?);
+        tables.extend(scans.work().inspect_err(|_| cancel.stop())?);
         if let Some(helper) = helper {
             tables.extend(helper.join().expect("a scan returns its errors")?);
         }
-        Ok((found, Doubts::Tables(tables)))
+        Ok((found, UnprovenTables::Tables(tables)))
     })
 }
 
 /// The work that the threads share.
-struct Scans<'a> {
+struct IndexScans<'a> {
     path: &'a Path,
-    watch: &'a Watch,
-    trees: Trees,
-    indexes: &'a [Index],
+    cancel: &'a CheckCancellation,
+    trees: BtreeFile,
+    indexes: &'a [IndexTree],
     /// The first index that no thread has taken.
     next: AtomicUsize,
     key: RandomState,
@@ -107,49 +107,49 @@ struct Scans<'a> {
 
 /// A set of entries, in a form that does not depend on their order.
 #[derive(Default, PartialEq, Eq)]
-struct Sum {
+struct EntrySetHash {
     entries: u64,
     hashes: u64,
 }
 
-impl Sum {
+impl EntrySetHash {
     fn add(&mut self, hash: u64) {
         self.entries += 1;
         self.hashes = self.hashes.wrapping_add(hash);
     }
 }
 
-impl Scans<'_> {
+impl IndexScans<'_> {
     /// Scans indexes until none is left. Returns the tables of those that are unproven.
     fn work(&self) -> Result<Vec<String>, LoadError> {
-        let connection = self.watch.open(self.path)?;
+        let connection = self.cancel.open(self.path)?;
         connection.execute_batch(SMALL_CACHE)?;
         let mut unproven = Vec::new();
         while let Some(index) = self.indexes.get(self.next.fetch_add(1, Ordering::Relaxed)) {
             if self.prove(&connection, index).is_err() {
                 unproven.push(index.table.clone());
             }
-            if !self.watch.goes_on() {
+            if !self.cancel.should_continue() {
                 return Err(LoadError::Stopped);
             }
         }
         Ok(unproven)
     }
 
-    fn prove(&self, connection: &Connection, index: &Index) -> Result<(), Unproven> {
-        let held = self.held(index)?;
-        match &index.role {
-            Role::Table => Ok(()),
-            Role::Index { select, .. } if self.wanted(connection, select)? == held => Ok(()),
-            Role::Index { .. } => Err(Unproven),
+    fn prove(&self, connection: &Connection, index: &IndexTree) -> Result<(), Unproven> {
+        let held = self.hash_stored(index)?;
+        match &index.content {
+            TreeContent::TableRows => Ok(()),
+            TreeContent::IndexEntries { select, .. } if self.hash_expected(connection, select)? == held => Ok(()),
+            TreeContent::IndexEntries { .. } => Err(Unproven),
         }
     }
 
     /// Sums the entries that an index holds, and checks that each follows the one before.
-    fn held(&self, index: &Index) -> Result<Sum, Unproven> {
+    fn hash_stored(&self, index: &IndexTree) -> Result<EntrySetHash, Unproven> {
         let (mut sum, mut record, mut last) =
-            (Sum::default(), Record::default(), Record::default());
-        self.trees.walk(index.root, self.watch, &mut |bytes, is_whole| {
+            (EntrySetHash::default(), IndexRecord::default(), IndexRecord::default());
+        self.trees.walk(index.root, self.cancel, &mut |bytes, is_whole| {
             record.read(bytes, is_whole, index)?;
             if sum.entries > 0 {
                 record.follows(&last, index, self.trees.encoding)?;
@@ -164,11 +164,11 @@ impl Scans<'_> {
     }
 
     /// Sums the entries that the rows of the table call for.
-    fn wanted(&self, connection: &Connection, select: &str) -> Result<Sum, Unproven> {
+    fn hash_expected(&self, connection: &Connection, select: &str) -> Result<EntrySetHash, Unproven> {
         let mut statement = connection.prepare(select)?;
         let columns = statement.column_count();
         let is_doubled = self.trees.encoding != Encoding::Utf8;
-        let (mut sum, mut rows) = (Sum::default(), statement.query([])?);
+        let (mut sum, mut rows) = (EntrySetHash::default(), statement.query([])?);
         while let Some(row) = rows.next()? {
             let mut hasher = self.key.build_hasher();
             for at in (0..columns).step_by(1 + usize::from(is_doubled)) {

@@ -14,27 +14,27 @@ use crate::db::sql::lexer::{Kind, Tokens};
 const ROW_ID: i64 = -1;
 
 /// The indexes of a database.
-pub(super) struct Plan {
-    pub(super) indexes: Vec<Index>,
+pub(super) struct IndexScanPlan {
+    pub(super) indexes: Vec<IndexTree>,
     /// Tables with an index that cannot be scanned.
     pub(super) unproven: BTreeSet<String>,
 }
 
 /// An index b-tree.
-pub(super) struct Index {
+pub(super) struct IndexTree {
     pub(super) table: String,
     pub(super) root: u32,
     /// The columns that order the entries.
-    pub(super) columns: Vec<Column>,
+    pub(super) columns: Vec<SortColumn>,
     /// How many leading columns are unique together, if any are.
     pub(super) unique: Option<usize>,
-    pub(super) role: Role,
+    pub(super) content: TreeContent,
 }
 
-pub(super) enum Role {
+pub(super) enum TreeContent {
     /// The rows of a WITHOUT ROWID table. Their other columns follow the key.
-    Table,
-    Index {
+    TableRows,
+    IndexEntries {
         /// Selects the entries from the table. In a UTF-16 database each value comes twice, the
         /// second time as a blob, because SQLite hands out text as UTF-8.
         select: String,
@@ -42,7 +42,7 @@ pub(super) enum Role {
     },
 }
 
-pub(super) struct Column {
+pub(super) struct SortColumn {
     pub(super) collation: Collation,
     pub(super) is_descending: bool,
     pub(super) may_be_null: bool,
@@ -56,7 +56,7 @@ pub(super) enum Collation {
 }
 
 /// A table or an index in `sqlite_schema`.
-struct Stored {
+struct BtreeObject {
     name: String,
     is_table: bool,
     root: u32,
@@ -64,10 +64,10 @@ struct Stored {
 }
 
 /// The tables and indexes, by their names in lower case.
-type Schema = BTreeMap<String, Stored>;
+type BtreeObjects = BTreeMap<String, BtreeObject>;
 
 /// A row of `PRAGMA index_list`.
-struct Listed {
+struct IndexListRow {
     name: String,
     is_unique: bool,
     is_primary: bool,
@@ -75,7 +75,7 @@ struct Listed {
 }
 
 /// A row of `PRAGMA index_xinfo`.
-struct Part {
+struct IndexInfoRow {
     /// The column of the table. Negative for the row id and for an expression.
     number: i64,
     is_descending: bool,
@@ -83,8 +83,8 @@ struct Part {
     is_key: bool,
 }
 
-struct Table<'a> {
-    stored: &'a Stored,
+struct IndexedTable<'a> {
+    stored: &'a BtreeObject,
     /// The name of each column, and whether it is NOT NULL.
     columns: Vec<(String, bool)>,
     /// The index that holds the rows of a WITHOUT ROWID table.
@@ -92,9 +92,9 @@ struct Table<'a> {
     encoding: Encoding,
 }
 
-pub(super) fn read(connection: &Connection, encoding: Encoding) -> Result<Plan, Unproven> {
+pub(super) fn read(connection: &Connection, encoding: Encoding) -> Result<IndexScanPlan, Unproven> {
     let schema = schema(connection)?;
-    let mut plan = Plan { indexes: Vec::new(), unproven: BTreeSet::new() };
+    let mut plan = IndexScanPlan { indexes: Vec::new(), unproven: BTreeSet::new() };
     for stored in schema.values().filter(|stored| stored.is_table) {
         match indexes_of(connection, &schema, stored, encoding) {
             Ok(indexes) => plan.indexes.extend(indexes),
@@ -105,10 +105,10 @@ pub(super) fn read(connection: &Connection, encoding: Encoding) -> Result<Plan, 
 }
 
 /// Fails if SQLite might understand the schema in another way, and so use other root pages.
-fn schema(connection: &Connection) -> Result<Schema, Unproven> {
+fn schema(connection: &Connection) -> Result<BtreeObjects, Unproven> {
     let mut statement =
         connection.prepare("SELECT type, name, rootpage, sql FROM sqlite_schema")?;
-    let (mut schema, mut rows) = (Schema::new(), statement.query([])?);
+    let (mut schema, mut rows) = (BtreeObjects::new(), statement.query([])?);
     while let Some(row) = rows.next()? {
         let (kind, name): (String, String) = (row.get(0)?, row.get(1)?);
         let sql = row.get::<_, Option<String>>(3)?.unwrap_or_default();
@@ -122,7 +122,7 @@ fn schema(connection: &Connection) -> Result<Schema, Unproven> {
             "view" | "trigger" => continue,
             _ => return Err(Unproven),
         };
-        let stored = Stored { name, is_table, root: row.get(2)?, sql };
+        let stored = BtreeObject { name, is_table, root: row.get(2)?, sql };
         if schema.insert(stored.name.to_ascii_lowercase(), stored).is_some() {
             return Err(Unproven);
         }
@@ -132,13 +132,13 @@ fn schema(connection: &Connection) -> Result<Schema, Unproven> {
 
 fn indexes_of(
     connection: &Connection,
-    schema: &Schema,
-    stored: &Stored,
+    schema: &BtreeObjects,
+    stored: &BtreeObject,
     encoding: Encoding,
-) -> Result<Vec<Index>, Unproven> {
+) -> Result<Vec<IndexTree>, Unproven> {
     let listed = pragma(connection, "index_list", &stored.name, |row| {
         let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
-        Ok(Listed { name, is_unique, is_primary: row.get::<_, String>(3)? == "pk", is_partial })
+        Ok(IndexListRow { name, is_unique, is_primary: row.get::<_, String>(3)? == "pk", is_partial })
     })?;
     if listed.is_empty() {
         return Ok(Vec::new());
@@ -148,11 +148,11 @@ fn indexes_of(
     // For the name of a table, this pragma answers only if it is WITHOUT ROWID.
     let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
     let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
-    let table = Table { stored, columns, rows_in: primary.map(|index| &*index.name), encoding };
-    let plan = |index: &Listed| {
+    let table = IndexedTable { stored, columns, rows_in: primary.map(|index| &*index.name), encoding };
+    let plan = |index: &IndexListRow| {
         let parts = pragma(connection, "index_xinfo", &index.name, |row| {
             let (number, is_descending) = (row.get(1)?, row.get(3)?);
-            Ok(Part { number, is_descending, collation: row.get(4)?, is_key: row.get(5)? })
+            Ok(IndexInfoRow { number, is_descending, collation: row.get(4)?, is_key: row.get(5)? })
         })?;
         table.index(index, parts, schema.get(&index.name.to_ascii_lowercase()))
     };
@@ -171,28 +171,28 @@ fn pragma<T>(
     statement.query_map([], read)?.collect()
 }
 
-impl Table<'_> {
+impl IndexedTable<'_> {
     fn index(
         &self,
-        listed: &Listed,
-        mut parts: Vec<Part>,
-        stored: Option<&Stored>,
-    ) -> Result<Index, Unproven> {
+        listed: &IndexListRow,
+        mut parts: Vec<IndexInfoRow>,
+        stored: Option<&BtreeObject>,
+    ) -> Result<IndexTree, Unproven> {
         let keys = parts.iter().filter(|part| part.is_key).count();
-        let (root, role) = if self.rows_in == Some(&listed.name) {
+        let (root, content) = if self.rows_in == Some(&listed.name) {
             // The primary key of a WITHOUT ROWID table has no row of its own in the schema.
             if stored.is_some() {
                 return Err(Unproven);
             }
             parts.truncate(keys);
-            (self.stored.root, Role::Table)
+            (self.stored.root, TreeContent::TableRows)
         } else {
             let stored = stored.ok_or(Unproven)?;
             let select = self.select(listed, &parts, &stored.sql)?;
-            (stored.root, Role::Index { select, ends_with_row_id: self.rows_in.is_none() })
+            (stored.root, TreeContent::IndexEntries { select, ends_with_row_id: self.rows_in.is_none() })
         };
-        let column = |part: &Part| {
-            Ok(Column {
+        let column = |part: &IndexInfoRow| {
+            Ok(SortColumn {
                 collation: Collation::named(&part.collation)?,
                 is_descending: part.is_descending,
                 may_be_null: !self.column(part).is_some_and(|(_, is_not_null)| *is_not_null),
@@ -200,14 +200,14 @@ impl Table<'_> {
         };
         let columns = parts.iter().map(column).collect::<Result<_, Unproven>>()?;
         let unique = listed.is_unique.then_some(keys);
-        Ok(Index { table: self.stored.name.clone(), root, columns, unique, role })
+        Ok(IndexTree { table: self.stored.name.clone(), root, columns, unique, content })
     }
 
-    fn column(&self, part: &Part) -> Option<&(String, bool)> {
+    fn column(&self, part: &IndexInfoRow) -> Option<&(String, bool)> {
         self.columns.get(usize::try_from(part.number).ok()?)
     }
 
-    fn select(&self, listed: &Listed, parts: &[Part], sql: &str) -> Result<String, Unproven> {
+    fn select(&self, listed: &IndexListRow, parts: &[IndexInfoRow], sql: &str) -> Result<String, Unproven> {
         let (terms, condition) = split(sql);
         let mut values = Vec::new();
         for (at, part) in parts.iter().enumerate() {

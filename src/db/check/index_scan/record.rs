@@ -8,7 +8,7 @@ use std::hash::Hasher;
 use rusqlite::types::ValueRef;
 
 use super::Unproven;
-use super::plan::{Collation, Index, Role};
+use super::plan::{Collation, IndexTree, TreeContent};
 use crate::db::files::header::Encoding;
 
 /// Four bytes of a varint count up to 256 MiB, and fit the `usize` of every machine.
@@ -16,7 +16,7 @@ const VARINT_BYTES_MAX: usize = 4;
 
 /// A value. Text and blobs are ranges of the record's bytes.
 #[derive(Clone, Copy)]
-enum Field {
+enum RecordField {
     Null,
     Integer(i64),
     Real(f64),
@@ -26,18 +26,18 @@ enum Field {
 
 /// The columns that order an entry. It is reused, so that a scan does not allocate for each entry.
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct IndexRecord {
     bytes: Vec<u8>,
-    fields: Vec<Field>,
+    fields: Vec<RecordField>,
 }
 
-impl Record {
+impl IndexRecord {
     /// Decodes an entry of `index`. Unless `is_whole`, `bytes` are only its beginning.
     pub(super) fn read(
         &mut self,
         bytes: &[u8],
         is_whole: bool,
-        index: &Index,
+        index: &IndexTree,
     ) -> Result<(), Unproven> {
         let mut rest = bytes;
         let mut at = varint(&mut rest)?;
@@ -48,11 +48,11 @@ impl Record {
         }
         self.bytes.clear();
         self.bytes.extend_from_slice(&bytes[..at]);
-        let is_usual = match index.role {
-            Role::Table => !self.fields.iter().any(|field| matches!(field, Field::Null)),
-            Role::Index { ends_with_row_id, .. } => {
+        let is_usual = match index.content {
+            TreeContent::TableRows => !self.fields.iter().any(|field| matches!(field, RecordField::Null)),
+            TreeContent::IndexEntries { ends_with_row_id, .. } => {
                 let ends_well =
-                    !ends_with_row_id || matches!(self.fields.last(), Some(Field::Integer(_)));
+                    !ends_with_row_id || matches!(self.fields.last(), Some(RecordField::Integer(_)));
                 ends_well && is_whole && types.is_empty() && at == bytes.len()
             }
         };
@@ -61,11 +61,11 @@ impl Record {
 
     pub(super) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         self.fields.iter().map(|field| match *field {
-            Field::Null => ValueRef::Null,
-            Field::Integer(integer) => ValueRef::Integer(integer),
-            Field::Real(real) => ValueRef::Real(real),
-            Field::Text(start, end) => ValueRef::Text(&self.bytes[start..end]),
-            Field::Blob(start, end) => ValueRef::Blob(&self.bytes[start..end]),
+            RecordField::Null => ValueRef::Null,
+            RecordField::Integer(integer) => ValueRef::Integer(integer),
+            RecordField::Real(real) => ValueRef::Real(real),
+            RecordField::Text(start, end) => ValueRef::Text(&self.bytes[start..end]),
+            RecordField::Blob(start, end) => ValueRef::Blob(&self.bytes[start..end]),
         })
     }
 
@@ -73,7 +73,7 @@ impl Record {
     pub(super) fn follows(
         &self,
         last: &Self,
-        index: &Index,
+        index: &IndexTree,
         encoding: Encoding,
     ) -> Result<(), Unproven> {
         let mut has_null = false;
@@ -111,7 +111,7 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Result<usize, Unproven> {
 }
 
 /// Decodes the value of a serial type at `at`, and moves `at` past it.
-fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<Field, Unproven> {
+fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<RecordField, Unproven> {
     let length = match serial_type {
         0 | 8 | 9 => 0,
         1..=4 => serial_type,
@@ -128,16 +128,16 @@ fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<Field, Unpr
         body[1..].iter().fold(first, |number, byte| (number << 8) | i64::from(*byte))
     };
     Ok(match serial_type {
-        0 => Field::Null,
-        1..=6 => Field::Integer(integer()),
+        0 => RecordField::Null,
+        1..=6 => RecordField::Integer(integer()),
         7 => match f64::from_bits(integer().cast_unsigned()) {
             real if real.is_nan() => return Err(Unproven),
-            real => Field::Real(real),
+            real => RecordField::Real(real),
         },
-        8 => Field::Integer(0),
-        9 => Field::Integer(1),
-        _ if serial_type.is_multiple_of(2) => Field::Blob(start, end),
-        _ => Field::Text(start, end),
+        8 => RecordField::Integer(0),
+        9 => RecordField::Integer(1),
+        _ if serial_type.is_multiple_of(2) => RecordField::Blob(start, end),
+        _ => RecordField::Text(start, end),
     })
 }
 

@@ -14,8 +14,8 @@ use rusqlite::{Connection, ErrorCode, Params, Row, Statement};
 
 use super::error::LoadError;
 use super::ownership;
-use super::scan::{self, Doubts};
-use super::untrusted::Watch;
+use super::index_scan::{self, UnprovenTables};
+use super::untrusted::CheckCancellation;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::copies::dump::{Module, Rows, lossy, quote};
 use crate::db::run::raw;
@@ -72,7 +72,7 @@ const NO_LIMIT: usize = i32::MAX as usize;
 
 /// What a check pragma covers.
 #[derive(Clone, Copy)]
-pub(super) enum Scope<'a> {
+pub(super) enum CheckScope<'a> {
     /// All tables, until there are so many messages.
     All(usize),
     /// An old file may have the name in Latin-1.
@@ -81,7 +81,7 @@ pub(super) enum Scope<'a> {
 
 /// What the check found in a file whose pages and tables are sound.
 #[derive(Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct IntegrityReport {
     /// Oddities that are not corruption.
     pub(crate) warnings: Vec<String>,
     /// How indexes disagree with their tables, if any do.
@@ -90,7 +90,7 @@ pub(crate) struct Verdict {
 
 /// The messages from the integrity check.
 #[derive(Default)]
-struct Findings {
+struct IntegrityMessages {
     /// Damage that rebuilding the indexes would not repair.
     faults: Vec<String>,
     of_indexes: Vec<String>,
@@ -99,7 +99,7 @@ struct Findings {
     may_lag: Vec<String>,
 }
 
-impl Findings {
+impl IntegrityMessages {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
         let mut tables = virtual_tables(connection)?;
         tables.retain(|(_, module)| module.name == "fts4" && module.rows() != Rows::Own);
@@ -108,8 +108,8 @@ impl Findings {
 
     /// Records a message, and returns whether it is about damage.
     fn add(&mut self, message: &str) -> bool {
-        if let Some(way_out) = self.way_out_of_virtual(message) {
-            self.faults.push(format!("{message}; {way_out}"));
+        if let Some(advice) = self.virtual_table_advice(message) {
+            self.faults.push(format!("{message}; {advice}"));
             return true;
         }
         let list = if is_of_rows(message) {
@@ -127,7 +127,7 @@ impl Findings {
     }
 
     /// Says what to do, if the message is about damage inside a virtual table.
-    fn way_out_of_virtual(&self, message: &str) -> Option<&'static str> {
+    fn virtual_table_advice(&self, message: &str) -> Option<&'static str> {
         if message.starts_with(OF_R_TREE) {
             return Some("drop that table, and create and fill it again");
         }
@@ -161,12 +161,12 @@ pub(super) fn is_of_rows(message: &str) -> bool {
 }
 
 /// Checks the whole database. Damage other than broken indexes yields [`LoadError::Damaged`].
-pub(super) fn check(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
-    let (mut found, doubts) = scan::beside(path, watch, check_pages)?;
-    if !matches!(&doubts, Doubts::Tables(tables) if tables.is_empty()) {
-        let connection = watch.open(path)?;
-        let checked = check_indexes(&connection, &doubts, &mut found);
-        match checked.and_then(|()| count_partial(&connection, &doubts, &mut found)) {
+pub(super) fn check(path: &Path, cancel: &CheckCancellation) -> Result<IntegrityReport, LoadError> {
+    let (mut found, unproven) = index_scan::scan_during(path, cancel, check_pages)?;
+    if !matches!(&unproven, UnprovenTables::Tables(tables) if tables.is_empty()) {
+        let connection = cancel.open(path)?;
+        let checked = check_indexes(&connection, &unproven, &mut found);
+        match checked.and_then(|()| count_partial(&connection, &unproven, &mut found)) {
             Ok(()) => {}
             // The pages and the rows could be read, so this is an entry of an index.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
@@ -177,16 +177,16 @@ pub(super) fn check(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
     }
     found.refuse_faults()?;
     let index_damage = (!found.of_indexes.is_empty()).then(|| found.of_indexes.join("; "));
-    Ok(Verdict { warnings: found.warnings, index_damage })
+    Ok(IntegrityReport { warnings: found.warnings, index_damage })
 }
 
-fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
-    let mut found = Findings::new(connection)?;
+fn check_pages(connection: &Connection) -> Result<IntegrityMessages, LoadError> {
+    let mut found = IntegrityMessages::new(connection)?;
     let mut is_whole = true;
-    let mut asked = ask(connection, PAGES, Scope::All(FINDINGS_MAX), &mut found);
+    let mut asked = run_check(connection, PAGES, CheckScope::All(FINDINGS_MAX), &mut found);
     if found.faults.is_empty() && matches!(asked, Ok(FINDINGS_MAX..)) {
         // Lesser messages have used up the limit. The b-trees were checked before them.
-        asked = ask(connection, PAGES, Scope::All(NO_LIMIT), &mut found);
+        asked = run_check(connection, PAGES, CheckScope::All(NO_LIMIT), &mut found);
     }
     match asked {
         Ok(_) => {}
@@ -199,17 +199,17 @@ fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
     found.refuse_faults()?;
     // SQLite skips the free list if it visits a view first. Checking `sqlite_schema` covers the
     // free list. See `ownership`.
-    ask(connection, PAGES, Scope::Table(b"sqlite_schema"), &mut found)?;
+    run_check(connection, PAGES, CheckScope::Table(b"sqlite_schema"), &mut found)?;
     found.refuse_faults()?;
     ownership::check(connection, is_whole)?;
     Ok(found)
 }
 
 /// Checks the pages of the tables one by one, for a schema that needs an unavailable extension.
-fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result<()> {
+fn check_each(connection: &Connection, found: &mut IntegrityMessages) -> rusqlite::Result<()> {
     let mut unknown = Vec::new();
     for (table, has_pages) in tables(connection)? {
-        match ask(connection, PAGES, Scope::Table(&table), found) {
+        match run_check(connection, PAGES, CheckScope::Table(&table), found) {
             Ok(_) => {}
             Err(error) if needs_an_application(&error) => {
                 found.needs_application(&table, &error);
@@ -221,7 +221,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
     // The page check ignores index order, so any collation will do.
     raw::feign_collations(connection);
     for table in unknown {
-        match ask(connection, PAGES, Scope::Table(&table), found) {
+        match run_check(connection, PAGES, CheckScope::Table(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -232,22 +232,22 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
 /// Lets SQLite check the unproven tables.
 fn check_indexes(
     connection: &Connection,
-    doubts: &Doubts,
-    found: &mut Findings,
+    unproven: &UnprovenTables,
+    found: &mut IntegrityMessages,
 ) -> rusqlite::Result<()> {
     let check_all =
-        |found: &mut Findings| match ask(connection, INDEXES, Scope::All(NO_LIMIT), found) {
+        |found: &mut IntegrityMessages| match run_check(connection, INDEXES, CheckScope::All(NO_LIMIT), found) {
             Err(error) if needs_an_application(&error) => Ok(false),
             asked => asked.map(|_| true),
         };
-    let doubted: Vec<_> = match doubts {
-        Doubts::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
-        Doubts::Everything if check_all(found)? => return Ok(()),
-        Doubts::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
+    let doubted: Vec<_> = match unproven {
+        UnprovenTables::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
+        UnprovenTables::Everything if check_all(found)? => return Ok(()),
+        UnprovenTables::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
     };
     let mut is_cut = false;
     for table in doubted {
-        match ask(connection, INDEXES, Scope::Table(&table), found) {
+        match run_check(connection, INDEXES, CheckScope::Table(&table), found) {
             Ok(messages) => is_cut |= messages >= TABLE_MESSAGES_MAX,
             Err(error) if needs_an_application(&error) => found.needs_application(&table, &error),
             Err(error) => return Err(error),
@@ -264,18 +264,18 @@ fn check_indexes(
 /// missing ones.
 fn count_partial(
     connection: &Connection,
-    doubts: &Doubts,
-    found: &mut Findings,
+    unproven: &UnprovenTables,
+    found: &mut IntegrityMessages,
 ) -> rusqlite::Result<()> {
-    let is_doubted = |table: &String| match doubts {
-        Doubts::Tables(tables) => tables.contains(table),
-        Doubts::Everything => true,
+    let is_unproven = |table: &String| match unproven {
+        UnprovenTables::Tables(tables) => tables.contains(table),
+        UnprovenTables::Everything => true,
     };
     let tables = definitions(connection, "type = 'table'", [])?;
-    for table in tables.into_iter().map(|(table, _)| table).filter(is_doubted) {
+    for table in tables.into_iter().map(|(table, _)| table).filter(is_unproven) {
         let of_table = "type = 'index' AND tbl_name = ?1 COLLATE NOCASE";
         for (index, sql) in definitions(connection, of_table, [&table])? {
-            let Some(filter) = scan::filter_of(&sql) else { continue };
+            let Some(filter) = index_scan::filter_of(&sql) else { continue };
             // Each cell of an index is an entry, also on an inner page.
             let sql = format!(
                 "SELECT (SELECT sum(ncell) FROM temp.dbstat('main') WHERE name = ?1) IS count(*)
@@ -343,12 +343,12 @@ pub(super) fn tables(connection: &Connection) -> rusqlite::Result<Vec<(Vec<u8>, 
 pub(super) fn prepare<'c>(
     connection: &'c Connection,
     pragma: &str,
-    scope: Scope<'_>,
+    scope: CheckScope<'_>,
 ) -> rusqlite::Result<Statement<'c>> {
     let argument = match scope {
-        Scope::All(limit) => limit.to_string(),
-        Scope::Table(name) if let Ok(name) = str::from_utf8(name) => quote(name),
-        Scope::Table(name) => {
+        CheckScope::All(limit) => limit.to_string(),
+        CheckScope::Table(name) if let Ok(name) = str::from_utf8(name) => quote(name),
+        CheckScope::Table(name) => {
             // Only this form takes bytes. In `temp`, no table of the file can stand in for it.
             let sql = format!("SELECT * FROM temp.pragma_{pragma}(?1, 'main')");
             let mut statement = connection.prepare(&sql)?;
@@ -360,11 +360,11 @@ pub(super) fn prepare<'c>(
 }
 
 /// Runs a check pragma and counts its messages.
-fn ask(
+fn run_check(
     connection: &Connection,
     pragma: &str,
-    scope: Scope<'_>,
-    found: &mut Findings,
+    scope: CheckScope<'_>,
+    found: &mut IntegrityMessages,
 ) -> rusqlite::Result<usize> {
     let mut statement = prepare(connection, pragma, scope)?;
     let mut rows = statement.raw_query();

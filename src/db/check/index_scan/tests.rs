@@ -7,10 +7,10 @@ use std::path::Path;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::{Doubts, beside};
+use super::{UnprovenTables, scan_during};
 use crate::db::check::load::{self, LoadError};
-use crate::db::check::soundness::is_of_rows;
-use crate::db::check::untrusted::Watch;
+use crate::db::check::integrity::is_of_rows;
+use crate::db::check::untrusted::CheckCancellation;
 
 /// Small pages make deep trees and overflow pages out of few rows.
 const PAGE_BYTES: usize = 512;
@@ -168,8 +168,8 @@ fn entries(path: &Path) -> i64 {
     load::open_untrusted(path).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
 }
 
-fn doubts(path: &Path) -> Doubts {
-    beside(path, &Watch::new(|| true), |_| Ok(())).unwrap().1
+fn doubts(path: &Path) -> UnprovenTables {
+    scan_during(path, &CheckCancellation::new(|| true), |_| Ok(())).unwrap().1
 }
 
 /// Damages each of `files` databases `times` times.
@@ -182,11 +182,11 @@ fn compare(files: usize, times: usize) {
         let (form, schema) = (FORMS[seed / SCHEMAS.len() % 4], SCHEMAS[seed % SCHEMAS.len()]);
         let versions = make(&path, form, schema, &mut dice);
         assert_eq!(judge(&path), None, "seed {seed}");
-        assert_eq!(doubts(&path), Doubts::Tables([].into()), "the scans suffice for seed {seed}");
+        assert_eq!(doubts(&path), UnprovenTables::Tables([].into()), "the scans suffice for seed {seed}");
         for time in 0..times {
             damage(&path, &versions, &mut dice);
             let found = load::examine(&path, || true);
-            match (judge(&path), found.map(|verdict| verdict.index_damage)) {
+            match (judge(&path), found.map(|report| report.index_damage)) {
                 (None, Ok(None)) => harmless += 1,
                 (Some(_), Err(LoadError::Damaged(_))) => worse += 1,
                 // The integrity check does not compare the rows of the schema with their SQL.
@@ -257,7 +257,7 @@ fn sqlite_judges_what_the_scans_cannot() {
         };
         run(&format!("CREATE TABLE {table}; CREATE INDEX i ON t(a); {rows}"));
         rewrite("b, c /**/", "b NOT NULL, c");
-        assert_eq!(doubts(&path), Doubts::Tables(["t".to_owned()].into()), "{name}");
+        assert_eq!(doubts(&path), UnprovenTables::Tables(["t".to_owned()].into()), "{name}");
         load::check(&path, || true).unwrap();
         rewrite("ON t(a)", "ON t(b)");
         let error = load::check(&path, || true).unwrap_err().to_string();
