@@ -52,7 +52,7 @@
 mod cache;
 pub mod capture;
 mod check;
-mod copies;
+mod export;
 pub mod diff;
 mod files;
 #[cfg(any(test, fuzzing))]
@@ -70,8 +70,8 @@ mod write;
 mod write_back;
 
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
-pub(crate) use copies::pipe;
-pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
+pub(crate) use export::pipe;
+pub use export::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub(crate) use files::healing::Source;
 pub(crate) use files::lineage;
 pub(crate) use files::seal::PageId;

@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use super::capture::Wanted;
 use super::check::load::LoadError;
 use super::check::scrub::Slice;
-use super::copies::snapshot::{Limits, Pins, Snapshot, Unpinned};
+use super::export::snapshot::{Limits, Pins, Snapshot, Unpinned};
 use super::files::checkpoint::{self, Checkpoint, Marked};
 use super::files::healing::Source;
 use super::files::mark::Standing;
@@ -223,7 +223,7 @@ impl StateMachine {
         let connection = connection.to(&self.marked.database())?;
         let verifier = self.verifier()?;
         let pinned = connection.pin(self.standing.applied, &self.pins)?;
-        Ok(pinned.witnessed(verifier, self.standing.clone()))
+        Ok(pinned.with_checksums(verifier, self.standing.clone()))
     }
 
     /// Like `pin`, but for one slice of a corruption scan.

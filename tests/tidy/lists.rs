@@ -189,7 +189,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/run/kept.rs",
     "db/run/raw.rs",
     "db/run/series.rs",
-    "db/copies/snapshot.rs",
+    "db/export/snapshot.rs",
     "os/family.rs",
     "os/files.rs",
     "os/memory.rs",

@@ -10,7 +10,7 @@ use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::results::StatementReply;
 use crate::client::session::Session;
-use crate::db::dump::{Shadows, literal};
+use crate::db::dump::{ShadowTables, literal};
 
 /// Lists the schema without SQLite's internal objects.
 const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schema \
@@ -40,7 +40,7 @@ impl SchemaCommand {
         let wanted: Vec<String> = self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let belongs = |row: &[String], name: &String| row[1..3].contains(name);
         // A virtual table creates its shadow tables, which must not be created twice.
-        let shadows = Shadows::of(rows.iter().map(|row| (&row[1], &row[0])));
+        let shadows = ShadowTables::of(rows.iter().map(|row| (&row[1], &row[0])));
         for (name, given) in wanted.iter().zip(&self.names) {
             if !rows.iter().any(|row| belongs(row, name)) {
                 return Err(Failure::refused(format!(

@@ -10,7 +10,7 @@ use rusqlite::types::Value;
 use rusqlite::{Connection, Result};
 
 use super::event::CapturedTable;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::class::Class;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;

@@ -16,8 +16,8 @@ use super::error::LoadError;
 use super::ownership;
 use super::index_scan::{self, UnprovenTables};
 use super::untrusted::CheckCancellation;
-use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Module, Rows, lossy, quote};
+use crate::db::export::dump::literal::quote_name;
+use crate::db::export::dump::{VirtualModule, RowStorage, lossy, quote};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -102,7 +102,7 @@ struct IntegrityMessages {
 impl IntegrityMessages {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
         let mut tables = virtual_tables(connection)?;
-        tables.retain(|(_, module)| module.name == "fts4" && module.rows() != Rows::Own);
+        tables.retain(|(_, module)| module.name == "fts4" && module.storage() != RowStorage::Own);
         Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
     }
 
@@ -296,9 +296,9 @@ fn count_partial(
 }
 
 /// Returns the name and module of each virtual table. Its SQL need not be UTF-8.
-pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(String, Module)>> {
+pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(String, VirtualModule)>> {
     let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
-    let read = |row: &Row<'_>| lossy(row, 0).ok().zip(Module::parse(&lossy(row, 1).ok()?));
+    let read = |row: &Row<'_>| lossy(row, 0).ok().zip(VirtualModule::parse(&lossy(row, 1).ok()?));
     let mut statement = connection.prepare(sql)?;
     statement.query_map([], |row| Ok(read(row)))?.filter_map(Result::transpose).collect()
 }

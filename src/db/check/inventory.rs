@@ -8,8 +8,8 @@ use std::io::Read as _;
 use std::path::Path;
 
 use super::load::{self, LoadError};
-use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Shadows, lossy};
+use crate::db::export::dump::literal::quote_name;
+use crate::db::export::dump::{ShadowTables, lossy};
 use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
 use crate::db::sql::scan;
 
@@ -109,7 +109,7 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
 
 /// Removes the shadow tables from the result of [`SCHEMA_SQL`].
 pub(crate) fn remove_shadows(elements: &mut Vec<Element>) {
-    let shadows = Shadows::of(elements.iter().map(|element| (&element.name, &element.sql)));
+    let shadows = ShadowTables::of(elements.iter().map(|element| (&element.name, &element.sql)));
     elements.retain(|element| element.kind != "table" || !shadows.has(&element.name));
 }
 

@@ -10,8 +10,8 @@ use std::{fmt, io};
 use rusqlite::{Connection, ErrorCode};
 
 use super::integrity::{self, PAGES, CheckScope};
-use crate::db::copies::dump::lossy;
-use crate::db::copies::snapshot::{Snapshot, read_page};
+use crate::db::export::dump::lossy;
+use crate::db::export::snapshot::{Snapshot, read_page};
 use crate::db::files::page_sums::Witness;
 use crate::db::files::{seal, wal};
 

@@ -13,8 +13,8 @@ use std::path::Path;
 use super::DiffError;
 use super::rows::{self, Counts};
 use crate::db::check::load;
-use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::schema::{Element, Partners, Schema, Table};
 
 /// The header fields that applications set.
@@ -222,16 +222,16 @@ impl Comparison {
     /// Whether this index can be compared and copied only as it is stored.
     pub(in crate::db) fn is_opaque(&self, index: &Element) -> bool {
         match index.rows() {
-            Rows::Unreadable => true,
-            Rows::Rebuilt(_) => self.pairing.copied.contains(&index.owner),
-            Rows::Own | Rows::None | Rows::Unknown => false,
+            RowStorage::Contentless => true,
+            RowStorage::External(_) => self.pairing.copied.contains(&index.owner),
+            RowStorage::Own | RowStorage::None | RowStorage::Unknown => false,
         }
     }
 
     /// Reads both sides of a table, set up to be paired.
     fn read_pair(&self, [old, new]: Sides<'_>) -> Result<Pair<'_>, DiffError> {
         let read = |schema, side: Option<&Element>, is_second| -> Result<_, DiffError> {
-            let Some(side) = side.filter(|side| side.rows() == Rows::Own) else { return Ok(None) };
+            let Some(side) = side.filter(|side| side.rows() == RowStorage::Own) else { return Ok(None) };
             let mut table = Table::read(schema, side)?;
             table.partners = self.pairing.partners.get(&side.owner).map(|all| (all, is_second));
             if table.rowid.is_some() && self.pairing.by_rowid.contains(&side.owner) {
@@ -331,19 +331,19 @@ impl Comparison {
         }
         let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
         match new.rows() {
-            Rows::Own => {
+            RowStorage::Own => {
                 if let (old, Some(new)) = self.read_pair([kept, Some(new)])? {
                     rows::write(old.as_ref(), &new, out)?;
                 }
             }
-            Rows::Unreadable if kept.is_some() || self.new.number(&has_rows)? != 0 => {
+            RowStorage::Contentless if kept.is_some() || self.new.number(&has_rows)? != 0 => {
                 let why = "it is an index without content, so its rows cannot be written as SQL";
                 return Err(DiffError::Unreadable(why.to_owned()));
             }
-            Rows::Unknown => {
+            RowStorage::Unknown => {
                 return Err(DiffError::Unreadable("its module is not built in".to_owned()));
             }
-            Rows::Unreadable | Rows::Rebuilt(_) | Rows::None => {}
+            RowStorage::Contentless | RowStorage::External(_) | RowStorage::None => {}
         }
         if new.has_word("autoincrement") {
             let (name, counter) = (literal_of(new.name.as_str()), table.counter.new);
@@ -359,7 +359,7 @@ impl Comparison {
 
     /// Whether this is a full-text index of content that the script may change.
     fn is_outdated(&self, index: &Element) -> bool {
-        let Rows::Rebuilt(content) = index.rows() else { return false };
+        let RowStorage::External(content) = index.rows() else { return false };
         let is_touched = |table: &str| self.find("table", table).is_some();
         let mut named = self.resulting().filter(|one| one.name.eq_ignore_ascii_case(&content));
         named.any(|source| match source.kind.as_str() {

@@ -9,7 +9,7 @@ use rusqlite::Row;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::DiffError;
-use crate::db::copies::dump::literal::literal_of;
+use crate::db::export::dump::literal::literal_of;
 use crate::db::schema::{KeyPart, Table};
 
 /// Keys kept as examples of each kind of difference. They fit on a line or two.

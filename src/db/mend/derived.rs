@@ -10,8 +10,8 @@ use std::io::Write;
 use super::later::Assumed;
 use super::script::{Script, refuse};
 use super::stage::{copy_rows, differ, staged};
-use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Counts, DiffError, rows};
 use crate::db::schema::{
     Element, Formula, RowLink, Schema, Step, Trigger, TriggerScope, WriteVerb, name_of,
@@ -326,7 +326,7 @@ impl Script<'_> {
         out: &mut dyn Write,
     ) -> Result<String, DiffError> {
         let has = |schema: &Schema, columns: &[String]| {
-            schema.find("table", table).is_some_and(|it| it.rows() == Rows::Own)
+            schema.find("table", table).is_some_and(|it| it.rows() == RowStorage::Own)
                 && schema.has(table, columns)
         };
         if !has(self.seen, &[]) || !has(self.live, &[]) {

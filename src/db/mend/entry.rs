@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::script::{Choices, Script};
 use super::stage::Shape;
 use crate::db::check::load::immutable_uri;
-use crate::db::copies::dump::Rows;
+use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Difference};
 use crate::db::schema::{Element, Migration, Schema};
 
@@ -134,9 +134,9 @@ impl Plan {
         let lower = name.to_ascii_lowercase();
         // The shadow tables of an extension look like ordinary ones.
         let is_shadow = |of: &Element| {
-            of.rows() == Rows::Unknown && lower.starts_with(&format!("{}_", of.owner))
+            of.rows() == RowStorage::Unknown && lower.starts_with(&format!("{}_", of.owner))
         };
-        let is_opaque = |side: &&Element| matches!(side.rows(), Rows::Unreadable | Rows::Unknown);
+        let is_opaque = |side: &&Element| matches!(side.rows(), RowStorage::Contentless | RowStorage::Unknown);
         if sides.iter().flatten().any(is_opaque)
             || (kind == "table" && self.preview.old.elements.iter().any(is_shadow))
         {
@@ -258,7 +258,7 @@ impl Script<'_> {
     fn feeds_new_index(&self, trigger: &Element) -> bool {
         let is_fed = |index: &Element| {
             index.module.is_some()
-                && matches!(index.rows(), Rows::Own | Rows::Unreadable)
+                && matches!(index.rows(), RowStorage::Own | RowStorage::Contentless)
                 && self.live.feeders_of(&index.owner).any(|it| it.element.name == trigger.name)
         };
         trigger.kind == "trigger"

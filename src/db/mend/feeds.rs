@@ -10,7 +10,7 @@ use super::derived::{Keeper, count_in};
 use super::error::{Obstacle, Way};
 use super::indexes::is_mirror;
 use super::tables::Restore;
-use crate::db::copies::dump::Rows;
+use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
 use crate::db::schema::{Element, Formula, Table, Trigger, WriteVerb};
 
@@ -73,7 +73,7 @@ impl Restore<'_> {
         let element = element.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
         let Some(rows) = element.map(Element::rows) else { return Ok(Choice::Nothing) };
         // The application fills it, so only the file knows what belongs into it.
-        if let Rows::Rebuilt(content) = &rows
+        if let RowStorage::External(content) = &rows
             && sources.is_empty()
         {
             let has_both =
@@ -88,7 +88,7 @@ impl Restore<'_> {
             |table: &&String| self.all.differences.iter().any(|one| self.all.owns(table, one));
         let changed: Vec<&String> = sources.iter().filter(is_changed).collect();
         let Some(&table) = changed.first() else {
-            let is_blind = is_named && sources.is_empty() && rows == Rows::Unreadable;
+            let is_blind = is_named && sources.is_empty() && rows == RowStorage::Contentless;
             let table = index.to_owned();
             return if is_blind { Err(Obstacle::NoPairs { table }) } else { Ok(Choice::Nothing) };
         };
@@ -105,7 +105,7 @@ impl Restore<'_> {
             tables.iter().cloned().chain([index.to_owned()]).collect::<Vec<_>>()
         };
         // The index still has the entries of a dropped table's newer rows.
-        let is_addable = rows == Rows::Own
+        let is_addable = rows == RowStorage::Own
             && changed.iter().all(|table| self.all.old.find("table", table).is_some());
         let way = if file.is_none() {
             Way::Drop
@@ -124,7 +124,7 @@ impl Restore<'_> {
     /// An index from the file may hold the file's row ids, so its tables need them too.
     fn plan_copy(&mut self, index: String, sources: &BTreeSet<String>) -> Result<(), DiffError> {
         let mut sources = sources.clone();
-        if let Some(Rows::Rebuilt(content)) = self.all.new.find("table", &index).map(Element::rows)
+        if let Some(RowStorage::External(content)) = self.all.new.find("table", &index).map(Element::rows)
         {
             sources.insert(content.to_ascii_lowercase());
         }

@@ -15,7 +15,7 @@ use rusqlite::config::DbConfig;
 use super::error::MendError;
 use super::script::Script;
 use super::stage::{Shape, copy_rows, listed};
-use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Counts, DiffError, Tally};
 use crate::db::run::{extensions, fault};
 use crate::db::schema::{Element, Schema, Trigger, quoted_names};

@@ -9,8 +9,8 @@ use std::io::{self, Write};
 
 use super::script::{Script, refuse};
 use super::stage::differ;
-use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::DiffError;
 use crate::db::schema::{Element, Schema, Step, Trigger, WriteVerb};
 use crate::db::sql::lexer::Tokens;
@@ -97,7 +97,7 @@ impl<'p> Script<'p> {
 
     pub(super) fn choose(&self, element: &Element) -> Choice {
         let (plan, index) = (self.preview, element.owner.as_str());
-        let Rows::Rebuilt(content) = element.rows() else { return Choice::Nothing };
+        let RowStorage::External(content) = element.rows() else { return Choice::Nothing };
         if plan.is_opaque(element) {
             return Choice::Nothing;
         }
@@ -147,7 +147,7 @@ impl<'p> Script<'p> {
     pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
         let table = table.to_ascii_lowercase();
         let has_rows = |one: &&Element| {
-            one.module.is_some() && matches!(one.rows(), Rows::Own | Rows::Unreadable)
+            one.module.is_some() && matches!(one.rows(), RowStorage::Own | RowStorage::Contentless)
         };
         let is_around = |index: &&str| {
             let sources = self.live.sources_of(index);
@@ -219,7 +219,7 @@ fn is_fed_plainly(index: &str, schemas: &[&Schema]) -> bool {
 
 /// Whether triggers put every row of the `content` table into the index as it is.
 pub(super) fn is_mirror(index: &Element, schemas: &[&Schema]) -> bool {
-    let Rows::Rebuilt(content) = index.rows() else { return false };
+    let RowStorage::External(content) = index.rows() else { return false };
     let copies = |one: Trigger<'_>| {
         one.event == WriteVerb::Insert && one.element.owner.eq_ignore_ascii_case(&content)
     };

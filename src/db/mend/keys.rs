@@ -13,7 +13,7 @@ use super::later::{Assumed, Reuse};
 use super::rows::{Work, exists, is_same};
 use super::script::Script;
 use super::stage::{Batch, Shape, Stage, copy_rows, listed, staged, values};
-use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{DiffError, Purpose, rows};
 use crate::db::schema::{KeyPart, Link, Migration, Schema};
 

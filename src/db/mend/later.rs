@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::hidden::{Footprint, Hidden};
 use crate::command::history;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{Element, Formula, Schema, Step, WriteVerb, name_of};
 use crate::db::sql::lexer::{self, Token};
 

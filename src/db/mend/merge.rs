@@ -8,7 +8,7 @@ use std::io;
 use super::derived::Rule;
 use super::rows::{Work, exists, is_same};
 use super::stage::{Stage, same, staged};
-use crate::db::copies::dump::literal::literal_of;
+use crate::db::export::dump::literal::literal_of;
 use crate::db::diff::DiffError;
 use crate::db::schema::Formula;
 

@@ -9,8 +9,8 @@ use std::io::{self, Write};
 use super::script::{Script, refuse};
 use super::stage::{Shape, Stage, Taken, copy_rows, copy_table, same, staged};
 use crate::db::check::inventory::count_sql;
-use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::DiffError;
 use crate::db::schema::{Element, Schema, Table};
 
@@ -81,7 +81,7 @@ impl Work<'_> {
     pub(super) fn copy_index(&mut self) -> Result<(), DiffError> {
         let Script { preview, wanted, .. } = *self.script;
         let Some(index) = wanted.find("table", self.table) else { return Ok(()) };
-        if index.rows() == Rows::Unknown {
+        if index.rows() == RowStorage::Unknown {
             return Err(DiffError::Unreadable("its module is not built in".to_owned()));
         }
         if !preview.is_opaque(index) {
@@ -149,7 +149,7 @@ impl Work<'_> {
 
     /// `None` if the schema has no such table with rows of its own.
     fn shape(&self, schema: &Schema) -> rusqlite::Result<Option<Shape>> {
-        let has_rows = |element: &&Element| element.rows() == Rows::Own;
+        let has_rows = |element: &&Element| element.rows() == RowStorage::Own;
         let element = schema.find("table", self.table).filter(has_rows);
         element.map(|element| Shape::read(schema, element)).transpose()
     }

@@ -13,7 +13,7 @@ use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
 use super::indexes::Choice;
 use super::later::{COMMENT, Entry, RESTORE_COMMENT};
 use super::rows::Work;
-use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Comparison, DiffError, Number};
 use crate::db::schema::{Element, Schema};
 

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
-use crate::db::copies::dump::literal::push_value;
+use crate::db::export::dump::literal::push_value;
 use crate::db::diff::DiffError;
 use crate::db::schema::{Element, KeyPart, Schema, Table};
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::error::Obstacle;
 use super::plan::Plan;
 use super::script::Choices;
-use crate::db::copies::dump::Rows;
+use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::schema::{Element, Migration, Partners, Table};
 
@@ -111,7 +111,7 @@ impl Restore<'_> {
             Ok(counts.added.rows + counts.changed.rows)
         };
         let is_newer = |one: &&Element| {
-            one.rows() == Rows::Own && self.all.new.find("table", &one.name).is_none()
+            one.rows() == RowStorage::Own && self.all.new.find("table", &one.name).is_none()
         };
         for other in self.all.old.elements.iter().filter(is_newer) {
             if Migration::read([(&self.all.new, then), (&self.all.old, other)])?.keeps_all()
@@ -169,7 +169,7 @@ impl Restore<'_> {
         let (old, new) = (self.all.old.find("table", name), self.all.new.find("table", name));
         let (Some(old), Some(new)) = (old, new) else { return Ok(()) };
         let (table, is_whole) = (name.to_owned(), self.all.purpose != Purpose::Missing);
-        if old.rows() == Rows::Own && new.rows() == Rows::Own {
+        if old.rows() == RowStorage::Own && new.rows() == RowStorage::Own {
             let (live, file) = (Table::read(&self.all.old, old)?, Table::read(&self.all.new, new)?);
             let gained = live.columns.iter().find(|column| !file.has(column));
             let lost = file.columns.iter().find(|column| !live.has(column));

@@ -10,7 +10,7 @@ use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
 
 use super::schema::Schema;
 use super::{compile, raw};
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 

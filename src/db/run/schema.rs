@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rusqlite::{Connection, Result};
 
 use super::raw;
-use crate::db::copies::dump::{Module, Rows, Shadows};
+use crate::db::export::dump::{VirtualModule, RowStorage, ShadowTables};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
 use crate::error_code::MEMORY_LIMIT;
@@ -42,11 +42,11 @@ impl Schema {
         };
         let tables = statement.query_map([], |row| Ok((text(row, 0)?, text(row, 1)?)))?;
         let tables: Vec<(String, String)> = tables.collect::<Result<_>>()?;
-        let built_in = Shadows::of(tables.iter().map(|(name, sql)| (name, sql)));
+        let built_in = ShadowTables::of(tables.iter().map(|(name, sql)| (name, sql)));
         let of_extensions: Vec<String> = tables
             .iter()
             .filter(|(_, sql)| scan::is_virtual_table(sql))
-            .filter(|(_, sql)| Module::parse(sql).is_some_and(|one| one.rows() == Rows::Unknown))
+            .filter(|(_, sql)| VirtualModule::parse(sql).is_some_and(|one| one.storage() == RowStorage::Unknown))
             .map(|(name, _)| name.to_ascii_lowercase() + "_")
             .collect();
         let mut shadows = BTreeSet::new();

@@ -8,7 +8,7 @@ use rusqlite::types::ToSqlOutput;
 
 use super::table::Table;
 use super::{Element, Schema};
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 
 /// Rows that must have changed in a column before it counts as replaced. One is an ordinary update.
 const CHANGED_MIN: u64 = 2;

@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
-use crate::db::copies::dump::literal::quote_name;
-use crate::db::copies::dump::{Module, Rows, Shadows};
+use crate::db::export::dump::literal::quote_name;
+use crate::db::export::dump::{VirtualModule, RowStorage, ShadowTables};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
 
@@ -53,7 +53,7 @@ pub(in crate::db) struct Element {
     /// The statements that create it, without the last semicolon.
     pub(in crate::db) sql: String,
     /// Set for a virtual table.
-    pub(in crate::db) module: Option<Module>,
+    pub(in crate::db) module: Option<VirtualModule>,
 }
 
 /// A foreign key. Columns are quoted.
@@ -72,7 +72,7 @@ impl Schema {
                    WHERE sql <> '' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid";
         let mut elements: Vec<Element> =
             connection.prepare(sql)?.query_map([], Element::of)?.collect::<Result<_>>()?;
-        let shadows = Shadows::of(elements.iter().map(|element| (&element.name, &element.sql)));
+        let shadows = ShadowTables::of(elements.iter().map(|element| (&element.name, &element.sql)));
         elements.retain(|element| !shadows.has(&element.owner));
         let mut places = BTreeMap::new();
         for (place, element) in elements.iter_mut().enumerate() {
@@ -152,7 +152,7 @@ impl Schema {
 
     /// The table, if its rows are its own.
     pub(in crate::db) fn table(&self, name: &str) -> Result<Option<Table<'_>>> {
-        let element = self.find("table", name).filter(|element| element.rows() == Rows::Own);
+        let element = self.find("table", name).filter(|element| element.rows() == RowStorage::Own);
         element.map(|element| Table::read(self, element)).transpose()
     }
 
@@ -164,19 +164,19 @@ impl Schema {
 impl Element {
     fn of(row: &rusqlite::Row<'_>) -> Result<Self> {
         let sql = trimmed(&row.get::<_, String>(3)?);
-        let module = scan::is_virtual_table(&sql).then(|| Module::parse(&sql)).flatten();
+        let module = scan::is_virtual_table(&sql).then(|| VirtualModule::parse(&sql)).flatten();
         Ok(Self { kind: row.get(0)?, name: row.get(1)?, owner: row.get(2)?, sql, module })
     }
 
     /// Where its rows are.
-    pub(in crate::db) fn rows(&self) -> Rows {
-        let plain = if self.kind == "table" { Rows::Own } else { Rows::None };
-        self.module.as_ref().map_or(plain, Module::rows)
+    pub(in crate::db) fn rows(&self) -> RowStorage {
+        let plain = if self.kind == "table" { RowStorage::Own } else { RowStorage::None };
+        self.module.as_ref().map_or(plain, VirtualModule::storage)
     }
 
     /// The tables in which a virtual table keeps its data.
     pub(in crate::db) fn shadows(&self) -> impl Iterator<Item = Self> {
-        self.module.iter().flat_map(Module::shadow_suffixes).map(|suffix| Self {
+        self.module.iter().flat_map(VirtualModule::shadow_suffixes).map(|suffix| Self {
             kind: self.kind.clone(),
             name: format!("{}_{suffix}", self.name),
             owner: String::new(),

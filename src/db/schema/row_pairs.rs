@@ -10,7 +10,7 @@ use rusqlite::{Connection, OptionalExtension as _, Result};
 use sha2::{Digest as _, Sha256};
 
 use super::table::Table;
-use crate::db::copies::dump::literal::literal_of;
+use crate::db::export::dump::literal::literal_of;
 
 /// Side 0 is the first file. `excess` is how many more copies of a row the second file has. A gap
 /// lies between two rows without excess. A gap is mixed if one of its rows may have become another.

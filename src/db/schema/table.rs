@@ -4,7 +4,7 @@ use rusqlite::{Connection, Result};
 
 use super::row_pairs::Partners;
 use super::{Element, Schema};
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];

@@ -371,7 +371,7 @@ mod tests {
 
     use super::{Drafted, PagesTask, Written};
     use crate::command::{Batch, Changes, Pages, Stamp, Statement};
-    use crate::db::copies::snapshot::{self, Limits};
+    use crate::db::export::snapshot::{self, Limits};
     use crate::db::run::fault::Fault;
     use crate::db::run::vfs;
     use crate::db::state_machine::{Options, StateMachine};

@@ -30,7 +30,7 @@ use super::base::{self, Files, SCHEMA_COOKIE, Unwritten};
 use super::changes::{Chain, without_counters};
 use super::draft::Step;
 use super::page_writer::Writing;
-use crate::db::copies::delta::{self, Patched};
+use crate::db::export::delta::{self, Patched};
 pub(crate) use crate::db::files::wal::beside;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::{raw, schema};

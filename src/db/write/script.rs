@@ -12,7 +12,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 
 use super::apply::Applier;
 use crate::command::{Stamp, Statement};
-use crate::db::copies::dump::{Loosened, Module};
+use crate::db::export::dump::{LoosenedTable, VirtualModule};
 use crate::db::legacy::rules;
 use crate::db::run::connection::without_foreign_keys;
 use crate::db::run::execute::{RowsOf, Run, Stop};
@@ -87,7 +87,7 @@ impl Applier {
         statements.is_legacy = is_legacy;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
-        let (mut has_added, mut loosened) = (false, Loosened::default());
+        let (mut has_added, mut loosened) = (false, LoosenedTable::default());
         let mut checks_keys_last = false;
         let mut keys = ForeignKeys::of_load(self.foreign_keys);
         while let Some(sql) = next(&mut statements)? {
@@ -222,7 +222,7 @@ impl Applier {
     /// create the shadow tables, which the script is about to create itself.
     fn add_virtual_table(&mut self, name: &str, sql: &str, number: u64) -> Result<(), Stop> {
         let failed = |why: String| Err(failed_at(number, &why));
-        if Module::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
+        if VirtualModule::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
             return failed(Refusal::Internal.to_string());
         }
         if name.to_ascii_lowercase().starts_with("sqlite_") {
@@ -259,7 +259,7 @@ impl Applier {
     /// Changes a table's definition as a dump does around rows that violate it.
     fn define(
         &mut self,
-        loosened: &mut Loosened,
+        loosened: &mut LoosenedTable,
         name: &str,
         sql: &str,
         number: u64,

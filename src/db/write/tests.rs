@@ -12,7 +12,7 @@ use super::changes::{Chain, Encoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
 use crate::command::{Batch, Stamp, Statement, Value};
 use crate::db::check::rehearse;
-use crate::db::copies::snapshot::Limits;
+use crate::db::export::snapshot::Limits;
 use crate::db::run::connection::WriterSettings;
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;

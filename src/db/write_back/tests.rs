@@ -11,7 +11,7 @@ use super::*;
 use crate::chance::Random;
 use crate::command::{Batch, Changes, Pages, Stamp, Statement};
 use crate::db::cache::PageSlots;
-use crate::db::copies::snapshot::{self, Limits};
+use crate::db::export::snapshot::{self, Limits};
 use crate::db::run::vfs;
 use crate::db::state_machine::Options;
 use crate::db::write::apply::Task;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::{Connection, Row};
 
 use super::Unproven;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::files::header::Encoding;
 use crate::db::run::extensions;
 use crate::db::sql::lexer::{Kind, Tokens};

@@ -12,7 +12,7 @@ use super::Named;
 use super::footprint::{Columns, Footprint, Matched, has_query, names};
 use super::renames::Renames;
 use crate::command::history::{self, LEFT_OUT};
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
 use crate::db::schema::{Formula, Step, Trigger, WriteVerb, name_of};
 use crate::db::sql::class::Class;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::super::stage::{Shape, same};
-use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
 use crate::db::schema::{Element, Formula, Step, WriteVerb, name_of};
 use crate::db::sql::lexer::Token;
@@ -46,7 +46,7 @@ impl Footprint {
         let mut all = Vec::new();
         for table in preview.tables() {
             if let [Some(after), Some(before)] = preview.sides("table", &table.name)
-                && [after, before].iter().all(|side| side.rows() == Rows::Own)
+                && [after, before].iter().all(|side| side.rows() == RowStorage::Own)
             {
                 all.extend(Self::read(preview, [before, after], table.change())?);
             }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::later::Alter;
 use super::candidates::Candidate;
 use super::footprint::{Columns, Footprint};
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::lexer::Token;
 use crate::db::write::redact;
 

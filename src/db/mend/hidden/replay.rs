@@ -22,7 +22,7 @@ use super::footprint::Columns;
 use super::{Hidden, Kept, Listed, Named};
 use crate::command::{Batch, Stamp, parse_statements};
 use crate::db::check::rehearse;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::Comparison;
 use crate::db::run::outcome::StatementResult;
 use crate::db::schema::{KeyPart, Schema};

@@ -40,7 +40,7 @@ pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool)
         loop {
             snapshot.check()?;
             if !goes_on() {
-                return Err(given_up());
+                return Err(cancelled());
             }
             match backup.step(PIECE_PAGES).map_err(|error| of_step(path, &error))? {
                 StepResult::Done => break,
@@ -61,7 +61,7 @@ fn compare(snapshot: &Snapshot, path: &Path, goes_on: &mut impl FnMut() -> bool)
     copy.read_exact(&mut bytes)?;
     for page in 2..=snapshot.pages() {
         if page % PIECE_PAGES.unsigned_abs() == 0 && !goes_on() {
-            return Err(given_up());
+            return Err(cancelled());
         }
         copy.read_exact(&mut bytes)?;
         snapshot.check_page(page, &bytes)?;
@@ -95,20 +95,20 @@ pub fn vacuum_into(
 fn of_step(path: &Path, error: &rusqlite::Error) -> io::Error {
     let kind = match error.sqlite_error_code() {
         Some(rusqlite::ErrorCode::DiskFull) => io::ErrorKind::StorageFull,
-        Some(rusqlite::ErrorCode::OperationInterrupted) => return given_up(),
+        Some(rusqlite::ErrorCode::OperationInterrupted) => return cancelled(),
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, format!("{}: {error}", path.display()))
 }
 
-pub(super) fn given_up() -> io::Error {
+pub(super) fn cancelled() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the copy was given up")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::copies::snapshot::{Limits, Pins, connect};
+    use crate::db::export::snapshot::{Limits, Pins, connect};
     use crate::raft::EntryId;
 
     #[test]

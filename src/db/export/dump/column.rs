@@ -10,7 +10,7 @@ use crate::db::sql::lexer::Tokens;
 const INTEGERS_END: f64 = 9_223_372_036_854_775_808.0;
 
 /// A column as `PRAGMA table_xinfo` shows it.
-pub(super) struct Column {
+pub(super) struct DumpColumn {
     pub(super) name: String,
     /// In upper case.
     pub(super) declared: String,
@@ -22,7 +22,7 @@ pub(super) struct Column {
 
 /// What a column does with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rule {
+pub(super) struct StorageRule {
     affinity: Affinity,
     is_required: bool,
     /// Whether values of other types are refused.
@@ -43,7 +43,7 @@ pub(in crate::db) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<String>
     Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
 }
 
-impl Column {
+impl DumpColumn {
     pub(super) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
         let sql = "SELECT name, upper(type), pk, hidden, \"notnull\"
                    FROM pragma_table_xinfo(?1, 'main') ORDER BY cid";
@@ -61,21 +61,21 @@ impl Column {
             .collect()
     }
 
-    pub(super) fn rule(&self, is_strict: bool) -> Rule {
+    pub(super) fn rule(&self, is_strict: bool) -> StorageRule {
         let has = |parts: &[&str]| parts.iter().any(|part| self.declared.contains(part));
         let affinity = match self.declared.as_str() {
-            "ANY" if is_strict => return Rule { is_required: self.is_required, ..Rule::ANY },
+            "ANY" if is_strict => return StorageRule { is_required: self.is_required, ..StorageRule::ANY },
             _ if has(&["INT"]) => Affinity::Numeric,
             _ if has(&["CHAR", "CLOB", "TEXT"]) => Affinity::Text,
             declared if declared.is_empty() || has(&["BLOB"]) => Affinity::Blob,
             _ if has(&["REAL", "FLOA", "DOUB"]) => Affinity::Real,
             _ => Affinity::Numeric,
         };
-        Rule { affinity, is_required: self.is_required, is_strict }
+        StorageRule { affinity, is_required: self.is_required, is_strict }
     }
 }
 
-impl Rule {
+impl StorageRule {
     pub(super) const ANY: Self =
         Self { affinity: Affinity::Blob, is_required: false, is_strict: false };
 

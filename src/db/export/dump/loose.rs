@@ -7,9 +7,9 @@
 
 use rusqlite::{Connection, OptionalExtension as _};
 
-use super::column::{Column, has_option};
+use super::column::{DumpColumn, has_option};
 use super::literal::quote_name;
-use super::schema_sql::{on_schema, quote};
+use super::schema_sql::{with_writable_schema, quote};
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 
 /// The words that end the type of a column that is not generated.
@@ -28,13 +28,13 @@ const CONSTRAINTS: &[&str] = &[
 
 /// The table that a script has made loose.
 #[derive(Default)]
-pub(in crate::db) struct Loosened {
+pub(in crate::db) struct LoosenedTable {
     name: String,
     sql: String,
     loose: String,
 }
 
-impl Loosened {
+impl LoosenedTable {
     /// Gives a table its loose definition, or the true one back. Returns false for any other
     /// change, and for a table with a `CREATE INDEX`, whose entries may depend on the types.
     pub(in crate::db) fn define(
@@ -69,7 +69,7 @@ impl Loosened {
 /// The statements that give a table another definition.
 pub(super) fn loosening(name: &str, sql: &str) -> String {
     let (name, sql) = (quote(name), quote(sql));
-    on_schema(&format!("UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"))
+    with_writable_schema(&format!("UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"))
 }
 
 /// Returns a table's SQL without types, NOT NULL, STRICT and comments.
@@ -78,10 +78,10 @@ pub(super) fn loose_definition(
     name: &str,
     sql: &str,
 ) -> rusqlite::Result<String> {
-    let columns = Column::all(connection, name)?;
+    let columns = DumpColumn::all(connection, name)?;
     let keys = columns.iter().filter(|column| column.key > 0).count();
     // The type decides whether a key is the row id, and what a generated column holds.
-    let loses_type = |column: &Column| {
+    let loses_type = |column: &DumpColumn| {
         column.hidden == 0 && !(keys == 1 && column.key == 1 && column.declared == "INTEGER")
     };
     let tokens: Vec<Token<'_>> = Tokens::of(sql).skip_while(|token| !token.is_sign("(")).collect();
@@ -132,7 +132,7 @@ mod tests {
         let connection = Connection::open_in_memory().unwrap();
         connection.execute_batch(TRUE).unwrap();
         assert_eq!(loose_definition(&connection, "t", TRUE).unwrap(), LOOSE);
-        let mut loosened = Loosened::default();
+        let mut loosened = LoosenedTable::default();
         let mut define = |name, sql| loosened.define(&connection, name, sql).unwrap();
         assert!(!define("t", "CREATE TABLE t(a)") && !define("none", LOOSE));
         assert!(define("t", LOOSE));

@@ -47,7 +47,7 @@ pub struct Limits {
 
 /// The use of a snapshot, which decides its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+enum SnapshotPurpose {
     /// A backup: all of [`Limits`] apply.
     Backup,
     /// Another member: only [`Limits::free_bytes_min`] applies.
@@ -84,33 +84,33 @@ pub struct Status {
 /// All open snapshots. Cheap to clone; every clone is the same registry.
 #[derive(Clone, Debug)]
 pub struct Pins {
-    shared: Arc<Shared>,
+    shared: Arc<PinRegistry>,
 }
 
 /// A pinned, read-only state of the database at one entry.
 #[derive(Debug)]
 pub struct Snapshot {
-    pin: Arc<Pin>,
+    pin: Arc<SnapshotPin>,
     pins: Pins,
     standing: Standing,
     page_bytes: u32,
     pages: u32,
     /// Verifies page checksums, if set.
-    witness: Option<Arc<Witness>>,
+    verifier: Option<Arc<Witness>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct PinRegistry {
     limits: Limits,
     ended: AtomicU64,
     /// Oldest first.
-    open: Mutex<Vec<Arc<Pin>>>,
+    open: Mutex<Vec<Arc<SnapshotPin>>>,
 }
 
 /// One open snapshot, as its owner and the registry share it.
-struct Pin {
+struct SnapshotPin {
     since: Instant,
-    purpose: Purpose,
+    purpose: SnapshotPurpose,
     breach: OnceLock<Breach>,
     interrupt: InterruptHandle,
     /// Locked by the owner while it reads; `None` once the snapshot is ended.
@@ -120,21 +120,21 @@ struct Pin {
 /// Opens a connection for a snapshot. Loads the schema now, so that pinning is fast.
 pub fn connect(database: &Path) -> Result<Unpinned, Fault> {
     let connection = open(database).map_err(|error| Fault::of(&error))?;
-    Ok(Unpinned { connection, purpose: Purpose::Backup })
+    Ok(Unpinned { connection, purpose: SnapshotPurpose::Backup })
 }
 
 /// A connection that is ready to be pinned.
 #[derive(Debug)]
 pub struct Unpinned {
     connection: Connection,
-    purpose: Purpose,
+    purpose: SnapshotPurpose,
 }
 
 impl Unpinned {
     /// Marks the snapshot as one for another member, exempt from the age and WAL limits.
     #[must_use]
     pub fn for_member(self) -> Self {
-        Self { purpose: Purpose::Member, ..self }
+        Self { purpose: SnapshotPurpose::Member, ..self }
     }
 
     /// Reconnects if the database file was replaced after this connection was opened.
@@ -182,7 +182,7 @@ impl Snapshot {
         connection.execute_batch("BEGIN")?;
         let pages = connection.query_row("PRAGMA main.page_count", [], |row| row.get(0))?;
         let page_bytes = connection.query_row("PRAGMA main.page_size", [], |row| row.get(0))?;
-        let pin = Arc::new(Pin {
+        let pin = Arc::new(SnapshotPin {
             since: Instant::now(),
             purpose,
             breach: OnceLock::new(),
@@ -191,13 +191,13 @@ impl Snapshot {
         });
         pins.lock().push(Arc::clone(&pin));
         let standing = Standing { applied: at, ..Standing::default() };
-        Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, witness: None })
+        Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, verifier: None })
     }
 
     /// Enables checksum verification of copied pages, and completes the position in the log.
-    pub(in crate::db) fn witnessed(mut self, witness: Arc<Witness>, standing: Standing) -> Self {
+    pub(in crate::db) fn with_checksums(mut self, verifier: Arc<Witness>, standing: Standing) -> Self {
         self.standing = standing;
-        self.witness = Some(witness);
+        self.verifier = Some(verifier);
         self
     }
 
@@ -209,15 +209,15 @@ impl Snapshot {
     }
 
     /// Whether the main file has the page as the snapshot sees it, and it has a checksum.
-    fn witness_of(&self, page: u32) -> Option<&Witness> {
+    fn checksums_of(&self, page: u32) -> Option<&Witness> {
         let is_used = page != LOCK_BYTE / self.page_bytes + 1;
-        self.witness.as_deref().filter(|witness| is_used && !witness.is_in_wal(page))
+        self.verifier.as_deref().filter(|verifier| is_used && !verifier.is_in_wal(page))
     }
 
     /// Fails if a page of a backup differs from the main file's checksum.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
-        let Some(witness) = self.witness_of(page) else { return Ok(()) };
-        if witness.sums.at(Place::Main(page))?.is_some_and(|id| id.sum == seal::sum(bytes)) {
+        let Some(verifier) = self.checksums_of(page) else { return Ok(()) };
+        if verifier.sums.at(Place::Main(page))?.is_some_and(|id| id.sum == seal::sum(bytes)) {
             return Ok(());
         }
         Err(io::Error::other(format!("page {page} of the copy is not what was written to it")))
@@ -234,8 +234,8 @@ impl Snapshot {
             let is_read = raw::read_main_file(connection, offset, bytes).is_ok();
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
                 let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
-                match self.witness_of(page) {
-                    Some(witness) if is_read => witness.sums.check(Place::Main(page), bytes)?,
+                match self.checksums_of(page) {
+                    Some(verifier) if is_read => verifier.sums.check(Place::Main(page), bytes)?,
                     Some(_) | None => {
                         read_page(connection, page, |data| bytes.copy_from_slice(data))
                             .map_err(failed)?;
@@ -310,7 +310,7 @@ impl Pins {
     /// An empty registry.
     pub fn new(limits: Limits) -> Self {
         let open = Mutex::new(Vec::new());
-        Self { shared: Arc::new(Shared { limits, ended: AtomicU64::new(0), open }) }
+        Self { shared: Arc::new(PinRegistry { limits, ended: AtomicU64::new(0), open }) }
     }
 
     /// Aborts the oldest snapshot that exceeds a limit, and returns which limit. The writer calls
@@ -323,7 +323,7 @@ impl Pins {
         let mut live = open.iter().filter(|pin| pin.breach.get().is_none());
         let oldest = live.next()?;
         let limits = &self.shared.limits;
-        let is_backup = |pin: &&Arc<Pin>| pin.purpose == Purpose::Backup;
+        let is_backup = |pin: &&Arc<SnapshotPin>| pin.purpose == SnapshotPurpose::Backup;
         let oldest_backup = Some(oldest).filter(is_backup).or_else(|| live.find(is_backup));
         let (pin, breach) = if is_backup(&oldest) && wal_bytes > limits.wal_bytes_max {
             // Aborting a backup frees no WAL space while an older snapshot for a member is open.
@@ -347,8 +347,8 @@ impl Pins {
 
     /// Whether a snapshot is being sent to a member. The WAL cannot restart until it finishes.
     pub fn has_member_copy(&self) -> bool {
-        let is_live = |pin: &Arc<Pin>| pin.breach.get().is_none();
-        self.lock().iter().any(|pin| pin.purpose == Purpose::Member && is_live(pin))
+        let is_live = |pin: &Arc<SnapshotPin>| pin.breach.get().is_none();
+        self.lock().iter().any(|pin| pin.purpose == SnapshotPurpose::Member && is_live(pin))
     }
 
     /// Minimum free disk space while a snapshot is open.
@@ -367,12 +367,12 @@ impl Pins {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Pin>>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<SnapshotPin>>> {
         os::lock(&self.shared.open)
     }
 }
 
-impl Pin {
+impl SnapshotPin {
     /// Closes an aborted snapshot whose owner is not reading, for example while blocked on a slow
     /// client. An owner that is reading closes it itself.
     fn release_if_ended(&self) {
@@ -387,7 +387,7 @@ impl Pin {
     }
 }
 
-impl fmt::Debug for Pin {
+impl fmt::Debug for SnapshotPin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Pin(since {:?}, {:?})", self.since, self.breach.get())
     }

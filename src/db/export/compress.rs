@@ -9,14 +9,14 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use flate2::write::GzEncoder;
 use flate2::{Compression, Crc};
 
-use super::pipe::{Pipe, Sink, chunk_bytes};
+use super::pipe::{Pipe, PipeSink, chunk_bytes};
 use crate::os;
 
 /// Block size. Each member costs about 30 bytes and resets the 32 KiB window.
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// Compression threads. Two keep up with disk and network and leave cores for the writer.
-const PACKERS: usize = 2;
+const COMPRESSORS: usize = 2;
 
 /// A sample of a block has this many bytes from each `SAMPLE_EVERY`. It costs 3 % of the
 /// block, and a piece is long enough for text to repeat itself.
@@ -35,37 +35,37 @@ const LAST_STORED_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
 const STORED_OVERHEAD_BYTES: usize = 64;
 
 /// The window and the tables of one compressor.
-const PACKER_BYTES: usize = 384 << 10;
+const COMPRESSOR_BYTES: usize = 384 << 10;
 
 /// The memory that `compress` takes: its compressors, and the blocks in the queues.
 pub(crate) fn memory_bytes() -> u64 {
-    (PACKERS * PACKER_BYTES + (2 * PACKERS + 5) * chunk_bytes()) as u64
+    (COMPRESSORS * COMPRESSOR_BYTES + (2 * COMPRESSORS + 5) * chunk_bytes()) as u64
 }
 
 /// A block to compress and the channel for its result.
-struct Job {
+struct GzipJob {
     block: Vec<u8>,
-    packed: Sender<io::Result<Vec<u8>>>,
+    compressed: Sender<io::Result<Vec<u8>>>,
 }
 
 /// Compresses `source` at the fastest level.
 pub fn compress(source: impl Read + Send + 'static) -> io::Result<Pipe> {
-    let (jobs, queue) = bounded::<Job>(PACKERS);
-    for number in 1..=PACKERS {
+    let (jobs, queue) = bounded::<GzipJob>(COMPRESSORS);
+    for number in 1..=COMPRESSORS {
         let queue = queue.clone();
-        os::spawn(&format!("gzip-{number}"), move || pack_all(&queue))?;
+        os::spawn(&format!("gzip-{number}"), move || compress_jobs(&queue))?;
     }
     Pipe::start("gzip", move |sink| feed(source, &jobs, sink))
 }
 
 /// Sends blocks to the compression threads and writes the results in order.
-fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Result<()> {
-    let mut under_way = std::collections::VecDeque::new();
+fn feed(mut source: impl Read, jobs: &Sender<GzipJob>, sink: &mut PipeSink) -> io::Result<()> {
+    let mut pending = std::collections::VecDeque::new();
     let block_bytes = BLOCK_BYTES.min(chunk_bytes());
     let mut is_over = false;
     let mut is_first = true;
     loop {
-        while !is_over && under_way.len() <= PACKERS {
+        while !is_over && pending.len() <= COMPRESSORS {
             let mut block = Vec::with_capacity(block_bytes);
             source.by_ref().take(block_bytes as u64).read_to_end(&mut block)?;
             is_over = block.len() < block_bytes;
@@ -73,32 +73,32 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
                 break;
             }
             is_first = false;
-            let (packed, result) = bounded(1);
-            jobs.send(Job { block, packed }).map_err(|_| gone())?;
-            under_way.push_back(result);
+            let (compressed, result) = bounded(1);
+            jobs.send(GzipJob { block, compressed }).map_err(|_| gone())?;
+            pending.push_back(result);
         }
-        let Some(result) = under_way.pop_front() else { return Ok(()) };
+        let Some(result) = pending.pop_front() else { return Ok(()) };
         sink.write_all(&result.recv().map_err(|_| gone())??)?;
     }
 }
 
-fn pack_all(queue: &Receiver<Job>) {
+fn compress_jobs(queue: &Receiver<GzipJob>) {
     os::yield_priority();
     for job in queue {
         // The send fails only if the reader is gone.
-        drop(job.packed.send(pack(&job.block)));
+        drop(job.compressed.send(compress_block(&job.block)));
     }
 }
 
 /// Makes a gzip member. Photos and encrypted data are stored: compressing them is slow and adds 5
 /// %.
-fn pack(block: &[u8]) -> io::Result<Vec<u8>> {
+fn compress_block(block: &[u8]) -> io::Result<Vec<u8>> {
     let pieces = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
     let sample = pieces.collect::<Vec<_>>().concat();
     if member(&sample)?.len() < sample.len() {
-        let packed = member(block)?;
-        if packed.len() < block.len() {
-            return Ok(packed);
+        let compressed = member(block)?;
+        if compressed.len() < block.len() {
+            return Ok(compressed);
         }
     }
     Ok(stored_member(block))
@@ -138,11 +138,11 @@ mod tests {
     use super::*;
 
     fn packed_bytes(source: &[u8]) -> usize {
-        let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
-        compress(io::Cursor::new(source.to_vec())).unwrap().read_to_end(&mut packed).unwrap();
-        flate2::read::MultiGzDecoder::new(&packed[..]).read_to_end(&mut unpacked).unwrap();
+        let (mut compressed, mut unpacked) = (Vec::new(), Vec::new());
+        compress(io::Cursor::new(source.to_vec())).unwrap().read_to_end(&mut compressed).unwrap();
+        flate2::read::MultiGzDecoder::new(&compressed[..]).read_to_end(&mut unpacked).unwrap();
         assert!(unpacked == source, "the same bytes come out");
-        packed.len()
+        compressed.len()
     }
 
     #[test]

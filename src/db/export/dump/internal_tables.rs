@@ -8,8 +8,8 @@ use std::io::{self, Write as _};
 use rusqlite::Connection;
 
 use super::literal::{literal_of, push_value};
-use super::plan::Plan;
-use super::{Selection, Writer, at};
+use super::plan::DumpPlan;
+use super::{Selection, DumpWriter, at};
 
 /// The start of the name of a table that exists only to make SQLite create `sqlite_sequence`.
 const HELPER: &str = "quorlite_makes_sqlite_sequence";
@@ -17,15 +17,15 @@ const HELPER: &str = "quorlite_makes_sqlite_sequence";
 /// A row as literals. The first one names a table.
 type Literals = Vec<Vec<u8>>;
 
-impl Writer<'_> {
+impl DumpWriter<'_> {
     /// Replaces the AUTOINCREMENT counters, which the INSERTs before it have changed.
-    pub(super) fn sequence(&mut self, plan: &Plan) -> io::Result<()> {
+    pub(super) fn sequence(&mut self, plan: &DumpPlan) -> io::Result<()> {
         if !plan.has_sequence {
             return Ok(());
         }
         let rows = selected_rows(self.connection, "sqlite_sequence", "name, seq", &plan.selection)?;
         let mut names = BTreeSet::new();
-        for table in plan.tables.iter().filter(|table| table.says("AUTOINCREMENT")) {
+        for table in plan.tables.iter().filter(|table| table.has_keyword("AUTOINCREMENT")) {
             names.insert(literal_of(table.name.as_str()).into_bytes());
         }
         if names.is_empty() && (plan.selection.is_all() || !rows.is_empty()) {
@@ -46,7 +46,7 @@ impl Writer<'_> {
         self.inserts("sqlite_sequence", &rows)
     }
 
-    pub(super) fn statistics(&mut self, plan: &Plan) -> io::Result<()> {
+    pub(super) fn statistics(&mut self, plan: &DumpPlan) -> io::Result<()> {
         if !plan.has_statistics {
             return Ok(());
         }
@@ -62,7 +62,7 @@ impl Writer<'_> {
             chunk.extend(format!("INSERT INTO \"{table}\" VALUES(").bytes());
             chunk.extend(row.join(&b','));
             chunk.extend_from_slice(b");\n");
-            self.sink.turn(self.may_go_on)?;
+            self.sink.send_if_full(self.may_go_on)?;
         }
         Ok(())
     }

@@ -8,13 +8,13 @@ use std::io;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::column::{Column, Rule, has_option};
+use super::column::{DumpColumn, StorageRule, has_option};
 use super::literal::{
     is_plain, lost_in_utf16, push_digits, push_doubled, push_encoded, push_value, quote_name,
 };
 use super::loose;
-use super::plan::Element;
-use super::{Writer, at};
+use super::plan::DumpObject;
+use super::{DumpWriter, at};
 use crate::db::run::raw;
 
 /// Aliases for the row id. A column with the same name hides an alias.
@@ -28,11 +28,11 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// How a table is read and its rows are written.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Form {
+pub(super) struct InsertFormat {
     /// Columns that are written.
     columns: Vec<String>,
     /// The rule of each of these columns.
-    rules: Vec<Rule>,
+    rules: Vec<StorageRule>,
     /// The name under which row ids are written: for a virtual table always, and else only where a
     /// load would assign a different id. `None` if the table has no row ids, a column holds them,
     /// or all their aliases are hidden.
@@ -42,9 +42,9 @@ pub(super) struct Form {
     is_virtual: bool,
 }
 
-impl Form {
-    pub(super) fn of_table(connection: &Connection, table: &Element) -> rusqlite::Result<Self> {
-        let mut columns = Column::all(connection, &table.name)?;
+impl InsertFormat {
+    pub(super) fn of_table(connection: &Connection, table: &DumpObject) -> rusqlite::Result<Self> {
+        let mut columns = DumpColumn::all(connection, &table.name)?;
         // A key without an index is the row id. `INTEGER PRIMARY KEY DESC` has an index.
         let sql = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk')";
         let has_index: bool = connection.query_row(sql, [&table.name], |row| row.get(0))?;
@@ -65,7 +65,7 @@ impl Form {
         name: &str,
         module: &str,
     ) -> rusqlite::Result<Self> {
-        let columns = Column::all(connection, name)?;
+        let columns = DumpColumn::all(connection, name)?;
         let (id, hidden): (_, &[&str]) = match module {
             "fts5" => (Some("rowid"), &[name, "rank"]),
             "fts3" | "fts4" => (Some("docid"), &[name, "docid"]),
@@ -76,7 +76,7 @@ impl Form {
             column.hidden == 0 || !hidden.iter().any(|name| name.eq_ignore_ascii_case(&column.name))
         });
         let columns: Vec<_> = columns.map(|column| column.name).collect();
-        Ok(Self { rules: vec![Rule::ANY; columns.len()], columns, id, is_virtual: true })
+        Ok(Self { rules: vec![StorageRule::ANY; columns.len()], columns, id, is_virtual: true })
     }
 
     /// The names of the columns, after that of the row id.
@@ -98,10 +98,10 @@ impl Form {
     }
 }
 
-impl Writer<'_> {
+impl DumpWriter<'_> {
     /// Writes all rows of a table. From the first value that the table would not take as it is, the
     /// rows are written under a loose definition.
-    pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
+    pub(super) fn rows(&mut self, table: &DumpObject, form: &InsertFormat) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
         let select = form.select(name);
@@ -123,7 +123,7 @@ impl Writer<'_> {
                 push_value(self.sink.chunk(), ValueRef::Integer(id));
                 self.sink.chunk().push(b',');
             }
-            let keeps = |(column, rule): (usize, &Rule)| {
+            let keeps = |(column, rule): (usize, &StorageRule)| {
                 row.get_ref(column).is_ok_and(|value| rule.keeps(value))
             };
             for (column, rule) in (first..).zip(&form.rules) {
@@ -150,7 +150,7 @@ impl Writer<'_> {
                 }
             }
             self.sink.chunk().extend_from_slice(b");\n");
-            self.sink.turn(self.may_go_on)?;
+            self.sink.send_if_full(self.may_go_on)?;
         }
         if is_loose {
             self.sink.chunk().extend_from_slice(loose::loosening(name, &table.sql).as_bytes());
@@ -177,7 +177,7 @@ impl Writer<'_> {
         self.sink.chunk().extend_from_slice(begin.as_bytes());
         for piece in pieces.chunks(PIECE_BYTES) {
             push_piece(self.sink.chunk(), piece);
-            self.sink.turn(self.may_go_on)?;
+            self.sink.send_if_full(self.may_go_on)?;
         }
         self.sink.chunk().extend_from_slice(end.as_bytes());
         Ok(())
@@ -189,7 +189,7 @@ fn is_large(value: ValueRef<'_>) -> bool {
 }
 
 /// The first name for the row id that no column has taken.
-fn rowid_name(columns: &[Column]) -> Option<&'static str> {
+fn rowid_name(columns: &[DumpColumn]) -> Option<&'static str> {
     ROWID_NAMES
         .into_iter()
         .find(|name| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name)))

@@ -77,7 +77,7 @@ fn write_pages(
     let mut buffer = vec![0; COPY_BYTES];
     while let count @ 1.. = pages.read(&mut buffer)? {
         if !goes_on() {
-            return Err(copy::given_up());
+            return Err(copy::cancelled());
         }
         file.write_all(&buffer[..count]).map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBackups, count as u64);

@@ -4,7 +4,7 @@ use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 
 /// Returns the SQL of an element with its semicolon. Only its comments may change.
-pub(super) fn closed(sql: &str) -> String {
+pub(super) fn terminated(sql: &str) -> String {
     // SQLite ignores what follows the first statement of an element, so a load must not run it.
     let first = Splitter::pieces(sql).first().copied().unwrap_or(sql);
     let tokens: Vec<Token<'_>> = Tokens::of(first).collect();
@@ -41,7 +41,7 @@ fn ends_a_statement_in_the_shell(before: &str, token: &Token<'_>, after: &[Token
 }
 
 /// Encloses a statement that writes the schema table. RESET makes SQLite read the schema anew.
-pub(super) fn on_schema(statement: &str) -> String {
+pub(super) fn with_writable_schema(statement: &str) -> String {
     format!("PRAGMA writable_schema=ON;\n{statement}\nPRAGMA writable_schema=RESET;\n")
 }
 
@@ -65,7 +65,7 @@ mod tests {
             ("CREATE TABLE t(a,\n go INT\n)", "CREATE TABLE t(a,\n go INT\n);"),
             ("CREATE TABLE t(a --x\ry\n, b --z\r\n)", "CREATE TABLE t(a --x y\n, b --z\r\n);"),
         ] {
-            assert_eq!(closed(sql), expected);
+            assert_eq!(terminated(sql), expected);
         }
     }
 }

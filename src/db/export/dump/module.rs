@@ -27,14 +27,14 @@ const STAT_COLUMNS: &str = "(id INTEGER PRIMARY KEY, value BLOB)";
 
 /// The tables that virtual tables have created for themselves. `PRAGMA table_list` cannot tell,
 /// because it goes by name alone and so includes user tables with such a name.
-pub(crate) struct Shadows(BTreeSet<String>);
+pub(crate) struct ShadowTables(BTreeSet<String>);
 
-impl Shadows {
+impl ShadowTables {
     /// Finds them from the name and SQL of every element of a schema.
     pub(crate) fn of<'s>(schema: impl Iterator<Item = (&'s String, &'s String)> + Clone) -> Self {
         let mut names = BTreeSet::new();
         for (name, sql) in schema.clone().filter(|(_, sql)| scan::is_virtual_table(sql)) {
-            let suffixes = Module::parse(sql).map(|module| module.shadow_suffixes());
+            let suffixes = VirtualModule::parse(sql).map(|module| module.shadow_suffixes());
             let shadow = |suffix| format!("{name}_{suffix}").to_ascii_lowercase();
             names.extend(suffixes.into_iter().flatten().map(shadow));
         }
@@ -53,7 +53,7 @@ impl Shadows {
 
 /// A virtual table's module and arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::db) struct Module {
+pub(in crate::db) struct VirtualModule {
     /// In lower case.
     pub(in crate::db) name: String,
     arguments: Vec<String>,
@@ -61,20 +61,20 @@ pub(in crate::db) struct Module {
 
 /// Where the rows of a virtual table are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Rows {
+pub(in crate::db) enum RowStorage {
     /// In the table itself.
     Own,
     /// In the named table, from which the index can be rebuilt.
-    Rebuilt(String),
+    External(String),
     /// It keeps an index and no rows (`content=''`): there is nothing to insert.
-    Unreadable,
+    Contentless,
     /// The table stores no rows. It shows data kept elsewhere.
     None,
     /// The module comes from an extension, so its shadow tables are unknown.
     Unknown,
 }
 
-impl Module {
+impl VirtualModule {
     /// Reads the text of a `CREATE VIRTUAL TABLE`.
     pub(in crate::db) fn parse(sql: &str) -> Option<Self> {
         let mut tokens = Tokens::of(sql);
@@ -85,17 +85,17 @@ impl Module {
         Some(Self { name, arguments })
     }
 
-    pub(in crate::db) fn rows(&self) -> Rows {
+    pub(in crate::db) fn storage(&self) -> RowStorage {
         match self.name.as_str() {
             "fts4" | "fts5" => match self.option("content") {
-                None => Rows::Own,
-                Some(table) if table.is_empty() => Rows::Unreadable,
-                Some(table) => Rows::Rebuilt(table),
+                None => RowStorage::Own,
+                Some(table) if table.is_empty() => RowStorage::Contentless,
+                Some(table) => RowStorage::External(table),
             },
             // FTS3 reads `content=` as a column.
-            "fts3" | "rtree" | "rtree_i32" | "geopoly" => Rows::Own,
-            "fts4aux" | "fts3tokenize" | "fts5vocab" | "dbstat" | "sqlite_dbpage" => Rows::None,
-            _ => Rows::Unknown,
+            "fts3" | "rtree" | "rtree_i32" | "geopoly" => RowStorage::Own,
+            "fts4aux" | "fts3tokenize" | "fts5vocab" | "dbstat" | "sqlite_dbpage" => RowStorage::None,
+            _ => RowStorage::Unknown,
         }
     }
 
@@ -141,7 +141,7 @@ impl Module {
             "rtree" | "rtree_i32" | "geopoly" => return vec!["node", "parent", "rowid"],
             _ => return Vec::new(),
         };
-        let has_content = self.rows() == Rows::Own || self.keeps_unindexed();
+        let has_content = self.storage() == RowStorage::Own || self.keeps_unindexed();
         suffixes.extend(has_content.then_some("content"));
         suffixes.extend(has_sizes.then_some("docsize"));
         suffixes
@@ -208,27 +208,27 @@ fn unquote(token: &str) -> String {
 mod tests {
     use super::*;
 
-    fn rows(sql: &str) -> Rows {
-        Module::parse(sql).unwrap().rows()
+    fn rows(sql: &str) -> RowStorage {
+        VirtualModule::parse(sql).unwrap().storage()
     }
 
     #[test]
     fn finds_the_module_and_its_content() {
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(x, y)"), Rows::Own);
+        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(x, y)"), RowStorage::Own);
         assert_eq!(
             rows("create virtual table [using, it] /* using */ using FTS5 (x, content = 'o''k')"),
-            Rows::Rebuilt("o'k".to_owned())
+            RowStorage::External("o'k".to_owned())
         );
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts4(content=\"\", x)"), Rows::Unreadable);
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(tokenize='a,content=b',x)"), Rows::Own);
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5vocab(ft, row)"), Rows::None);
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING \"mine\""), Rows::Unknown);
+        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts4(content=\"\", x)"), RowStorage::Contentless);
+        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(tokenize='a,content=b',x)"), RowStorage::Own);
+        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5vocab(ft, row)"), RowStorage::None);
+        assert_eq!(rows("CREATE VIRTUAL TABLE a USING \"mine\""), RowStorage::Unknown);
     }
 
     #[test]
     fn only_what_every_sqlite_can_refill_is_portable() {
         let is_portable = |module: &str| {
-            Module::parse(&format!("CREATE VIRTUAL TABLE a USING {module}")).unwrap().is_portable()
+            VirtualModule::parse(&format!("CREATE VIRTUAL TABLE a USING {module}")).unwrap().is_portable()
         };
         for module in [
             "fts5(t, title, tokenize = 'porter unicode61 remove_diacritics 2', prefix=2)",

@@ -8,7 +8,7 @@ use std::ops::Range;
 use rusqlite::types::ValueRef;
 
 /// The `expect` message for writes to a `Vec<u8>`, which cannot fail.
-const ENDLESS: &str = "a Vec takes all";
+const INFALLIBLE: &str = "a Vec takes all";
 
 /// The sizes of reals whose shortest decimal can be checked. It has at most 27 places, and older
 /// SQLite computes 10^27 exactly.
@@ -18,7 +18,7 @@ const CHECKED_SIZES: Range<f64> = 1e-10..1e15;
 const READABLE_SIZE_MIN: f64 = 1e-290;
 
 /// 2^128. It scales the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
-const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
+const SCALE: f64 = f64::from_bits((1023 + 128) << 52);
 
 /// From this size, a placeholder has one byte if possible. Shorter texts are far below any limit.
 const LONG_TEXT_BYTES: usize = 4 << 10;
@@ -74,13 +74,13 @@ fn push_real(out: &mut Vec<u8>, number: f64) {
         // SQLite has no literal for infinity, so use a number that overflows.
         out.extend_from_slice(if number > 0.0 { b"9.0e+999" } else { b"-9.0e+999" });
     } else if size == 0.0 {
-        write!(out, "{number:?}").expect(ENDLESS);
+        write!(out, "{number:?}").expect(INFALLIBLE);
     } else if size < READABLE_SIZE_MIN {
-        push_all_digits(out, number * LIFT);
+        push_all_digits(out, number * SCALE);
         out.push(b'/');
-        push_all_digits(out, LIFT);
+        push_all_digits(out, SCALE);
     } else if CHECKED_SIZES.contains(&size) {
-        write!(out, "{number}").expect(ENDLESS);
+        write!(out, "{number}").expect(INFALLIBLE);
         match out[start..].iter().rev().position(|byte| *byte == b'.') {
             None => out.extend_from_slice(b".0"),
             Some(places) if is_near_a_tie(size, places) => {
@@ -110,7 +110,7 @@ fn is_near_a_tie(size: f64, places: usize) -> bool {
 
 /// Appends 17 digits without trailing zeros. Such a decimal is never near a tie.
 fn push_all_digits(out: &mut Vec<u8>, number: f64) {
-    write!(out, "{number:.16e}").expect(ENDLESS);
+    write!(out, "{number:.16e}").expect(INFALLIBLE);
     let end = out.iter().rposition(|byte| *byte == b'e').expect("printed with an exponent");
     let zeros = out[..end].iter().rev().take(15).take_while(|digit| **digit == b'0').count();
     out.drain(end - zeros..end);
@@ -152,7 +152,7 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     let mut endings = String::new();
     for (byte, sql) in replaced {
         if text.contains(char::from(*byte)) {
-            let stand_in = stand_in(&text);
+            let stand_in = placeholder(&text);
             text = text.replace(char::from(*byte), &stand_in);
             // The last replacement is undone first, because its placeholder may contain the other.
             endings.insert_str(0, &format!(",'{stand_in}',{sql})"));
@@ -164,7 +164,7 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// Returns a placeholder that does not occur in `text`.
-fn stand_in(text: &str) -> String {
+fn placeholder(text: &str) -> String {
     let is_free = |candidate: &String| !text.contains(candidate);
     // SQLite limits the length of a literal, so a long text must not grow.
     // Ctrl-Z is left out because it ends a text file on Windows.

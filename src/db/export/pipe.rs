@@ -28,7 +28,7 @@ pub(super) fn chunk_bytes() -> usize {
 }
 
 /// A message from the producer.
-enum Piece {
+enum PipeMessage {
     Chunk(Vec<u8>),
     Failed(io::Error),
     End,
@@ -37,7 +37,7 @@ enum Piece {
 /// The reading end.
 #[derive(Debug)]
 pub struct Pipe {
-    pieces: Receiver<Piece>,
+    pieces: Receiver<PipeMessage>,
     empties: Sender<Vec<u8>>,
     chunk: Cursor<Vec<u8>>,
     is_over: bool,
@@ -45,8 +45,8 @@ pub struct Pipe {
 
 /// The writing end.
 #[derive(Debug)]
-pub(crate) struct Sink {
-    pieces: Sender<Piece>,
+pub(crate) struct PipeSink {
+    pieces: Sender<PipeMessage>,
     empties: Receiver<Vec<u8>>,
     chunk: Vec<u8>,
 }
@@ -55,14 +55,14 @@ impl Pipe {
     /// Runs `work` in a new thread. Waits for its first chunk, so early errors are returned here.
     pub(crate) fn start(
         name: &str,
-        work: impl FnOnce(&mut Sink) -> io::Result<()> + Send + 'static,
+        work: impl FnOnce(&mut PipeSink) -> io::Result<()> + Send + 'static,
     ) -> io::Result<Self> {
         let (pieces, receiver) = bounded(CHUNKS_WAITING);
         let (sender, empties) = bounded(CHUNKS_WAITING + 2);
-        let mut sink = Sink { pieces, empties, chunk: Vec::with_capacity(chunk_bytes()) };
+        let mut sink = PipeSink { pieces, empties, chunk: Vec::with_capacity(chunk_bytes()) };
         os::spawn(name, move || {
-            let result = work(&mut sink).and_then(|()| sink.hand_on(|| Ok(())));
-            let last = result.map_or_else(Piece::Failed, |()| Piece::End);
+            let result = work(&mut sink).and_then(|()| sink.send_chunk(|| Ok(())));
+            let last = result.map_or_else(PipeMessage::Failed, |()| PipeMessage::End);
             // The send fails only if the reader is gone.
             drop(sink.pieces.send(last));
         })?;
@@ -75,15 +75,15 @@ impl Pipe {
     fn receive(&mut self) -> io::Result<()> {
         let broken = |_| io::Error::other("the thread that makes the copy has died");
         match self.pieces.recv().map_err(broken)? {
-            Piece::Chunk(chunk) => {
+            PipeMessage::Chunk(chunk) => {
                 let empty = std::mem::replace(&mut self.chunk, Cursor::new(chunk)).into_inner();
                 // Recycle the buffer, unless a large value has grown it or enough are queued.
                 if empty.capacity() <= 2 * chunk_bytes() {
                     drop(self.empties.try_send(empty));
                 }
             }
-            Piece::End => self.is_over = true,
-            Piece::Failed(error) => return Err(error),
+            PipeMessage::End => self.is_over = true,
+            PipeMessage::Failed(error) => return Err(error),
         }
         Ok(())
     }
@@ -98,28 +98,28 @@ impl Read for Pipe {
     }
 }
 
-impl Sink {
-    /// The chunk being filled. [`Sink::turn`] sends it once it is full.
+impl PipeSink {
+    /// The chunk being filled. [`PipeSink::send_if_full`] sends it once it is full.
     pub(super) fn chunk(&mut self) -> &mut Vec<u8> {
         &mut self.chunk
     }
 
     /// Sends the chunk if it is full, polling `may_go_on` while blocked. Fails if `may_go_on` fails
     /// or the reader is gone.
-    pub(super) fn turn(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn send_if_full(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
         if self.chunk.len() < chunk_bytes() {
             return Ok(());
         }
-        self.hand_on(may_go_on)
+        self.send_chunk(may_go_on)
     }
 
     /// Sends the chunk even if it is not full.
-    fn hand_on(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    fn send_chunk(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());
         }
         let empty = self.empties.try_recv().unwrap_or_default();
-        let mut piece = Piece::Chunk(std::mem::replace(&mut self.chunk, empty));
+        let mut piece = PipeMessage::Chunk(std::mem::replace(&mut self.chunk, empty));
         self.chunk.clear();
         loop {
             match self.pieces.send_timeout(piece, POLL_EVERY) {
@@ -134,10 +134,10 @@ impl Sink {
     }
 }
 
-impl Write for Sink {
+impl Write for PipeSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.chunk.extend_from_slice(bytes);
-        self.turn(|| Ok(()))?;
+        self.send_if_full(|| Ok(()))?;
         Ok(bytes.len())
     }
 

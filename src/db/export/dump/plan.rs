@@ -8,10 +8,10 @@ use std::io;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
-use super::column::{Column, lossy};
+use super::column::{DumpColumn, lossy};
 use super::literal::{push_value, quote_name};
-use super::module::{Module, Rows, Shadows};
-use super::rows::Form;
+use super::module::{VirtualModule, RowStorage, ShadowTables};
+use super::rows::InsertFormat;
 use super::{Selection, at};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
@@ -25,7 +25,7 @@ const AUTOMERGE_ROW: i64 = 2;
 
 /// One element of the schema.
 #[derive(Clone, Debug)]
-pub(super) struct Element {
+pub(super) struct DumpObject {
     kind: String,
     pub(super) name: String,
     table: String,
@@ -36,32 +36,32 @@ pub(super) struct Element {
 
 /// A virtual table.
 #[derive(Debug)]
-pub(super) struct Virtual {
-    pub(super) element: Element,
+pub(super) struct DumpVirtualTable {
+    pub(super) element: DumpObject,
     /// `None` if its shadow tables are dumped instead, as ordinary tables.
-    pub(super) refill: Option<Refill>,
+    pub(super) inserts: Option<VirtualInserts>,
 }
 
 /// The parts of a dump, each in the order it is written.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct DumpPlan {
     /// The selection, with the shadow tables that are dumped for it.
     pub(super) selection: Selection,
     /// Ordinary tables, by name.
-    pub(super) tables: Vec<Element>,
+    pub(super) tables: Vec<DumpObject>,
     /// Virtual tables, by name.
-    pub(super) virtuals: Vec<Virtual>,
+    pub(super) virtuals: Vec<DumpVirtualTable>,
     /// Whether `sqlite_sequence` exists. `has_statistics` is the same for `sqlite_stat1`.
     pub(super) has_sequence: bool,
     pub(super) has_statistics: bool,
     /// Indexes, views and triggers, in the order they were made.
-    pub(super) others: Vec<Element>,
+    pub(super) others: Vec<DumpObject>,
     pub(super) encoding: String,
     pub(super) user_version: i64,
     pub(super) application_id: i64,
 }
 
-impl Plan {
+impl DumpPlan {
     /// Builds the plan. Fails if a selected table cannot be written as SQL.
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
         let mut plan = Self::empty(connection, selection).map_err(io::Error::other)?;
@@ -71,13 +71,13 @@ impl Plan {
         }
         let (virtuals, elements): (Vec<_>, Vec<_>) =
             elements.into_iter().partition(|element| scan::is_virtual_table(&element.sql));
-        let shadows = Shadows::of(virtuals.iter().chain(&elements).map(Element::pair));
+        let shadows = ShadowTables::of(virtuals.iter().chain(&elements).map(DumpObject::pair));
         for element in virtuals.into_iter().filter(|element| selection.has(&element.name)) {
-            plan.virtuals.push(Virtual::of(connection, element, &shadows, selection)?);
+            plan.virtuals.push(DumpVirtualTable::of(connection, element, &shadows, selection)?);
         }
-        let copied = plan.virtuals.iter().filter(|table| table.refill.is_none());
+        let copied = plan.virtuals.iter().filter(|table| table.inserts.is_none());
         let copied = copied.map(|table| &table.element);
-        let copied = Shadows::of(copied.chain(&elements).map(Element::pair));
+        let copied = ShadowTables::of(copied.chain(&elements).map(DumpObject::pair));
         for element in elements {
             let is_table = element.kind == "table";
             if is_table && copied.has(&element.name) {
@@ -115,16 +115,16 @@ impl Plan {
     }
 }
 
-impl Element {
+impl DumpObject {
     /// Whether the SQL has this keyword, which must be one that SQLite never takes for a name.
-    pub(super) fn says(&self, keyword: &str) -> bool {
+    pub(super) fn has_keyword(&self, keyword: &str) -> bool {
         Tokens::of(&self.sql).any(|token| token.is_word(keyword))
     }
 
     /// With U+FFFD in a name, the rows could not be read, and two names might become one.
     fn check_names(&self, connection: &Connection) -> io::Result<()> {
         let has_columns = self.kind == "table" && self.sql.contains(char::REPLACEMENT_CHARACTER);
-        let columns = has_columns.then(|| Column::all(connection, &self.name));
+        let columns = has_columns.then(|| DumpColumn::all(connection, &self.name));
         let what = match columns {
             _ if self.is_misnamed => "",
             Some(Err(rusqlite::Error::Utf8Error(..))) => "a column of ",
@@ -143,17 +143,17 @@ impl Element {
     }
 }
 
-impl Virtual {
+impl DumpVirtualTable {
     fn of(
         connection: &Connection,
-        element: Element,
-        shadows: &Shadows,
+        element: DumpObject,
+        shadows: &ShadowTables,
         selection: &Selection,
     ) -> io::Result<Self> {
         let name = &element.name;
-        let module = Module::parse(&element.sql)
+        let module = VirtualModule::parse(&element.sql)
             .ok_or_else(|| io::Error::other(format!("the schema of table {name} is damaged")))?;
-        if module.rows() == Rows::Unknown && !selection.is_all() {
+        if module.storage() == RowStorage::Unknown && !selection.is_all() {
             let sentence = format!(
                 "table {name} belongs to the extension module {}, whose other tables are unknown: \
                  dump the whole database",
@@ -161,21 +161,21 @@ impl Virtual {
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, sentence));
         }
-        let refill = Refill::of(connection, name, &module, shadows);
-        Ok(Self { refill: refill.map_err(|error| at(name, &error))?, element })
+        let inserts = VirtualInserts::of(connection, name, &module, shadows);
+        Ok(Self { inserts: inserts.map_err(|error| at(name, &error))?, element })
     }
 }
 
-fn elements(connection: &Connection) -> rusqlite::Result<Vec<Element>> {
+fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
     let sql =
         "SELECT type, name, tbl_name, coalesce(sql, '') FROM main.sqlite_schema ORDER BY rowid";
     let mut statement = connection.prepare(sql)?;
     let elements = statement.query_map([], |row| {
         let (name, table, sql) = (lossy(row, 1)?, lossy(row, 2)?, lossy(row, 3)?);
         let is_misnamed = row.get_ref(1)?.as_str().is_err();
-        Ok(Element { kind: row.get(0)?, name, table, sql, is_misnamed })
+        Ok(DumpObject { kind: row.get(0)?, name, table, sql, is_misnamed })
     })?;
-    let mut elements: Vec<Element> = elements.collect::<Result<_, _>>()?;
+    let mut elements: Vec<DumpObject> = elements.collect::<Result<_, _>>()?;
     // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
     let tables = elements.iter().filter(|element| element.kind != "trigger");
     let declared: BTreeMap<_, _> =
@@ -190,32 +190,32 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<Element>> {
 
 /// What follows the CREATE of a virtual table.
 #[derive(Debug)]
-pub(super) struct Refill {
+pub(super) struct VirtualInserts {
     /// The special INSERTs that change the settings of a full-text index.
     pub(super) settings: Vec<u8>,
     /// `None` if the table stores no rows.
-    pub(super) form: Option<Form>,
+    pub(super) form: Option<InsertFormat>,
 }
 
-impl Refill {
+impl VirtualInserts {
     /// Returns `None` if only its shadow tables give the table back.
     pub(super) fn of(
         connection: &Connection,
         name: &str,
-        module: &Module,
-        shadows: &Shadows,
+        module: &VirtualModule,
+        shadows: &ShadowTables,
     ) -> rusqlite::Result<Option<Self>> {
         if !module.is_portable() {
             return Ok(None);
         }
         let read = || {
-            let form = Form::of_virtual(connection, name, &module.name)?;
+            let form = InsertFormat::of_virtual(connection, name, &module.name)?;
             let settings = match module.name.as_str() {
                 "fts5" => fts5_settings(connection, name)?,
                 _ if shadows.has(&format!("{name}_stat")) => Some(automerge(connection, name)?),
                 _ => Some(Vec::new()),
             };
-            let form = (module.rows() == Rows::Own).then_some(form);
+            let form = (module.storage() == RowStorage::Own).then_some(form);
             Ok::<_, rusqlite::Error>(settings.map(|settings| Self { settings, form }))
         };
         match read() {
@@ -257,10 +257,10 @@ fn automerge(connection: &Connection, name: &str) -> rusqlite::Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn plan(sql: &str, selection: &Selection) -> Plan {
+    fn plan(sql: &str, selection: &Selection) -> DumpPlan {
         let connection = Connection::open_in_memory().unwrap();
         connection.execute_batch(sql).unwrap();
-        Plan::read(&connection, selection).unwrap()
+        DumpPlan::read(&connection, selection).unwrap()
     }
 
     #[test]

@@ -29,18 +29,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rusqlite::Connection;
 
-use self::plan::{Element, Plan, Virtual};
-use self::rows::Form;
-use self::schema_sql::{closed, on_schema};
+use self::plan::{DumpObject, DumpPlan, DumpVirtualTable};
+use self::rows::InsertFormat;
+use self::schema_sql::{terminated, with_writable_schema};
 use super::compress;
-use super::pipe::{Pipe, Sink, chunk_bytes};
+use super::pipe::{Pipe, PipeSink, chunk_bytes};
 use super::snapshot::Snapshot;
 use crate::memory::{Job, Patience};
 
 pub(in crate::db) use column::lossy;
-pub(in crate::db) use loose::Loosened;
-pub(crate) use module::Shadows;
-pub(in crate::db) use module::{Module, Rows};
+pub(in crate::db) use loose::LoosenedTable;
+pub(crate) use module::ShadowTables;
+pub(in crate::db) use module::{VirtualModule, RowStorage};
 pub(in crate::db) use schema_sql::quote;
 
 /// The version of the dump's text. Raise it with every change of the text, because a scrub compares
@@ -67,9 +67,9 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
         let buffers = (4 * chunk_bytes()) as u64 + compress::memory_bytes();
         let mut job = Job::begin(buffers, Patience::USUAL).map_err(io::Error::other)?;
         let write = |connection: &Connection| {
-            let plan = Plan::read(connection, &selection)?;
+            let plan = DumpPlan::read(connection, &selection)?;
             let is_utf16 = plan.encoding != "UTF-8";
-            Writer { connection, sink, is_utf16, may_go_on: &may_go_on }.write(&plan)
+            DumpWriter { connection, sink, is_utf16, may_go_on: &may_go_on }.write(&plan)
         };
         // rusqlite panics if SQLite has no memory for a value.
         let written = job.run(|| catch_unwind(AssertUnwindSafe(|| snapshot.read(write))));
@@ -82,9 +82,9 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
 }
 
 /// The state of a running dump.
-struct Writer<'a> {
+struct DumpWriter<'a> {
     connection: &'a Connection,
-    sink: &'a mut Sink,
+    sink: &'a mut PipeSink,
     is_utf16: bool,
     may_go_on: &'a dyn Fn() -> io::Result<()>,
 }
@@ -108,8 +108,8 @@ impl Selection {
     }
 }
 
-impl Writer<'_> {
-    fn write(&mut self, plan: &Plan) -> io::Result<()> {
+impl DumpWriter<'_> {
+    fn write(&mut self, plan: &DumpPlan) -> io::Result<()> {
         // Newer shells allow writes to the schema table only in a text with these first two lines.
         self.line("PRAGMA foreign_keys=OFF;")?;
         self.line("BEGIN TRANSACTION;")?;
@@ -133,15 +133,15 @@ impl Writer<'_> {
         self.line("COMMIT;")
     }
 
-    fn tables(&mut self, tables: &[Element]) -> io::Result<()> {
+    fn tables(&mut self, tables: &[DumpObject]) -> io::Result<()> {
         // A row may violate a CHECK. Finding out would slow down every dump.
-        let has_checks = tables.iter().any(|table| table.says("CHECK"));
+        let has_checks = tables.iter().any(|table| table.has_keyword("CHECK"));
         if has_checks {
             self.line("PRAGMA ignore_check_constraints=ON;")?;
         }
         for table in tables {
             self.create(table)?;
-            let form = Form::of_table(self.connection, table);
+            let form = InsertFormat::of_table(self.connection, table);
             self.rows(table, &form.map_err(|error| at(&table.name, &error))?)?;
         }
         if has_checks {
@@ -150,8 +150,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn virtual_table(&mut self, table: &Virtual) -> io::Result<()> {
-        let Some(refill) = &table.refill else { return self.schema_row(&table.element) };
+    fn virtual_table(&mut self, table: &DumpVirtualTable) -> io::Result<()> {
+        let Some(refill) = &table.inserts else { return self.schema_row(&table.element) };
         self.create(&table.element)?;
         self.sink.write_all(&refill.settings)?;
         refill.form.as_ref().map_or(Ok(()), |form| self.rows(&table.element, form))
@@ -159,17 +159,17 @@ impl Writer<'_> {
 
     /// Declares a virtual table whose shadow tables exist already, in the form of the sqlite3
     /// shell. The load then needs neither the table's module nor its tokenizer.
-    fn schema_row(&mut self, element: &Element) -> io::Result<()> {
+    fn schema_row(&mut self, element: &DumpObject) -> io::Result<()> {
         let [name, sql] = [&element.name, &element.sql].map(|text| quote(text));
         let insert = format!(
             "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
              VALUES('table',{name},{name},0,{sql});"
         );
-        self.sink.write_all(on_schema(&insert).as_bytes())
+        self.sink.write_all(with_writable_schema(&insert).as_bytes())
     }
 
-    fn create(&mut self, element: &Element) -> io::Result<()> {
-        self.line(&closed(&element.sql))
+    fn create(&mut self, element: &DumpObject) -> io::Result<()> {
+        self.line(&terminated(&element.sql))
     }
 
     fn line(&mut self, text: &str) -> io::Result<()> {
