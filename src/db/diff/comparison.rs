@@ -25,7 +25,7 @@ pub struct Comparison {
     pub(in crate::db) old: Schema,
     pub(in crate::db) new: Schema,
     pub(in crate::db) purpose: Purpose,
-    pub(in crate::db) pairing: Pairing,
+    pub(in crate::db) restore: RestoreDecisions,
     /// The elements that differ, sorted by their table and with the table first.
     pub differences: Vec<Difference>,
     /// The header fields that differ. It is empty if tables were selected.
@@ -36,8 +36,8 @@ pub struct Comparison {
 
 /// What a restore has decided of its tables. All names are in lower case.
 #[derive(Default)]
-pub(in crate::db) struct Pairing {
-    pub(in crate::db) partners: BTreeMap<String, Partners>,
+pub(in crate::db) struct RestoreDecisions {
+    pub(in crate::db) row_pairs: BTreeMap<String, Partners>,
     /// The tables whose rows must get the file's row ids, because an index from the file has them.
     pub(in crate::db) by_rowid: BTreeSet<String>,
     /// The indexes that come whole from the file.
@@ -45,7 +45,7 @@ pub(in crate::db) struct Pairing {
     /// The tables and indexes that triggers keep right during the restore.
     pub(in crate::db) followed: BTreeSet<String>,
     /// Why the restore must not run.
-    pub(in crate::db) obstacle: Option<String>,
+    pub(in crate::db) refusal: Option<String>,
 }
 
 /// Lists a table before its indexes and triggers.
@@ -56,10 +56,10 @@ enum ListRank {
 }
 
 /// An element in the first and in the second file.
-type Sides<'s> = [Option<&'s Element>; 2];
+type ObjectPair<'s> = [Option<&'s Element>; 2];
 
 /// The same for a table that was read.
-type Pair<'s> = (Option<Table<'s>>, Option<Table<'s>>);
+type TablePair<'s> = (Option<Table<'s>>, Option<Table<'s>>);
 
 /// What the SQL of a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,8 +139,8 @@ impl Comparison {
                 }
             }
         }
-        let (pairing, differences) = (Pairing::default(), Vec::new());
-        Ok(Self { old, new, purpose, pairing, differences, pragmas, spared_rows: 0 })
+        let (restore, differences) = (RestoreDecisions::default(), Vec::new());
+        Ok(Self { old, new, purpose, restore, differences, pragmas, spared_rows: 0 })
     }
 
     /// Compares `tables` with their indexes and triggers, or everything if none is named.
@@ -159,8 +159,8 @@ impl Comparison {
         &self,
         tables: &[String],
     ) -> Result<Vec<Difference>, DiffError> {
-        let is_selected = |element: &&Element| {
-            tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&element.owner))
+        let is_selected = |object: &&Element| {
+            tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&object.owner))
         };
         let mut seen = BTreeSet::new();
         let both = self.new.elements.iter().chain(&self.old.elements).filter(is_selected);
@@ -171,23 +171,23 @@ impl Comparison {
             (&one.owner, rank, &one.name)
         });
         let mut differences = Vec::new();
-        for element in elements {
-            let sides = self.sides(&element.kind, &element.name).map(|it| it.filter(is_selected));
-            let found = self.compare(element, sides);
-            differences.extend(found.map_err(|error| error.at(&element.name))?);
+        for object in elements {
+            let sides = self.sides(&object.kind, &object.name).map(|it| it.filter(is_selected));
+            let found = self.compare(object, sides);
+            differences.extend(found.map_err(|error| error.at(&object.name))?);
         }
         Ok(differences)
     }
 
     fn compare(
         &self,
-        element: &Element,
-        [old, new]: Sides<'_>,
+        object: &Element,
+        [old, new]: ObjectPair<'_>,
     ) -> Result<Option<Difference>, DiffError> {
         let mut counter = Number::default();
         if new.is_some_and(|new| new.has_word("autoincrement")) {
-            counter.old = self.old.counter(&element.name)?;
-            counter.new = self.new.counter(&element.name)?;
+            counter.old = self.old.counter(&object.name)?;
+            counter.new = self.new.counter(&object.name)?;
         }
         if self.purpose != Purpose::Exact {
             counter.new = counter.new.max(counter.old);
@@ -197,12 +197,12 @@ impl Comparison {
         let differs = old_sql != new_sql
             || counter.old != counter.new
             || rows.as_ref().is_some_and(|rows| *rows != Counts::default())
-            || (self.is_opaque(element) && self.shadows_differ(element)?);
-        let (kind, name) = (element.kind.clone(), element.name.clone());
+            || (self.is_opaque(object) && self.shadows_differ(object)?);
+        let (kind, name) = (object.kind.clone(), object.name.clone());
         Ok(differs.then_some(Difference { kind, name, old_sql, new_sql, rows, counter }))
     }
 
-    pub(in crate::db) fn count(&self, sides: Sides<'_>) -> Result<Option<Counts>, DiffError> {
+    pub(in crate::db) fn count(&self, sides: ObjectPair<'_>) -> Result<Option<Counts>, DiffError> {
         match self.read_pair(sides)? {
             (None, None) => Ok(None),
             (old, new) => rows::count(old.as_ref(), new.as_ref()).map(Some),
@@ -223,18 +223,18 @@ impl Comparison {
     pub(in crate::db) fn is_opaque(&self, index: &Element) -> bool {
         match index.rows() {
             RowStorage::Contentless => true,
-            RowStorage::External(_) => self.pairing.copied.contains(&index.owner),
+            RowStorage::External(_) => self.restore.copied.contains(&index.owner),
             RowStorage::Own | RowStorage::None | RowStorage::Unknown => false,
         }
     }
 
     /// Reads both sides of a table, set up to be paired.
-    fn read_pair(&self, [old, new]: Sides<'_>) -> Result<Pair<'_>, DiffError> {
+    fn read_pair(&self, [old, new]: ObjectPair<'_>) -> Result<TablePair<'_>, DiffError> {
         let read = |schema, side: Option<&Element>, is_second| -> Result<_, DiffError> {
             let Some(side) = side.filter(|side| side.rows() == RowStorage::Own) else { return Ok(None) };
             let mut table = Table::read(schema, side)?;
-            table.partners = self.pairing.partners.get(&side.owner).map(|all| (all, is_second));
-            if table.rowid.is_some() && self.pairing.by_rowid.contains(&side.owner) {
+            table.partners = self.restore.row_pairs.get(&side.owner).map(|all| (all, is_second));
+            if table.rowid.is_some() && self.restore.by_rowid.contains(&side.owner) {
                 table.key.clear();
             }
             Ok(Some(table))
@@ -243,11 +243,11 @@ impl Comparison {
     }
 
     /// Like [`Self::read_pair`], for the table with this name.
-    pub(in crate::db) fn pair(&self, name: &str) -> Result<Pair<'_>, DiffError> {
+    pub(in crate::db) fn pair(&self, name: &str) -> Result<TablePair<'_>, DiffError> {
         self.read_pair(self.sides("table", name))
     }
 
-    pub(in crate::db) fn sides(&self, kind: &str, name: &str) -> Sides<'_> {
+    pub(in crate::db) fn sides(&self, kind: &str, name: &str) -> ObjectPair<'_> {
         [self.old.find(kind, name), self.new.find(kind, name)]
     }
 
@@ -259,7 +259,7 @@ impl Comparison {
     /// Whether a difference is in `table`, or in one of its indexes or triggers.
     pub(in crate::db) fn owns(&self, table: &str, difference: &Difference) -> bool {
         let sides = self.sides(&difference.kind, &difference.name);
-        sides.into_iter().flatten().any(|element| element.owner == table)
+        sides.into_iter().flatten().any(|object| object.owner == table)
     }
 
     pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&Difference> {
@@ -282,21 +282,21 @@ impl Comparison {
     pub(in crate::db) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
         for kind in ["trigger", "view", "index", "table"] {
-            let elements = self.old.elements.iter().filter(|element| element.kind == kind);
-            for element in elements.filter(|element| self.renews(element, Change::Removed)) {
-                writeln!(out, "DROP {} {};", kind.to_uppercase(), quote_name(&element.name))?;
+            let elements = self.old.elements.iter().filter(|object| object.kind == kind);
+            for object in elements.filter(|object| self.recreates(object, Change::Removed)) {
+                writeln!(out, "DROP {} {};", kind.to_uppercase(), quote_name(&object.name))?;
             }
         }
         for table in self.tables() {
             self.write_table(table, out).map_err(|error| error.at(&table.name))?;
         }
         for kind in ["index", "view", "trigger"] {
-            let elements = self.new.elements.iter().filter(|element| element.kind == kind);
-            for element in elements.filter(|element| self.renews(element, Change::Added)) {
-                writeln!(out, "{};", element.sql)?;
+            let elements = self.new.elements.iter().filter(|object| object.kind == kind);
+            for object in elements.filter(|object| self.recreates(object, Change::Added)) {
+                writeln!(out, "{};", object.sql)?;
             }
         }
-        for index in self.resulting().filter(|element| self.is_outdated(element)) {
+        for index in self.resulting().filter(|object| self.is_outdated(object)) {
             writeln!(out, "INSERT INTO {0}({0}) VALUES('rebuild');", quote_name(&index.name))?;
         }
         for (pragma, number) in &self.pragmas {
@@ -306,21 +306,21 @@ impl Comparison {
     }
 
     /// Whether the script drops an old element (`Removed`) or creates a new one (`Added`).
-    fn renews(&self, element: &Element, way: Change) -> bool {
+    fn recreates(&self, object: &Element, way: Change) -> bool {
         let is_replaced = |kind: &str, name: &str| {
             self.find(kind, name)
                 .is_some_and(|one| [way, Change::Redefined].contains(&one.change()))
         };
-        is_replaced(&element.kind, &element.name)
-            || is_replaced("table", &element.owner)
-            || is_replaced("view", &element.owner)
-            || (element.kind == "trigger" && self.find("table", &element.owner).is_some())
+        is_replaced(&object.kind, &object.name)
+            || is_replaced("table", &object.owner)
+            || is_replaced("view", &object.owner)
+            || (object.kind == "trigger" && self.find("table", &object.owner).is_some())
     }
 
     /// The elements that exist after the script.
     fn resulting(&self) -> impl Iterator<Item = &Element> {
-        let kept = self.old.elements.iter().filter(|one| !self.renews(one, Change::Removed));
-        kept.chain(self.new.elements.iter().filter(|one| self.renews(one, Change::Added)))
+        let kept = self.old.elements.iter().filter(|one| !self.recreates(one, Change::Removed));
+        kept.chain(self.new.elements.iter().filter(|one| self.recreates(one, Change::Added)))
     }
 
     fn write_table(&self, table: &Difference, out: &mut dyn Write) -> Result<(), DiffError> {

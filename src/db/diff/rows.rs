@@ -40,7 +40,7 @@ pub struct Tally {
 
 /// A pass over one table. Its rows hold the key, then `columns`, then the row id or NULL, then
 /// `extra`.
-struct Scan<'t> {
+struct DiffScan<'t> {
     table: &'t Table<'t>,
     other: Option<&'t Table<'t>>,
     key: Vec<KeyPart>,
@@ -54,7 +54,7 @@ pub(in crate::db) fn count(
     new: Option<&Table<'_>>,
 ) -> Result<Counts, DiffError> {
     let mut counts = Counts::default();
-    if let Some(scan) = old.map(|old| Scan::new(old, new)) {
+    if let Some(scan) = old.map(|old| DiffScan::new(old, new)) {
         scan.run(|row, pair| {
             match pair {
                 None => scan.note(row, &mut counts.removed),
@@ -66,7 +66,7 @@ pub(in crate::db) fn count(
             Ok(())
         })?;
     }
-    if let Some(scan) = new.map(|new| Scan::new(new, old)) {
+    if let Some(scan) = new.map(|new| DiffScan::new(new, old)) {
         scan.run(|row, pair| {
             if pair.is_none() {
                 scan.note(row, &mut counts.added);
@@ -83,7 +83,7 @@ pub(in crate::db) fn write(
     new: &Table<'_>,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
-    if let Some(scan) = old.map(|old| Scan::new(old, Some(new))) {
+    if let Some(scan) = old.map(|old| DiffScan::new(old, Some(new))) {
         scan.run(|row, pair| {
             let statement = match pair.filter(|pair| scan.can_update(row, pair)) {
                 None => format!("DELETE FROM {}", new.name),
@@ -98,7 +98,7 @@ pub(in crate::db) fn write(
             Ok(writeln!(out, "{statement}{filter};")?)
         })?;
     }
-    let scan = Scan::new(new, old);
+    let scan = DiffScan::new(new, old);
     scan.run(|row, pair| match pair {
         Some(pair) if scan.can_update(row, pair) => Ok(()),
         Some(_) | None => Ok(writeln!(out, "{};", scan.insert(row))?),
@@ -113,7 +113,7 @@ pub(in crate::db) fn visit(
     list: &[String],
     mut visit: impl FnMut(Vec<ValueRef<'_>>, Option<&Row<'_>>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
-    let scan = Scan { extra: list, ..Scan::new(table, other) };
+    let scan = DiffScan { extra: list, ..DiffScan::new(table, other) };
     let places = scan.key.len() + scan.columns.len() + 1..;
     scan.run(|row, pair| match pair {
         Some(pair) if scan.changes(row, pair).next().is_none() => Ok(()),
@@ -128,7 +128,7 @@ pub(in crate::db) fn first_of_last_changes(
     old: &Table<'_>,
     new: &Table<'_>,
 ) -> Result<Option<String>, DiffError> {
-    let (scan, mut first) = (Scan::new(new, Some(old)), None);
+    let (scan, mut first) = (DiffScan::new(new, Some(old)), None);
     scan.run(|row, pair| {
         match pair {
             Some(pair) if scan.changes(row, pair).next().is_none() => first = None,
@@ -140,7 +140,7 @@ pub(in crate::db) fn first_of_last_changes(
     Ok(first)
 }
 
-impl<'t> Scan<'t> {
+impl<'t> DiffScan<'t> {
     fn new(table: &'t Table<'t>, other: Option<&'t Table<'t>>) -> Self {
         let other = other.filter(|other| !table.key_towards(other).is_empty());
         let towards = other.unwrap_or(table);
@@ -167,8 +167,8 @@ impl<'t> Scan<'t> {
                 visit(row, None)?;
                 continue;
             };
-            if let Some((partners, is_second)) = self.table.partners {
-                let id = partners.find(is_second, row.get(0)?)?;
+            if let Some((row_pairs, is_second)) = self.table.partners {
+                let id = row_pairs.find(is_second, row.get(0)?)?;
                 visit(row, lookup.query([id])?.next()?)?;
                 continue;
             }

@@ -53,7 +53,7 @@ impl Restore<'_> {
                 Ok(Choice::Nothing) => {}
                 Ok(Choice::Follow) => {
                     must_compare |= self.tables.remove(&index);
-                    self.all.pairing.followed.insert(index);
+                    self.all.restore.followed.insert(index);
                 }
                 Ok(Choice::Copy) => {
                     must_compare = true;
@@ -131,14 +131,14 @@ impl Restore<'_> {
         for table in &sources & &self.tables {
             let Some(file) = self.all.new.find("table", &table) else { continue };
             if !self.merged.contains(&table) {
-                self.all.pairing.by_rowid.insert(table);
+                self.all.restore.by_rowid.insert(table);
             } else if Table::read(&self.all.new, file)?.rowid.is_some() {
                 let way = Way::Anew(table.clone());
                 self.refuse(Obstacle::Index { table, index: index.clone(), way });
             }
         }
         self.tables.insert(index.clone());
-        self.all.pairing.copied.insert(index);
+        self.all.restore.copied.insert(index);
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl Restore<'_> {
                 obstacle.get_or_insert(Obstacle::Derived { complaint: keeper.complaint(), table });
             }
         }
-        self.all.pairing.followed.extend(followed);
+        self.all.restore.followed.extend(followed);
         if let Some(obstacle) = obstacle {
             self.refuse(obstacle);
         }

@@ -83,7 +83,7 @@ impl<'p> Script<'p> {
 
     pub(super) fn find_followers(&self) -> Vec<(&'p Element, String)> {
         let indexes = self.indexes.iter().filter(|(_, choice)| *choice == Choice::Follow);
-        let mut followed = self.preview.pairing.followed.clone();
+        let mut followed = self.preview.restore.followed.clone();
         followed.extend(indexes.map(|(index, _)| index.owner.clone()));
         let follower = |trigger: Trigger<'p>| {
             let (element, owner) = (trigger.element, &trigger.element.owner);
@@ -102,7 +102,7 @@ impl<'p> Script<'p> {
             return Choice::Nothing;
         }
         let Some((_, source)) = self.relation(&content) else { return Choice::Nothing };
-        if plan.pairing.followed.contains(index) {
+        if plan.restore.followed.contains(index) {
             return Choice::Follow;
         }
         let (is_back, is_plain) = (plan.replaces("table", index), self.is_fed_plainly(index));

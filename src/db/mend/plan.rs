@@ -55,7 +55,7 @@ impl Comparison {
         if self.purpose == Purpose::Exact {
             return self.write_exact(out);
         }
-        match &self.pairing.obstacle {
+        match &self.restore.refusal {
             Some(why) => Err(DiffError::Unreadable(why.clone())),
             None => Script::new(self, &self.old, None, &Choices::default())?.write(out),
         }

@@ -215,7 +215,7 @@ impl<'p> Script<'p> {
         // A row that comes back has the sums of the file already, so no trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
         crate::sorting::by_key(&mut tables, |it| {
-            self.preview.pairing.followed.contains(&it.name.to_ascii_lowercase())
+            self.preview.restore.followed.contains(&it.name.to_ascii_lowercase())
         });
         for (number, table) in tables.into_iter().enumerate() {
             let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));

@@ -44,13 +44,13 @@ impl Plan {
         let mut restore =
             Restore { all, choices: &choices, tables, merged: BTreeSet::new(), obstacle: None };
         restore.plan()?;
-        restore.all.pairing.obstacle = restore.obstacle.map(|why| why.to_string());
+        restore.all.restore.refusal = restore.obstacle.map(|why| why.to_string());
         Ok(Self { preview: restore.all, choices, entry: None })
     }
 
     /// Why the restore must not run.
     pub(crate) fn obstacle(&self) -> Option<&str> {
-        self.preview.pairing.obstacle.as_deref()
+        self.preview.restore.refusal.as_deref()
     }
 
     /// The other tables that lack rows of the file, and in which a cascade from a table that gets
@@ -186,7 +186,7 @@ impl Restore<'_> {
                 if partners.is_in_doubt()? && !self.choices.trusts(name) {
                     self.refuse(Obstacle::NewOrChanged { table: table.clone() });
                 }
-                self.all.pairing.partners.insert(table.clone(), partners);
+                self.all.restore.row_pairs.insert(table.clone(), partners);
             }
             self.merged.insert(table);
         } else if is_whole {
