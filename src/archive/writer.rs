@@ -311,9 +311,9 @@ impl ArchiveWriter {
 
     /// Records the lineage of an archived state, if it has a new term range or new ancestors.
     pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), ArchiveWriteError> {
-        let id = |it: &Lineage| it.stretches.last().map(|last| (last.term, last.id));
+        let id = |it: &Lineage| it.term_ranges.last().map(|last| (last.term, last.id));
         if id(&lineage) != id(&self.index.lineage)
-            || lineage.forebears != self.index.lineage.forebears
+            || lineage.ancestors != self.index.lineage.ancestors
         {
             self.index.lineage = lineage;
         }
@@ -419,8 +419,8 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
     let own = own.into_iter().find(|own| own.id.index == archived);
     let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.
-    let lineage = node.lineage().1.stretches;
-    let has_left = index.lineage.stretches.last().is_some_and(|noted| {
+    let lineage = node.lineage().1.term_ranges;
+    let has_left = index.lineage.term_ranges.last().is_some_and(|noted| {
         lineage.iter().any(|own| own.term <= noted.term)
             && !lineage.iter().any(|own| own.has(noted))
     });

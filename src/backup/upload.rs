@@ -118,7 +118,7 @@ impl BackupRunner {
         let taken_at = other.map_or_else(os::unix_milliseconds, |other| other.taken_at);
         let kept_as = self.unused_name(catalogue, taken_at)?;
         let destination = self.target.describe();
-        let Lineage { is_born: is_kept_from_start, forebears: ancestors, .. } = self.host.position().lineage;
+        let Lineage { is_kept_from_start, ancestors, .. } = self.host.position().lineage;
         let may_descend = !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
         match self.target.backend.set_aside(&name, &kept_as) {
             // Commands that know only one name must go on working after a restore from them.

@@ -8,7 +8,7 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use super::backup::cluster_in;
 use super::sidecar::Sidecar;
-use crate::db::lineage::{Forebear, Lineage, Stretch};
+use crate::db::lineage::{Ancestor, Lineage, TermRange};
 use crate::os;
 
 /// An extended attribute needs no second file, and follows a rename.
@@ -30,18 +30,18 @@ pub(super) fn of_file(file: &Path) -> Lineage {
     let sidecar = Sidecar::read(file);
     if let Some((cluster, term_range)) = sidecar.as_ref().and_then(|it| state_in(it.etag()?)) {
         let now = os::unix_milliseconds().unsigned_abs();
-        origin.forebears.push(Forebear::Stretch(cluster.to_owned(), term_range));
-        origin.forebears.push(Forebear::Alive(cluster.to_owned(), now));
+        origin.ancestors.push(Ancestor::TermRange(cluster.to_owned(), term_range));
+        origin.ancestors.push(Ancestor::Alive(cluster.to_owned(), now));
     }
     origin
 }
 
 /// The cluster and the last change that the `ETag` of a backup names.
-fn state_in(tag: &str) -> Option<(&str, Stretch)> {
+fn state_in(tag: &str) -> Option<(&str, TermRange)> {
     let cluster = cluster_in(tag)?;
     let mut numbers = tag.split_once(cluster)?.1.split(['-', '.', '"']).skip(1);
     let (term, last) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
-    Some((cluster, Stretch { term, id: 0, last }))
+    Some((cluster, TermRange { term, id: 0, last }))
 }
 
 /// The target of a request that loads a file with this origin.

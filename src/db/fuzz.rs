@@ -11,7 +11,7 @@ use rusqlite::{Connection, Error, ErrorCode};
 use super::check::inventory;
 use super::check::load::{self, LoadError};
 use super::check::upload::{Kind, Room, Upload, may_be_file};
-use super::files::header::BEGINNING;
+use super::files::header::MAGIC_PREFIX;
 use super::files::mark::{Mark, Standing};
 use super::run::connection::WriterSettings;
 use super::run::fault::FaultKind;
@@ -100,7 +100,7 @@ fn unpack(source: impl Read, room: &Room) -> Result<(Kind, Vec<u8>), LoadError> 
 pub(crate) fn upload(data: &[u8]) {
     let folder = Scratch::new();
     let room = Room { folder: folder.path().to_owned(), reserve: 0 };
-    let is_packed = may_be_file(data) && !data.starts_with(BEGINNING);
+    let is_packed = may_be_file(data) && !data.starts_with(MAGIC_PREFIX);
     // With several defects in a compressed file, read sizes decide which is found first.
     let explain = |error: LoadError| match error {
         LoadError::NoSpace { .. } => "no space".to_owned(),

@@ -1,6 +1,6 @@
 //! Disk usage of the database and its WAL, and how far the database may grow.
 
-use super::files::wal_index::Position;
+use super::files::wal_index::WalPosition;
 use super::files::{checkpoint, mark, wal};
 use super::run::fault::Fault;
 use super::state_machine::{StateMachine, Wal};
@@ -13,13 +13,13 @@ const FREE_PAGES_AT: usize = 36;
 impl StateMachine {
     /// Returns the WAL's size. The pages in the cache count as frames that are still to be copied.
     pub fn wal(&mut self) -> Result<Wal, Fault> {
-        let Position { frames, copied, .. } = self.position()?;
+        let WalPosition { frames, copied, .. } = self.position()?;
         let bytes = |frames: u32| u64::from(frames) * self.frame_bytes();
         let cached = self.cached_bytes();
         Ok(Wal { bytes: bytes(frames) + cached, to_copy: bytes(frames - copied) + cached })
     }
 
-    pub(super) fn position(&self) -> Result<Position, Fault> {
+    pub(super) fn position(&self) -> Result<WalPosition, Fault> {
         self.base.cache.version().stored.position().map_err(|error| Fault::unreadable(&error))
     }
 

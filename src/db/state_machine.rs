@@ -14,9 +14,9 @@ use super::check::load::LoadError;
 use super::check::scrub::Slice;
 use super::export::snapshot::{Limits, Pins, Snapshot, Unpinned};
 use super::files::checkpoint::{self, Checkpoint, Marked};
-use super::files::healing::Source;
+use super::files::healing::PageSource;
 use super::files::mark::Standing;
-use super::files::page_sums::Witness;
+use super::files::page_sums::SnapshotVerifier;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
 use super::query::readers::Readers;
@@ -84,7 +84,7 @@ impl StateMachine {
     /// Like `open`. Damaged pages of the schema come from the source that `source_of` finds.
     pub(crate) fn open_healing(
         options: &Options,
-        source_of: impl FnOnce(&Standing) -> Option<Source>,
+        source_of: impl FnOnce(&Standing) -> Option<PageSource>,
     ) -> Result<Self, OpenError> {
         durable::create_folder(&options.directory).map_err(RecoveryError::Files)?;
         let marked = recovery::recover(&options.directory)?;
@@ -234,15 +234,15 @@ impl StateMachine {
     }
 
     /// Flushes the cache, and creates a checksum verifier for the current state of the main file.
-    fn verifier(&mut self) -> Result<Arc<Witness>, Fault> {
+    fn verifier(&mut self) -> Result<Arc<SnapshotVerifier>, Fault> {
         let (frames, copied) = self.on_base(|writer| checkpoint::count(writer))?;
         let frames = if frames == copied { 0 } else { frames };
-        Ok(Arc::new(Witness::new(frames, self.marked.sums().clone())))
+        Ok(Arc::new(SnapshotVerifier::new(frames, self.marked.sums().clone())))
     }
 
     /// Whether a read has met a damaged page since the last call.
     pub fn take_alarm(&self) -> bool {
-        self.marked.sums().healer().take_alarm()
+        self.marked.sums().healer().take_new_damage()
     }
 
     /// Saves the page checksums for the next start, if the last checkpoint could not.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::bodies::Claims;
 use super::requests::{Accept, LoadError, ProposeError};
 use crate::command::Work;
-use crate::db::lineage::Forebear;
+use crate::db::lineage::Ancestor;
 use crate::db::load::{self, LoadError as FileError};
 use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
@@ -79,14 +79,14 @@ impl Staged {
     }
 
     /// Names a database by the start of the SHA-256 that a scheduled backup of these bytes has.
-    pub(super) fn as_forebear(&self) -> io::Result<Forebear> {
+    pub(super) fn as_forebear(&self) -> io::Result<Ancestor> {
         let mut file = File::open(self.path())?;
         let mut head = [0; JOURNAL_BYTES_AT + ROLLBACK_BYTES.len()];
         file.read_exact(&mut head)?;
         // A body is in WAL mode, and a scheduled backup is not.
         head[JOURNAL_BYTES_AT..].copy_from_slice(&ROLLBACK_BYTES);
         let sha256 = sha256_of(&mut head.chain(file))?;
-        Ok(Forebear::File(sha256[..2 * NAME_BYTES].to_owned(), os::unix_milliseconds()))
+        Ok(Ancestor::File(sha256[..2 * NAME_BYTES].to_owned(), os::unix_milliseconds()))
     }
 
     /// Returns the work for this upload's log entry.

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::cluster::membership::{Member, Membership};
 use super::settings::ClusterSettings;
-use crate::db::{PageId, Source};
+use crate::db::{PageId, PageSource};
 use crate::transport::{self, Way};
 
 /// How long a peer may be silent. The writer may be the one that waits, so it is below the time
@@ -22,7 +22,7 @@ pub(super) fn peers(
     settings: &ClusterSettings,
     own_address: &str,
     members: impl Fn() -> Option<Membership> + Send + Sync + 'static,
-) -> Source {
+) -> PageSource {
     let (secret, tls, own) =
         (settings.secret.clone(), settings.tls.clone(), own_address.to_owned());
     // The peer that had the last page is asked first, so one that hangs delays few reads.

@@ -39,7 +39,7 @@ impl Archive {
     pub(super) fn end(&self, target: usize) -> Stored {
         let copy = self.copies().last().expect("an open archive has a copy");
         let (lineage, copied) = (&self.index.lineage, copy.index);
-        let noted = lineage.stretches.last().map(|it| EntryId { term: it.term, index: it.last });
+        let noted = lineage.term_ranges.last().map(|it| EntryId { term: it.term, index: it.last });
         let mut changed = copy.position().changed.max(noted.unwrap_or_default());
         let (mut end, mut may_be_later) = (None, false);
         for position in (0..self.index.file_count()).rev() {

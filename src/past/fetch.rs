@@ -242,8 +242,8 @@ impl Copies {
             );
         }
         let is_unknown = |it: &Stored| it.position.cluster.is_empty() && it.copy.taken_at > 0;
-        if copy.lineage.is_born
-            && copy.lineage.forebears.is_empty()
+        if copy.lineage.is_kept_from_start
+            && copy.lineage.ancestors.is_empty()
             && survey.states.iter().any(is_unknown)
         {
             log::warn!(

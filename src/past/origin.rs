@@ -9,7 +9,7 @@ use super::location::Location;
 use super::plan::{self, History, Stored};
 use super::shelf::Shelf;
 use super::survey::Survey;
-use crate::db::lineage::{Forebear, Lineage};
+use crate::db::lineage::{Ancestor, Lineage};
 use crate::stop::Stop;
 
 /// The timelines that a restored database names as given up. Each has named those before it.
@@ -31,7 +31,7 @@ pub(crate) fn origin(
     // A later load may have added ancestors. Each load is followed by a backup.
     let copies = own.filter(|state| !state.is_log && state.copy.index <= entry);
     if let Some(base) = copies.max_by_key(|state| state.copy.index) {
-        loaded.position.lineage.forebears.clone_from(&base.position.lineage.forebears);
+        loaded.position.lineage.ancestors.clone_from(&base.position.lineage.ancestors);
     }
     of_state(&states, timeline, &loaded, is_named)
 }
@@ -52,15 +52,15 @@ pub(super) fn of_state(states: &[Stored], name: &str, loaded: &Stored, is_named:
     let bequests: Vec<_> = heads.into_iter().map(Stored::bequest).collect();
     // The last term range of a timeline stands for all of it, as long as a target has that state.
     let last_stretches = bequests.iter().filter_map(|all| all.first()).take(HEADS_MAX);
-    let mut forebears: Vec<Forebear> = last_stretches.cloned().collect();
+    let mut forebears: Vec<Ancestor> = last_stretches.cloned().collect();
     for history in histories.iter().take(HEADS_MAX) {
         if let Some(time) = history.0.iter().filter_map(|state| state.copy.alive_at).max() {
-            forebears.push(Forebear::Alive(history.head().position.cluster.clone(), time));
+            forebears.push(Ancestor::Alive(history.head().position.cluster.clone(), time));
         }
     }
     forebears.extend(bequests.into_iter().flatten());
     let mut origin = Lineage::default();
-    origin.adopt(forebears);
+    origin.add_ancestors(forebears);
     origin
 }
 

@@ -84,7 +84,7 @@ impl Tail {
         let mut index = store.index(&name)?.map_err(Flaw::fatal)?;
         add_later_copies(&mut index, store.catalogue().unwrap_or_default().taken(), &store)?;
         let mut last = index.bases.last().map(|it| it.start.standing.applied).unwrap_or_default();
-        let changed = index.lineage.stretches.last().map_or(0, |stretch| stretch.term);
+        let changed = index.lineage.term_ranges.last().map_or(0, |stretch| stretch.term);
         for position in (0..index.file_count()).rev() {
             if let Ok(file) = store.summary(&index, position)? {
                 last = last.max(EntryId { term: file.term.unwrap_or(changed), index: file.last });

@@ -13,7 +13,7 @@ use super::random::{Random, place};
 use super::world::World;
 use crate::db::mark::Mark;
 use crate::db::readers::Readers;
-use crate::db::{PageId, Source};
+use crate::db::{PageId, PageSource};
 use crate::node::cluster::identity::IdentityFile;
 use crate::os::lock;
 use crate::raft::Index;
@@ -43,7 +43,7 @@ impl Spares {
     pub(super) fn connect(self: &Arc<Self>, at: usize, readers: &Arc<Readers>) {
         lock(&self.peers).insert(at, Arc::downgrade(readers));
         let spares = Arc::clone(self);
-        let source: Source = Arc::new(move |id, takes| {
+        let source: PageSource = Arc::new(move |id, takes| {
             let Some(good) = spares.find(at, id) else { return };
             let mut garbled = good.clone();
             garbled[PAGE_BYTES - ROTTEN.len()..].copy_from_slice(ROTTEN);

@@ -14,7 +14,7 @@ use crate::api::encode::reply;
 use crate::api::params::{QueryFlag, Params};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::delta::{self, Checksums, Patched};
-use crate::db::lineage::{Lineage, Stretch};
+use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mirror::Position;
 use crate::http::Reply;
 use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
@@ -115,7 +115,7 @@ pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let length = backup::length_of(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        let term_ranges = call.node.lineage().1.stretches;
+        let term_ranges = call.node.lineage().1.term_ranges;
         Ok(with_term_ranges(reply::stream(None, Box::new(source)), term_ranges))
     })
 }
@@ -138,7 +138,7 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
             if steps.has_changes || left.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
                 let reply = reply::holding(reply::stream(Some(steps.length), steps.source), held);
-                let newest = call.node.lineage().1.stretches.pop();
+                let newest = call.node.lineage().1.term_ranges.pop();
                 return Ok(with_term_ranges(reply, Vec::from_iter(newest)));
             }
             drop(steps);
@@ -151,7 +151,7 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 /// The term ranges must be read after the content, so that they cover all of it.
-fn with_term_ranges(reply: Reply, term_ranges: Vec<Stretch>) -> Reply {
-    let lineage = Lineage { stretches: term_ranges, ..Lineage::default() };
+fn with_term_ranges(reply: Reply, term_ranges: Vec<TermRange>) -> Reply {
+    let lineage = Lineage { term_ranges, ..Lineage::default() };
     reply.with("ETag", format!("{}\"{lineage}\"", conditions::WEAK))
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
-use crate::db::lineage::{Lineage, Stretch};
+use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mirror::{Position, beside};
 use crate::storage::durable;
 
@@ -24,27 +24,27 @@ const TEXT_BYTES: usize = 127;
 pub(super) struct TimelinePosition {
     at: Position,
     /// `None` from a leader of release 0.4.0.
-    stretches: Option<Vec<Stretch>>,
+    stretches: Option<Vec<TermRange>>,
 }
 
 impl TimelinePosition {
     pub(super) fn of(at: Position, response: &ServerResponse) -> Self {
         let text = response.header("ETag").and_then(|tag| tag.split('"').nth(1));
-        Self { at, stretches: text.map(|text| Lineage::parse(text).stretches) }
+        Self { at, stretches: text.map(|text| Lineage::parse(text).term_ranges) }
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
         let at = Position::parse(words.next()?)?;
-        Some(Self { at, stretches: words.next().map(|text| Lineage::parse(text).stretches) })
+        Some(Self { at, stretches: words.next().map(|text| Lineage::parse(text).term_ranges) })
     }
 
     fn text(&self) -> String {
-        let newest = self.newest().map(Stretch::to_string).unwrap_or_default();
+        let newest = self.newest().map(TermRange::to_string).unwrap_or_default();
         format!("{:TEXT_BYTES$}\n", format!("{} {newest}", self.at.text()))
     }
 
-    fn newest(&self) -> Option<&Stretch> {
+    fn newest(&self) -> Option<&TermRange> {
         self.stretches.as_ref()?.last()
     }
 

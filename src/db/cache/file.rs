@@ -17,7 +17,7 @@ use std::{io, ptr};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::{WriteBackCache, CacheVersion};
-use crate::db::files::resident::Shelf;
+use crate::db::files::resident::PageArena;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
 use crate::db::run::{checked, raw, vfs};
 
@@ -46,7 +46,7 @@ struct ReaderState {
     /// The first block of the index, of which only the start is ever touched.
     index: *mut u8,
     /// Set with the version.
-    arena: Option<Arc<Shelf>>,
+    arena: Option<Arc<PageArena>>,
     /// How many pages SQLite has the address of. It gives all back before it ends a transaction.
     fetched: usize,
 }
@@ -130,7 +130,7 @@ impl ReaderState {
         self.end();
         let version = self.version.insert(self.cache.version());
         let number = version.number;
-        self.arena = version.stored.sums().resident().shelf();
+        self.arena = version.stored.sums().resident().arena();
         if number != self.number {
             (self.number, self.is_retrying) = (number, true);
             self.write_header();

@@ -20,9 +20,9 @@ mod stored;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::files::resident::Shelf;
-use super::files::seal;
-use super::files::seal::PageId;
+use super::files::resident::PageArena;
+use super::files::checksum;
+use super::files::checksum::PageId;
 use crate::os;
 
 pub(in crate::db) use file::open_connection;
@@ -91,7 +91,7 @@ impl CacheVersion {
     }
 
     /// Returns the address of a page in memory. It is valid as long as this version and the arena.
-    fn fetch(&self, number: u32, arena: Option<&Shelf>) -> Option<*const u8> {
+    fn fetch(&self, number: u32, arena: Option<&PageArena>) -> Option<*const u8> {
         self.changed(number).map_or_else(|| self.stored.fetch(number, arena?), |it| it.address())
     }
 
@@ -104,7 +104,7 @@ impl CacheVersion {
         let mut bytes = vec![0; self.page_bytes()];
         let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(id.page));
         let is_found = cached
-            .any(|page| page.read(&mut bytes).is_ok() && seal::sum(&bytes) == id.sum)
+            .any(|page| page.read(&mut bytes).is_ok() && checksum::sum(&bytes) == id.sum)
             || self.stored.find(id, &mut bytes);
         is_found.then_some(bytes)
     }

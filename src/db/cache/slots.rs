@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::db::files::mapping::{Mapping, PADDING_BYTES};
-use crate::db::files::seal;
+use crate::db::files::checksum;
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
@@ -134,7 +134,7 @@ impl PageSlots {
             return None;
         }
         let (file, slot) = self.take_in_file()?;
-        let page = self.page(PageStorage::File(Arc::clone(&file), slot, seal::sum(bytes)));
+        let page = self.page(PageStorage::File(Arc::clone(&file), slot, checksum::sum(bytes)));
         file.write_all_at(bytes, self.offset(slot)).ok().map(|()| page)
     }
 
@@ -195,7 +195,7 @@ impl CachedPage {
             PageStorage::File(file, slot, sum) => {
                 file.read_exact_at(into, self.slots.offset(*slot))?;
                 // The writer exits if this lasts, and the next start takes the page from the log.
-                if seal::sum(into) != *sum {
+                if checksum::sum(into) != *sum {
                     return Err(io::Error::other(
                         "a page in the cache's temporary file has changed",
                     ));

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use super::ReadPurpose;
-use crate::db::files::page_sums::{Place, Sums};
-use crate::db::files::resident::Shelf;
-use crate::db::files::seal::PageId;
-use crate::db::files::wal_index::{self, Position};
-use crate::db::files::{seal, wal};
+use crate::db::files::page_sums::{PageLocation, PageSums};
+use crate::db::files::resident::PageArena;
+use crate::db::files::checksum::PageId;
+use crate::db::files::wal_index::{self, WalPosition};
+use crate::db::files::{checksum, wal};
 use crate::db::run::fault::Damage;
 use crate::db::run::slices::Slices;
 use crate::os;
@@ -28,14 +28,14 @@ struct DatabaseFiles {
     main: File,
     wal: File,
     index: File,
-    sums: Sums,
+    sums: PageSums,
 }
 
 /// The database in its files.
 pub(in crate::db) struct StoredPages {
     files: Arc<DatabaseFiles>,
     pages: u32,
-    at: Position,
+    at: WalPosition,
     /// Each page that is in the WAL, with its last frame. Sorted.
     frames: Vec<(u32, u32)>,
     /// Whether the main file is known to hold all of `frames`.
@@ -63,7 +63,7 @@ impl OldReads {
 
 impl StoredPages {
     /// Opens the files of a database that the writer's connection has read.
-    pub(in crate::db) fn open(sums: Sums, pages: u32) -> io::Result<Self> {
+    pub(in crate::db) fn open(sums: PageSums, pages: u32) -> io::Result<Self> {
         let path = sums.database();
         let open = |path: &Path, writes| {
             let file = OpenOptions::new().read(true).write(writes).open(path);
@@ -75,10 +75,10 @@ impl StoredPages {
             index: open(&wal::shared_memory_of(path), false)?,
             sums,
         };
-        Self::of(Arc::new(files), pages, Position::default(), Vec::new()).after(pages)
+        Self::of(Arc::new(files), pages, WalPosition::default(), Vec::new()).after(pages)
     }
 
-    fn of(files: Arc<DatabaseFiles>, pages: u32, at: Position, frames: Vec<(u32, u32)>) -> Self {
+    fn of(files: Arc<DatabaseFiles>, pages: u32, at: WalPosition, frames: Vec<(u32, u32)>) -> Self {
         Self { files, pages, at, frames, is_copied: AtomicBool::new(false) }
     }
 
@@ -100,8 +100,8 @@ impl StoredPages {
     }
 
     /// Where the WAL stands now.
-    pub(in crate::db) fn position(&self) -> io::Result<Position> {
-        Position::read(&self.files.index)
+    pub(in crate::db) fn position(&self) -> io::Result<WalPosition> {
+        WalPosition::read(&self.files.index)
     }
 
     /// Notices that a checkpoint has copied everything, which makes reads faster. It must be the
@@ -127,13 +127,13 @@ impl StoredPages {
             if frame < copied || slices.is_done(frame) {
                 continue;
             }
-            sums.read(wal, Place::Frame(frame), &mut bytes).ok()?;
-            let id = PageId { page, sum: seal::sum(&bytes) };
+            sums.read(wal, PageLocation::Frame(frame), &mut bytes).ok()?;
+            let id = PageId { page, sum: checksum::sum(&bytes) };
             if sums.in_wal(self.at.salts, frame) != Some(id) {
                 return None;
             }
             sums.note_page(page, &bytes).ok()?;
-            main.write_all_at(&bytes, sums.offset(Place::Main(page))).ok()?;
+            main.write_all_at(&bytes, sums.offset(PageLocation::Main(page))).ok()?;
             stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
             slices.note_done(frame);
         }
@@ -160,7 +160,7 @@ impl StoredPages {
         self.sums().page_bytes() as usize
     }
 
-    pub(in crate::db) fn sums(&self) -> &Sums {
+    pub(in crate::db) fn sums(&self) -> &PageSums {
         &self.files.sums
     }
 
@@ -182,7 +182,7 @@ impl StoredPages {
     /// Reads a whole page, and checks it.
     pub(super) fn read(&self, purpose: ReadPurpose, number: u32, into: &mut [u8]) -> io::Result<()> {
         let DatabaseFiles { main, wal, sums, .. } = &*self.files;
-        if sums.is_unproven() {
+        if sums.is_unverified() {
             return Err(Damage::Unknown(sums.database().to_owned()).into());
         }
         if number > self.pages {
@@ -192,8 +192,8 @@ impl StoredPages {
         if let Some(frame) = self.frame_of(number)
             && let Some(id) = sums.in_wal(self.at.salts, frame)
         {
-            sums.read(wal, Place::Frame(frame), into)?;
-            match sums.check_as(Place::Frame(frame), id, into) {
+            sums.read(wal, PageLocation::Frame(frame), into)?;
+            match sums.check_as(PageLocation::Frame(frame), id, into) {
                 // The WAL has started over meanwhile.
                 Err(_) if sums.in_wal(self.at.salts, frame).is_none() => {}
                 checked => return checked,
@@ -202,7 +202,7 @@ impl StoredPages {
         if sums.resident().read(number, into) {
             return Ok(());
         }
-        let location = Place::Main(number);
+        let location = PageLocation::Main(number);
         let id = sums.at(location)?.expect("each page of the main file has a checksum");
         sums.read(main, location, into)?;
         sums.check_as(location, id, into)?;
@@ -213,7 +213,7 @@ impl StoredPages {
     }
 
     /// Returns the address of a page that is in the arena.
-    pub(super) fn fetch(&self, number: u32, arena: &Shelf) -> Option<*const u8> {
+    pub(super) fn fetch(&self, number: u32, arena: &PageArena) -> Option<*const u8> {
         let is_in_main = number <= self.pages && self.frame_of(number).is_none();
         if is_in_main { arena.find(number).map(<*mut u8>::cast_const) } else { None }
     }
@@ -230,9 +230,9 @@ impl StoredPages {
     /// Reads a version of a page from wherever the files have it intact. It heals nothing.
     pub(super) fn find(&self, id: PageId, into: &mut [u8]) -> bool {
         let DatabaseFiles { main, wal, sums, .. } = &*self.files;
-        sums.places_of(id).into_iter().any(|location| {
-            let file = if let Place::Main(_) = location { main } else { wal };
-            sums.read(file, location, into).is_ok() && seal::sum(into) == id.sum
+        sums.locations_of(id).into_iter().any(|location| {
+            let file = if let PageLocation::Main(_) = location { main } else { wal };
+            sums.read(file, location, into).is_ok() && checksum::sum(into) == id.sum
         })
     }
 }

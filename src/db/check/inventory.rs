@@ -10,7 +10,7 @@ use std::path::Path;
 use super::load::{self, LoadError};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::export::dump::{ShadowTables, lossy};
-use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
+use crate::db::files::header::{TextEncoding, HEADER_BYTES, DatabaseHeader};
 use crate::db::sql::scan;
 
 /// Selects the schema, without SQLite's internal tables. Shadow tables are included.
@@ -60,11 +60,11 @@ pub fn form(path: &Path) -> Result<Form, LoadError> {
     let mut file = File::open(path).map_err(LoadError::Read)?;
     file.read_exact(&mut head).map_err(LoadError::Read)?;
     let bytes = file.metadata().map_err(LoadError::Read)?.len();
-    let header = Header::parse(&head)?;
+    let header = DatabaseHeader::parse(&head)?;
     let encoding = match header.encoding {
-        Encoding::Utf8 => "UTF-8",
-        Encoding::Utf16Little => "UTF-16le",
-        Encoding::Utf16Big => "UTF-16be",
+        TextEncoding::Utf8 => "UTF-8",
+        TextEncoding::Utf16Little => "UTF-16le",
+        TextEncoding::Utf16Big => "UTF-16be",
     };
     let number = header.sqlite_version;
     let version = format!("{}.{}.{}", number / 1_000_000, number / 1_000 % 1_000, number % 1_000);

@@ -12,8 +12,8 @@ use rusqlite::{Connection, ErrorCode};
 use super::integrity::{self, PAGES, CheckScope};
 use crate::db::export::dump::lossy;
 use crate::db::export::snapshot::{Snapshot, read_page};
-use crate::db::files::page_sums::Witness;
-use crate::db::files::{seal, wal};
+use crate::db::files::page_sums::SnapshotVerifier;
+use crate::db::files::{checksum, wal};
 
 /// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;
@@ -38,7 +38,7 @@ const CHANGED: &str = "it has changed, and no transaction wrote it";
 #[derive(Debug)]
 pub struct Slice {
     snapshot: Snapshot,
-    verifier: Arc<Witness>,
+    verifier: Arc<SnapshotVerifier>,
 }
 
 /// A defect found in the database.
@@ -82,7 +82,7 @@ impl Finding {
 }
 
 impl Slice {
-    pub(in crate::db) fn new(snapshot: Snapshot, verifier: Arc<Witness>) -> Self {
+    pub(in crate::db) fn new(snapshot: Snapshot, verifier: Arc<SnapshotVerifier>) -> Self {
         Self { snapshot, verifier }
     }
 
@@ -135,7 +135,7 @@ impl Slice {
         if page > self.pages() {
             return Ok(false);
         }
-        self.snapshot.read(|connection| match read_page(connection, page, seal::sum) {
+        self.snapshot.read(|connection| match read_page(connection, page, checksum::sum) {
             Err(error) if is_corrupt(&error) => Ok(false),
             found => Ok(found.map_err(io::Error::other)? == sum),
         })

@@ -12,7 +12,7 @@ use flate2::bufread::MultiGzDecoder;
 
 use super::archive::{self, Archive};
 use super::load::{LoadError, Pack};
-use crate::db::files::header::{BEGINNING, HEADER_BYTES, Header};
+use crate::db::files::header::{MAGIC_PREFIX, HEADER_BYTES, DatabaseHeader};
 use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::text::{self, Malformed, Utf8};
 use crate::{os, streams};
@@ -62,7 +62,7 @@ pub struct Upload<'a> {
     source_error: Arc<Mutex<Option<io::Error>>>,
     pack: Option<Pack>,
     kind: Kind,
-    header: Option<Header>,
+    header: Option<DatabaseHeader>,
     is_wal: bool,
     head: Cursor<Vec<u8>>,
     bytes_read: u64,
@@ -133,12 +133,12 @@ impl<'a> Upload<'a> {
     fn recognise(&mut self, mut head: Vec<u8>) -> Result<(), LoadError> {
         if head.is_empty() {
             self.kind = Kind::Empty;
-        } else if head.len() > BEGINNING.len() && head.starts_with(BEGINNING) {
+        } else if head.len() > MAGIC_PREFIX.len() && head.starts_with(MAGIC_PREFIX) {
             let Some(bytes) = head.first_chunk_mut::<HEADER_BYTES>() else {
                 return Err(LoadError::HeaderShort { found: head.len() as u64 });
             };
             self.kind = Kind::Database;
-            self.header = Some(Header::parse(bytes)?);
+            self.header = Some(DatabaseHeader::parse(bytes)?);
             let at = JOURNAL_BYTES_AT;
             self.is_wal = bytes[at..].starts_with(&WAL_BYTES);
             bytes[at..at + WAL_BYTES.len()].copy_from_slice(&WAL_BYTES);
@@ -271,7 +271,7 @@ impl Utf8Validator {
 
 /// Whether `start` begins a SQLite or compressed file rather than plain SQL.
 pub fn may_be_file(start: &[u8]) -> bool {
-    start.starts_with(BEGINNING) || pack_of(start).is_some()
+    start.starts_with(MAGIC_PREFIX) || pack_of(start).is_some()
 }
 
 fn pack_of(start: &[u8]) -> Option<Pack> {
@@ -286,7 +286,7 @@ fn pack_of(start: &[u8]) -> Option<Pack> {
 
 /// Returns an error if a length of `bytes` contradicts the database header in `start`.
 pub fn judge_length(start: &[u8], bytes: u64) -> Option<LoadError> {
-    let header = Header::parse(start.first_chunk::<HEADER_BYTES>()?).ok()?;
+    let header = DatabaseHeader::parse(start.first_chunk::<HEADER_BYTES>()?).ok()?;
     header.check_length(bytes).err()
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::pages::{Journal, Pages};
 use super::snapshot::{self, Limits, Pins};
 use crate::db::files::mark::{Mark, Stamp};
-use crate::db::files::{undo_seal, wal};
+use crate::db::files::{undo_checksum, wal};
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -38,7 +38,7 @@ impl Previous {
         if path_in(folder)?.as_ref() != Some(&path) {
             return Err(io::Error::other("another load has just replaced it"));
         }
-        Ok(Some(Self { file: undo_seal::check(&path, previous.file), ..previous }))
+        Ok(Some(Self { file: undo_checksum::check(&path, previous.file), ..previous }))
     }
 
     fn at(path: &Path) -> io::Result<Self> {

@@ -17,8 +17,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
 use crate::db::files::mark::Standing;
-use crate::db::files::page_sums::{Place, Witness};
-use crate::db::files::seal;
+use crate::db::files::page_sums::{PageLocation, SnapshotVerifier};
+use crate::db::files::checksum;
 use crate::db::run::fault::Fault;
 use crate::db::run::{checked, extensions, raw};
 use crate::os;
@@ -96,7 +96,7 @@ pub struct Snapshot {
     page_bytes: u32,
     pages: u32,
     /// Verifies page checksums, if set.
-    verifier: Option<Arc<Witness>>,
+    verifier: Option<Arc<SnapshotVerifier>>,
 }
 
 #[derive(Debug)]
@@ -195,7 +195,7 @@ impl Snapshot {
     }
 
     /// Enables checksum verification of copied pages, and completes the position in the log.
-    pub(in crate::db) fn with_checksums(mut self, verifier: Arc<Witness>, standing: Standing) -> Self {
+    pub(in crate::db) fn with_checksums(mut self, verifier: Arc<SnapshotVerifier>, standing: Standing) -> Self {
         self.standing = standing;
         self.verifier = Some(verifier);
         self
@@ -209,7 +209,7 @@ impl Snapshot {
     }
 
     /// Whether the main file has the page as the snapshot sees it, and it has a checksum.
-    fn checksums_of(&self, page: u32) -> Option<&Witness> {
+    fn checksums_of(&self, page: u32) -> Option<&SnapshotVerifier> {
         let is_used = page != LOCK_BYTE / self.page_bytes + 1;
         self.verifier.as_deref().filter(|verifier| is_used && !verifier.is_in_wal(page))
     }
@@ -217,7 +217,7 @@ impl Snapshot {
     /// Fails if a page of a backup differs from the main file's checksum.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         let Some(verifier) = self.checksums_of(page) else { return Ok(()) };
-        if verifier.sums.at(Place::Main(page))?.is_some_and(|id| id.sum == seal::sum(bytes)) {
+        if verifier.sums.at(PageLocation::Main(page))?.is_some_and(|id| id.sum == checksum::sum(bytes)) {
             return Ok(());
         }
         Err(io::Error::other(format!("page {page} of the copy is not what was written to it")))
@@ -235,7 +235,7 @@ impl Snapshot {
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
                 let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
                 match self.checksums_of(page) {
-                    Some(verifier) if is_read => verifier.sums.check(Place::Main(page), bytes)?,
+                    Some(verifier) if is_read => verifier.sums.check(PageLocation::Main(page), bytes)?,
                     Some(_) | None => {
                         read_page(connection, page, |data| bytes.copy_from_slice(data))
                             .map_err(failed)?;

@@ -22,11 +22,11 @@ use rusqlite::Connection;
 
 use super::healing::Healer;
 use super::mark::{Mark, Stamp, Standing, State};
-use super::page_sums::Sums;
-use super::proof::{self, Proven};
-use super::seal::Seal;
-use super::wal::{self, Frames};
-use super::{spare, undo_seal};
+use super::page_sums::PageSums;
+use super::verify::{self, VerifiedSums};
+use super::checksum::DatabaseChecksum;
+use super::wal::{self, FrameSummary};
+use super::{spare_mark, undo_checksum};
 use crate::db::run::fault::Fault;
 use crate::raft::EntryId;
 use crate::storage::durable;
@@ -36,7 +36,7 @@ use crate::storage::durable;
 pub struct Marked {
     folder: PathBuf,
     mark: Mark,
-    proven: Proven,
+    verified: VerifiedSums,
     /// Whether the folder has been synced since the WAL was created.
     has_synced_name: bool,
 }
@@ -83,20 +83,20 @@ pub enum CheckpointError {
 impl Marked {
     /// Takes over the mark that recovery found.
     pub fn new(folder: PathBuf, mark: Mark) -> Self {
-        let seal = Mark::read_sealed(&folder).ok().and_then(|(_, seal)| seal);
-        let proven = proof::prove(&folder, &mark, seal, Healer::default());
-        Self { folder, mark, proven, has_synced_name: false }
+        let checksum = Mark::read_with_checksum(&folder).ok().and_then(|(_, checksum)| checksum);
+        let verified = verify::load_sums(&folder, &mark, checksum, Healer::default());
+        Self { folder, mark, verified, has_synced_name: false }
     }
 
     /// A copy for a thread that writes the next mark. It must replace this one afterwards.
     pub(in crate::db) fn duplicate(&self) -> Self {
-        let (folder, mark, proven) = (self.folder.clone(), self.mark.clone(), self.proven.clone());
-        Self { folder, mark, proven, ..*self }
+        let (folder, mark, verified) = (self.folder.clone(), self.mark.clone(), self.verified.clone());
+        Self { folder, mark, verified, ..*self }
     }
 
     /// The checksums of the database's pages.
-    pub(in crate::db) fn sums(&self) -> &Sums {
-        &self.proven.sums
+    pub(in crate::db) fn sums(&self) -> &PageSums {
+        &self.verified.sums
     }
 
     /// Saves the page checksums. If that fails, the next start computes them.
@@ -107,9 +107,9 @@ impl Marked {
     }
 
     /// Keeps the database checksum for the time when another file has replaced the database.
-    pub(super) fn seal_for_undo(&self) -> io::Result<()> {
+    pub(super) fn save_undo_checksum(&self) -> io::Result<()> {
         let page_bytes = self.sums().page_bytes();
-        undo_seal::write(&self.folder, &self.mark.database, page_bytes, self.proven.seal)
+        undo_checksum::write(&self.folder, &self.mark.database, page_bytes, self.verified.checksum)
     }
 
     /// The mark as it is on the disk.
@@ -131,21 +131,21 @@ impl Marked {
     /// database file, that file is read and must not be open yet.
     pub fn replace(&mut self, mark: Mark) -> io::Result<()> {
         if mark.database == self.mark.database {
-            return self.replace_sealed(mark, self.proven.seal);
+            return self.replace_with_checksum(mark, self.verified.checksum);
         }
         // If the old mark stays, its checksums are lost, and the next start computes them.
-        let proven = proof::prove(&self.folder, &mark, None, self.sums().healer().clone());
-        if proven.sums.is_unproven() {
+        let verified = verify::load_sums(&self.folder, &mark, None, self.sums().healer().clone());
+        if verified.sums.is_unverified() {
             return Err(io::Error::other(format!("{} cannot be read", mark.database)));
         }
-        self.replace_sealed(mark, proven.seal)?;
-        (self.proven, self.has_synced_name) = (proven, false);
+        self.replace_with_checksum(mark, verified.checksum)?;
+        (self.verified, self.has_synced_name) = (verified, false);
         Ok(())
     }
 
-    fn replace_sealed(&mut self, mark: Mark, seal: Seal) -> io::Result<()> {
-        mark.write_sealed(&self.folder, Some(seal))?;
-        (self.mark, self.proven.seal) = (mark, seal);
+    fn replace_with_checksum(&mut self, mark: Mark, checksum: DatabaseChecksum) -> io::Result<()> {
+        mark.write_with_checksum(&self.folder, Some(checksum))?;
+        (self.mark, self.verified.checksum) = (mark, checksum);
         Ok(())
     }
 
@@ -159,9 +159,9 @@ impl Marked {
         &mut self,
         writer: &mut Connection,
         standing: &Standing,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Checkpoint, CheckpointError> {
-        self.checkpoint_with(writer, standing, &mut || Some(patience))
+        self.checkpoint_with(writer, standing, &mut || Some(timeout))
     }
 
     /// Like `checkpoint`. It calls `on_marked` between steps 3 and 4, which returns the timeout, or
@@ -174,8 +174,8 @@ impl Marked {
     ) -> Result<Checkpoint, CheckpointError> {
         let (frames, copied) = count(writer).map_err(CheckpointError::Database)?;
         let draining = self.begin(standing, (frames, copied))?;
-        let patience = if frames > copied { on_marked() } else { None };
-        let copied = patience.map_or(Ok(copied), |patience| copy(writer, patience));
+        let timeout = if frames > copied { on_marked() } else { None };
+        let copied = timeout.map_or(Ok(copied), |timeout| copy(writer, timeout));
         self.end(standing, &draining, copied)
     }
 
@@ -210,10 +210,10 @@ impl Marked {
             _ => CheckpointError::Files(error),
         })?;
         let state = State::Draining { frames, salts: header.salts };
-        let seal = self.seal_after(&written);
-        seal.and_then(|seal| self.write_state(standing, state, seal))
+        let checksum = self.checksum_after(&written);
+        checksum.and_then(|checksum| self.write_state(standing, state, checksum))
             .map_err(CheckpointError::Files)?;
-        self.proven.marked.add(written);
+        self.verified.marked.add(written);
         Ok(Draining { frames })
     }
 
@@ -233,11 +233,11 @@ impl Marked {
     }
 
     /// The checksum of the marked database with `written` on top.
-    fn seal_after(&self, written: &Frames) -> io::Result<Seal> {
-        let Proven { sums, seal, marked } = &self.proven;
+    fn checksum_after(&self, written: &FrameSummary) -> io::Result<DatabaseChecksum> {
+        let VerifiedSums { sums, checksum, marked } = &self.verified;
         debug_assert_eq!(sums.database(), self.database(), "the checksums are of the marked file");
         let sum_of = |page| marked.sum_of(page).map_or_else(|| sums.known().main.get(page), Ok);
-        seal.after((marked.database_pages, sums.page_bytes()), sum_of, written)
+        checksum.after((marked.database_pages, sums.page_bytes()), sum_of, written)
     }
 
     /// Notes that the WAL's last commit has left the database at `standing`. `pages` are those in
@@ -247,9 +247,9 @@ impl Marked {
         standing: &Standing,
         (pages, database_pages): (Vec<(u32, u32)>, u32),
     ) {
-        if let Ok(seal) = self.seal_after(&Frames { pages, database_pages }) {
+        if let Ok(checksum) = self.checksum_after(&FrameSummary { pages, database_pages }) {
             let mark = Mark { standing: standing.clone(), ..self.mark.clone() };
-            spare::append(&self.folder, &mark.to_text(Some(seal)));
+            spare_mark::append(&self.folder, &mark.to_text(Some(checksum)));
         }
     }
 
@@ -269,17 +269,17 @@ impl Marked {
 
     fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
         if let State::Draining { .. } = self.mark.state {
-            self.proven.sums.learn(&self.proven.marked)?;
-            self.proven.marked.pages = Vec::new();
+            self.verified.sums.note_checkpointed(&self.verified.marked)?;
+            self.verified.marked.pages = Vec::new();
             self.save_sums();
         }
         let stamp = Stamp::of(&self.database())?;
-        self.write_state(standing, State::Whole(stamp), self.proven.seal)
+        self.write_state(standing, State::Whole(stamp), self.verified.checksum)
     }
 
-    fn write_state(&mut self, standing: &Standing, state: State, seal: Seal) -> io::Result<()> {
+    fn write_state(&mut self, standing: &Standing, state: State, checksum: DatabaseChecksum) -> io::Result<()> {
         let mark = Mark { standing: standing.clone(), state, ..self.mark.clone() };
-        if mark == self.mark { Ok(()) } else { self.replace_sealed(mark, seal) }
+        if mark == self.mark { Ok(()) } else { self.replace_with_checksum(mark, checksum) }
     }
 }
 
@@ -294,12 +294,12 @@ pub(in crate::db) fn copy_unsynced(writer: &Connection) -> rusqlite::Result<u32>
 }
 
 /// Copies WAL frames with syncing on, and returns how many the main file holds.
-fn copy(writer: &mut Connection, patience: Duration) -> rusqlite::Result<u32> {
+fn copy(writer: &mut Connection, timeout: Duration) -> rusqlite::Result<u32> {
     writer.pragma_update(None, "synchronous", "NORMAL")?;
-    let result = if patience.is_zero() {
+    let result = if timeout.is_zero() {
         run(writer, "PRAGMA main.wal_checkpoint(PASSIVE)")
     } else {
-        writer.busy_timeout(patience)?;
+        writer.busy_timeout(timeout)?;
         let result = run(writer, "PRAGMA main.wal_checkpoint(RESTART)");
         writer.busy_timeout(Duration::ZERO)?;
         result

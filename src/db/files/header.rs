@@ -6,13 +6,13 @@ use crate::db::check::error::LoadError;
 pub(in crate::db) const HEADER_BYTES: usize = 100;
 
 /// A file with this prefix is treated as a database and must have a valid header.
-pub(in crate::db) const BEGINNING: &[u8] = b"SQLite format";
+pub(in crate::db) const MAGIC_PREFIX: &[u8] = b"SQLite format";
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
 
 /// How text is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Encoding {
+pub(in crate::db) enum TextEncoding {
     Utf8,
     Utf16Little,
     Utf16Big,
@@ -20,13 +20,13 @@ pub(in crate::db) enum Encoding {
 
 /// A parsed database header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) struct Header {
+pub(in crate::db) struct DatabaseHeader {
     /// Bytes of a page: a power of two from 512 to 65,536.
     pub page_bytes: u32,
     /// Page count. `None` if the last writer was too old to maintain this field.
     pub pages: Option<u32>,
     /// How text is stored.
-    pub encoding: Encoding,
+    pub encoding: TextEncoding,
     /// Whether the database is in WAL mode.
     pub is_wal: bool,
     /// `PRAGMA user_version`.
@@ -37,7 +37,7 @@ pub(in crate::db) struct Header {
     pub sqlite_version: u32,
 }
 
-impl Header {
+impl DatabaseHeader {
     /// Parses the header. An invalid field yields [`LoadError::Header`].
     pub(in crate::db) fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self, LoadError> {
         let wrong = |what: String| Err(LoadError::Header(what));
@@ -65,9 +65,9 @@ impl Header {
         }
         let encoding = match word(bytes, 56) {
             // An empty database has 0 here.
-            0 | 1 => Encoding::Utf8,
-            2 => Encoding::Utf16Little,
-            3 => Encoding::Utf16Big,
+            0 | 1 => TextEncoding::Utf8,
+            2 => TextEncoding::Utf16Little,
+            3 => TextEncoding::Utf16Big,
             other => return wrong(format!("its text encoding is {other}, not 1 to 3")),
         };
         let pages = (word(bytes, 24) == word(bytes, 92)).then(|| word(bytes, 28));
@@ -116,7 +116,7 @@ pub(super) fn word(bytes: &[u8], at: usize) -> u32 {
 mod tests {
     use super::*;
 
-    fn header(change: impl Fn(&mut [u8; HEADER_BYTES])) -> Result<Header, LoadError> {
+    fn header(change: impl Fn(&mut [u8; HEADER_BYTES])) -> Result<DatabaseHeader, LoadError> {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..16].copy_from_slice(MAGIC);
         bytes[16..24].copy_from_slice(&[16, 0, 2, 2, 0, 64, 32, 32]);
@@ -124,7 +124,7 @@ mod tests {
         bytes[47] = 4;
         bytes[59] = 1;
         change(&mut bytes);
-        Header::parse(&bytes)
+        DatabaseHeader::parse(&bytes)
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
             65_536
         );
         assert_eq!(header(|bytes| bytes[24] = 1).unwrap().pages, None);
-        assert_eq!(header(|bytes| bytes[59] = 3).unwrap().encoding, Encoding::Utf16Big);
+        assert_eq!(header(|bytes| bytes[59] = 3).unwrap().encoding, TextEncoding::Utf16Big);
     }
 
     #[test]

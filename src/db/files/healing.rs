@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use super::page_sums::{Place, Sums};
-use super::seal::{self, PageId};
+use super::page_sums::{PageLocation, PageSums};
+use super::checksum::{self, PageId};
 use super::wal;
 use crate::db::run::fault::Damage;
 use crate::flaw::{Flaw, planted};
@@ -21,36 +21,36 @@ use crate::os;
 use crate::storage::durable;
 
 /// Reads of a page that nobody had fail at once for this long, so that they do not queue up.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The most unhealed pages that are remembered. A file with more is replaced as a whole.
-const OPEN_MAX: usize = 10_000;
+const UNHEALED_MAX: usize = 10_000;
 
 /// Offers versions of a page, each with a description of its origin, until one is taken.
-pub(crate) type Source = Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
+pub(crate) type PageSource = Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
 
 /// Where a node gets good pages, and how many it has healed. It outlives each database file.
 #[derive(Clone, Default)]
-pub(crate) struct Healer(Arc<Care>);
+pub(crate) struct Healer(Arc<HealerState>);
 
 #[derive(Default)]
-struct Care {
-    source: Mutex<Option<Source>>,
+struct HealerState {
+    source: Mutex<Option<PageSource>>,
     healed: AtomicU64,
-    alarm: AtomicBool,
+    has_new_damage: AtomicBool,
 }
 
 /// The corrupt pages of one database.
 #[derive(Debug, Default)]
-pub(super) struct Wounds {
+pub(super) struct CorruptPages {
     /// The pages that could not be healed, and when that was last tried.
-    open: BTreeMap<Place, (PageId, Instant)>,
+    unhealed: BTreeMap<PageLocation, (PageId, Instant)>,
     /// It stays open, because closing it would drop SQLite's POSIX locks.
     main: Option<Arc<File>>,
 }
 
 impl Healer {
-    pub(crate) fn set_source(&self, source: Option<Source>) {
+    pub(crate) fn set_source(&self, source: Option<PageSource>) {
         *os::lock(&self.0.source) = source;
     }
 
@@ -60,8 +60,8 @@ impl Healer {
     }
 
     /// Whether a read has met new damage since the last call, healed or not.
-    pub(in crate::db) fn take_alarm(&self) -> bool {
-        self.0.alarm.load(Ordering::Relaxed) && self.0.alarm.swap(false, Ordering::Relaxed)
+    pub(in crate::db) fn take_new_damage(&self) -> bool {
+        self.0.has_new_damage.load(Ordering::Relaxed) && self.0.has_new_damage.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -71,36 +71,36 @@ impl fmt::Debug for Healer {
     }
 }
 
-impl Sums {
+impl PageSums {
     /// Puts the page `id` into `bytes`, and at `location`, where a read has found other bytes.
-    pub(super) fn heal(&self, place: Place, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
-        if self.is_unproven() {
+    pub(super) fn heal(&self, location: PageLocation, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
+        if self.is_unverified() {
             // The checksum may be the wrong one, and healing would destroy a good page.
             return Err(Damage::Page { page: id.page, file: self.database().to_owned() }.into());
         }
-        let (file, path) = self.file_of(place)?;
+        let (file, path) = self.file_of(location)?;
         // Another thread may have healed it, or the first read went wrong on its way.
-        self.read(&file, place, bytes)?;
-        if seal::sum(bytes) == id.sum {
+        self.read(&file, location, bytes)?;
+        if checksum::sum(bytes) == id.sum {
             return Ok(());
         }
         let damage = Damage::Page { page: id.page, file: path };
-        let tried = os::lock(&self.0.wounds).open.get(&place).copied();
+        let tried = os::lock(&self.0.corrupt_pages).unhealed.get(&location).copied();
         let tried = tried.filter(|(known, _)| *known == id).map(|(_, at)| at);
-        if self.at(place)? != Some(id) || tried.is_some_and(|at| os::since(at) < ASK_AGAIN_AFTER) {
+        if self.at(location)? != Some(id) || tried.is_some_and(|at| os::since(at) < RETRY_AFTER) {
             return Err(damage.into());
         }
         if let Some((good, origin)) = self.find(id) {
             bytes.copy_from_slice(&good);
-            self.put(place, id, &good, &origin);
+            self.put(location, id, &good, &origin);
             return Ok(());
         }
-        let open = &mut os::lock(&self.0.wounds).open;
-        if open.len() < OPEN_MAX || tried.is_some() {
-            open.insert(place, (id, os::now()));
+        let open = &mut os::lock(&self.0.corrupt_pages).unhealed;
+        if open.len() < UNHEALED_MAX || tried.is_some() {
+            open.insert(location, (id, os::now()));
             if tried.is_none() {
                 log::error!("{damage}");
-                self.healer().0.alarm.store(true, Ordering::Relaxed);
+                self.healer().0.has_new_damage.store(true, Ordering::Relaxed);
             }
         }
         Err(damage.into())
@@ -108,15 +108,15 @@ impl Sums {
 
     /// The pages that could not be healed, and that their files still lack.
     pub(in crate::db) fn unhealed(&self) -> Vec<PageId> {
-        let mut open = os::lock(&self.0.wounds).open.clone();
+        let mut open = os::lock(&self.0.corrupt_pages).unhealed.clone();
         let mut bytes = vec![0; self.page_bytes() as usize];
-        open.retain(|&place, &mut (id, _)| {
+        open.retain(|&location, &mut (id, _)| {
             let read =
-                self.file_of(place).and_then(|(file, _)| self.read(&file, place, &mut bytes));
-            let is_over = (read.is_ok() && seal::sum(&bytes) == id.sum)
-                || self.at(place).is_ok_and(|now| now != Some(id));
+                self.file_of(location).and_then(|(file, _)| self.read(&file, location, &mut bytes));
+            let is_over = (read.is_ok() && checksum::sum(&bytes) == id.sum)
+                || self.at(location).is_ok_and(|now| now != Some(id));
             if is_over {
-                os::lock(&self.0.wounds).open.remove(&place);
+                os::lock(&self.0.corrupt_pages).unhealed.remove(&location);
             }
             !is_over
         });
@@ -125,17 +125,17 @@ impl Sums {
 
     /// Whether a page that could not be healed is in the WAL.
     pub(in crate::db) fn has_bad_frame(&self) -> bool {
-        os::lock(&self.0.wounds).open.keys().any(|place| matches!(place, Place::Frame(_)))
+        os::lock(&self.0.corrupt_pages).unhealed.keys().any(|location| matches!(location, PageLocation::Frame(_)))
     }
 
     /// Takes a page that the operator or a backup has supplied. Returns whether it was wanted.
     pub(in crate::db) fn offer(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
-        let id = PageId { page, sum: seal::sum(bytes) };
-        let is_open = os::lock(&self.0.wounds).open.values().any(|(open, _)| *open == id);
-        let is_wanted = is_open && bytes.len() == self.page_bytes() as usize;
+        let id = PageId { page, sum: checksum::sum(bytes) };
+        let is_unhealed = os::lock(&self.0.corrupt_pages).unhealed.values().any(|(open, _)| *open == id);
+        let is_wanted = is_unhealed && bytes.len() == self.page_bytes() as usize;
         if is_wanted {
-            for place in self.places_of(id) {
-                self.put(place, id, bytes, origin);
+            for location in self.locations_of(id) {
+                self.put(location, id, bytes, origin);
             }
         }
         is_wanted
@@ -143,7 +143,7 @@ impl Sums {
 
     fn find(&self, id: PageId) -> Option<(Vec<u8>, String)> {
         let is_it =
-            |bytes: &[u8]| bytes.len() == self.page_bytes() as usize && seal::sum(bytes) == id.sum;
+            |bytes: &[u8]| bytes.len() == self.page_bytes() as usize && checksum::sum(bytes) == id.sum;
         if id.page == 1 {
             let known = self.known();
             if let Some(own) =
@@ -167,16 +167,16 @@ impl Sums {
     }
 
     /// Writes a good page over a bad one. If that fails, the next read heals it again.
-    fn put(&self, place: Place, id: PageId, good: &[u8], origin: &str) {
+    fn put(&self, location: PageLocation, id: PageId, good: &[u8], origin: &str) {
         debug_assert_eq!(good.len(), self.page_bytes() as usize, "healing writes exactly one page");
         let write = || -> io::Result<PathBuf> {
-            let (file, path) = self.file_of(place)?;
+            let (file, path) = self.file_of(location)?;
             // A checkpoint changes a page's checksum before it writes the page. So under this lock,
             // the old page cannot overwrite a newer one.
             let known = self.known();
-            if known.at(place)? == Some(id) {
+            if known.at(location)? == Some(id) {
                 let modified = file.metadata()?.modified()?;
-                file.write_all_at(good, self.offset(place))?;
+                file.write_all_at(good, self.offset(location))?;
                 // The mark has the old time. With another one, the next start reads the whole file.
                 file.set_modified(modified).ok();
             }
@@ -190,21 +190,21 @@ impl Sums {
             ),
             Err(error) => log::error!("page {} is damaged and cannot be written: {error}", id.page),
         }
-        os::lock(&self.0.wounds).open.remove(&place);
+        os::lock(&self.0.corrupt_pages).unhealed.remove(&location);
         self.healer().0.healed.fetch_add(1, Ordering::Relaxed);
-        self.healer().0.alarm.store(true, Ordering::Relaxed);
+        self.healer().0.has_new_damage.store(true, Ordering::Relaxed);
     }
 
-    fn file_of(&self, place: Place) -> io::Result<(Arc<File>, PathBuf)> {
+    fn file_of(&self, location: PageLocation) -> io::Result<(Arc<File>, PathBuf)> {
         let open = |path: &PathBuf| {
             let file = File::options().read(true).write(true).open(path);
             file.map(Arc::new).map_err(|error| durable::at(path, &error))
         };
-        if let Place::Frame(_) = place {
+        if let PageLocation::Frame(_) = location {
             let path = wal::path_of(self.database());
             return Ok((open(&path)?, path));
         }
-        let (main, path) = (&mut os::lock(&self.0.wounds).main, self.database().to_owned());
+        let (main, path) = (&mut os::lock(&self.0.corrupt_pages).main, self.database().to_owned());
         let file = main.take().map_or_else(|| open(&path), Ok)?;
         Ok((Arc::clone(main.insert(file)), path))
     }

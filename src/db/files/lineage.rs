@@ -28,10 +28,10 @@ use crate::raft::EntryId;
 
 /// More than half a year of daily restarts. A term range takes about 18 bytes in each mark, and in
 /// each backup's record in a catalogue.
-const STRETCHES_MAX: usize = 200;
+const TERM_RANGES_MAX: usize = 200;
 
 /// Their text fits the extended attribute of a file. Older ones are found through the newer ones.
-const FOREBEARS_MAX: usize = 80;
+const ANCESTORS_MAX: usize = 80;
 
 /// The word has the form of a term range, so that release 0.4.0 keeps it.
 const ALIVE: &str = "alive-";
@@ -43,17 +43,17 @@ const KEY: &str = "{\"lineage\":\"";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lineage {
     /// False if an older release has begun the cluster, and may have restored it from another.
-    pub(crate) is_born: bool,
+    pub(crate) is_kept_from_start: bool,
     /// The oldest comes first. That of term 0 stands for the empty database.
-    pub(crate) stretches: Vec<Stretch>,
+    pub(crate) term_ranges: Vec<TermRange>,
     /// The newest comes first.
-    pub(crate) forebears: Vec<Forebear>,
+    pub(crate) ancestors: Vec<Ancestor>,
     /// The entry of the last load, while the cluster has written nothing of its own.
     pub(crate) only_loaded: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stretch {
+pub(crate) struct TermRange {
     pub(crate) term: u64,
     /// 0 if it is not known.
     pub(crate) id: u32,
@@ -61,20 +61,20 @@ pub(crate) struct Stretch {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Forebear {
+pub(crate) enum Ancestor {
     /// A term range of this cluster.
-    Stretch(String, Stretch),
+    TermRange(String, TermRange),
     /// A file with this name was loaded at this time, in milliseconds since 1970.
     File(String, i64),
     /// A restore knew that this cluster was alive at this time.
     Alive(String, u64),
 }
 
-impl Forebear {
+impl Ancestor {
     /// Whether it says all that `other` says.
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Stretch(cluster, own), Self::Stretch(name, other)) => {
+            (Self::TermRange(cluster, own), Self::TermRange(name, other)) => {
                 cluster == name && own.id == other.id && own.has(other)
             }
             (Self::Alive(cluster, own), Self::Alive(name, other)) => {
@@ -89,22 +89,22 @@ impl Lineage {
     /// Leaves out the words that it does not understand.
     pub(crate) fn parse(text: &str) -> Self {
         let mut lineage = Self::default();
-        let stretch = |term: &str, id, last: &str| {
+        let term_range = |term: &str, id, last: &str| {
             let (term, last) = (term.parse().ok()?, last.parse().ok()?);
-            Some(Stretch { term, id: u32::from_str_radix(id, 16).ok()?, last })
+            Some(TermRange { term, id: u32::from_str_radix(id, 16).ok()?, last })
         };
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b":-".contains(&byte);
         for word in text.split(',').filter(|word| word.bytes().all(is_plain)) {
-            let forebear = match word.split(':').collect::<Vec<_>>()[..] {
-                [name, time] => time.parse().ok().map(|time| Forebear::File(name.into(), time)),
+            let ancestor = match word.split(':').collect::<Vec<_>>()[..] {
+                [name, time] => time.parse().ok().map(|time| Ancestor::File(name.into(), time)),
                 [name, term, id, last] => match name.strip_prefix(ALIVE) {
                     Some(cluster) => {
-                        last.parse().ok().map(|at| Forebear::Alive(cluster.into(), at))
+                        last.parse().ok().map(|at| Ancestor::Alive(cluster.into(), at))
                     }
-                    None => stretch(term, id, last).map(|it| Forebear::Stretch(name.into(), it)),
+                    None => term_range(term, id, last).map(|it| Ancestor::TermRange(name.into(), it)),
                 },
                 [term, id, last] => {
-                    lineage.stretches.extend(stretch(term, id, last));
+                    lineage.term_ranges.extend(term_range(term, id, last));
                     None
                 }
                 _ => None,
@@ -112,8 +112,8 @@ impl Lineage {
             if let Some(index) = word.strip_prefix(LOADED) {
                 lineage.only_loaded = index.parse().ok();
             }
-            lineage.is_born |= word == "born";
-            lineage.forebears.extend(forebear);
+            lineage.is_kept_from_start |= word == "born";
+            lineage.ancestors.extend(ancestor);
         }
         lineage
     }
@@ -122,10 +122,10 @@ impl Lineage {
     /// release has applied that entry.
     pub(crate) fn up_to(mut self, changed: EntryId) -> Self {
         self.only_loaded.take_if(|load| *load != changed.index);
-        self.stretches.retain(|stretch| stretch.term <= changed.term);
-        match self.stretches.last_mut() {
+        self.term_ranges.retain(|term_range| term_range.term <= changed.term);
+        match self.term_ranges.last_mut() {
             Some(last) if last.term == changed.term => last.last = changed.index,
-            _ => self.stretches.clear(),
+            _ => self.term_ranges.clear(),
         }
         self
     }
@@ -144,28 +144,28 @@ impl Lineage {
         }
         *self = std::mem::take(self).up_to(before);
         if before.index == 0 {
-            (self.is_born, self.stretches) = (true, Vec::new());
+            (self.is_kept_from_start, self.term_ranges) = (true, Vec::new());
         }
-        if self.stretches.is_empty() {
-            self.stretches.push(Stretch { term: before.term, id: 0, last: before.index });
+        if self.term_ranges.is_empty() {
+            self.term_ranges.push(TermRange { term: before.term, id: 0, last: before.index });
         }
         let random = u32::try_from(seed >> 40).unwrap_or_default();
-        self.stretches.push(Stretch { term: id.term, id: random, last: id.index });
-        self.stretches.drain(..self.stretches.len().saturating_sub(STRETCHES_MAX));
+        self.term_ranges.push(TermRange { term: id.term, id: random, last: id.index });
+        self.term_ranges.drain(..self.term_ranges.len().saturating_sub(TERM_RANGES_MAX));
     }
 
     /// Puts `ancestors` before those that it has. Each stands once.
-    pub(crate) fn adopt(&mut self, forebears: Vec<Forebear>) {
-        let is_own = |it: &Stretch| self.stretches.iter().any(|own| own.has(it));
-        let mut all: Vec<Forebear> = Vec::new();
-        for forebear in forebears.into_iter().chain(std::mem::take(&mut self.forebears)) {
-            let is_own = matches!(&forebear, Forebear::Stretch(_, it) if it.id != 0 && is_own(it));
-            let is_known = all.iter().any(|known| known.covers(&forebear));
-            if !is_own && !is_known && all.len() < FOREBEARS_MAX {
-                all.push(forebear);
+    pub(crate) fn add_ancestors(&mut self, ancestors: Vec<Ancestor>) {
+        let is_own = |it: &TermRange| self.term_ranges.iter().any(|own| own.has(it));
+        let mut all: Vec<Ancestor> = Vec::new();
+        for ancestor in ancestors.into_iter().chain(std::mem::take(&mut self.ancestors)) {
+            let is_own = matches!(&ancestor, Ancestor::TermRange(_, it) if it.id != 0 && is_own(it));
+            let is_known = all.iter().any(|known| known.covers(&ancestor));
+            if !is_own && !is_known && all.len() < ANCESTORS_MAX {
+                all.push(ancestor);
             }
         }
-        self.forebears = all;
+        self.ancestors = all;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -173,7 +173,7 @@ impl Lineage {
     }
 }
 
-impl Stretch {
+impl TermRange {
     /// Whether it has all changes of `other`, as far as their ids tell.
     pub(crate) fn has(&self, other: &Self) -> bool {
         let is_same = self.id == other.id || self.id == 0 || other.id == 0;
@@ -222,9 +222,9 @@ impl Standing {
         let has_written = self.changed.index > 0 && self.lineage().only_loaded.is_none();
         let mut after = self.after_change(id, stamp);
         after.note_load(origin);
-        let loaded = Lineage::parse(origin).forebears.into_iter().next();
+        let loaded = Lineage::parse(origin).ancestors.into_iter().next();
         after.edit_lineage(None, |lineage| {
-            if !has_written && loaded.is_some() && lineage.forebears.first() == loaded.as_ref() {
+            if !has_written && loaded.is_some() && lineage.ancestors.first() == loaded.as_ref() {
                 lineage.only_loaded = Some(id.index);
             }
         });
@@ -232,19 +232,19 @@ impl Standing {
     }
 
     fn note_load(&mut self, origin: &str) {
-        let (told, changed) = (Lineage::parse(origin).forebears, self.changed);
-        let (files, stretches): (Vec<_>, _) =
-            told.into_iter().partition(|it| matches!(it, Forebear::File(..)));
+        let (given, changed) = (Lineage::parse(origin).ancestors, self.changed);
+        let (files, term_ranges): (Vec<_>, _) =
+            given.into_iter().partition(|it| matches!(it, Ancestor::File(..)));
         self.edit_lineage(None, |lineage| {
             *lineage = std::mem::take(lineage).up_to(changed);
             // They come last, so that frequent loads do not push out what a restore has said.
-            lineage.forebears.extend(files);
-            lineage.adopt(stretches);
+            lineage.ancestors.extend(files);
+            lineage.add_ancestors(term_ranges);
         });
     }
 }
 
-impl fmt::Display for Stretch {
+impl fmt::Display for TermRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{:x}:{}", self.term, self.id, self.last)
     }
@@ -252,14 +252,14 @@ impl fmt::Display for Stretch {
 
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let forebears = self.forebears.iter().map(|forebear| match forebear {
-            Forebear::Stretch(cluster, stretch) => format!("{cluster}:{stretch}"),
-            Forebear::File(name, time) => format!("{name}:{time}"),
-            Forebear::Alive(cluster, time) => format!("{ALIVE}{cluster}:0:0:{time}"),
+        let ancestors = self.ancestors.iter().map(|ancestor| match ancestor {
+            Ancestor::TermRange(cluster, term_range) => format!("{cluster}:{term_range}"),
+            Ancestor::File(name, time) => format!("{name}:{time}"),
+            Ancestor::Alive(cluster, time) => format!("{ALIVE}{cluster}:0:0:{time}"),
         });
-        let words = self.is_born.then(|| "born".to_owned()).into_iter();
+        let words = self.is_kept_from_start.then(|| "born".to_owned()).into_iter();
         let words = words.chain(self.only_loaded.map(|index| format!("{LOADED}{index}")));
-        let words = words.chain(self.stretches.iter().map(Stretch::to_string)).chain(forebears);
+        let words = words.chain(self.term_ranges.iter().map(TermRange::to_string)).chain(ancestors);
         f.write_str(&words.collect::<Vec<_>>().join(","))
     }
 }
@@ -291,21 +291,21 @@ mod tests {
     }
 
     #[test]
-    fn each_term_with_a_change_is_a_stretch() {
+    fn each_term_with_a_change_is_a_term_range() {
         let mut standing = changed(&[(2, 3), (2, 5), (4, 9), (4, 10)]);
         standing.set_membership(r#"{"cluster":"d"}"#);
         assert_eq!(standing.lineage().to_string(), "born,0:0:0,2:a3:5,4:a9:10");
         let members: serde_json::Value = serde_json::from_str(&standing.membership).unwrap();
         assert_eq!(members["cluster"], "d");
         let many: Vec<_> = (1..300).map(|term| (term, term)).collect();
-        assert_eq!(changed(&many).lineage().stretches.len(), STRETCHES_MAX);
+        assert_eq!(changed(&many).lineage().term_ranges.len(), TERM_RANGES_MAX);
     }
 
     #[test]
-    fn what_an_older_release_has_applied_ends_the_stretches() {
+    fn what_an_older_release_has_applied_ends_the_term_ranges() {
         let mut standing = changed(&[(2, 3)]);
         standing.changed = EntryId { term: 3, index: 7 };
-        assert_eq!(standing.lineage().stretches, []);
+        assert_eq!(standing.lineage().term_ranges, []);
         standing.note_change(EntryId { term: 5, index: 9 }, 1 << 40);
         assert_eq!(standing.lineage().to_string(), "born,3:0:7,5:1:9");
     }
@@ -330,6 +330,6 @@ mod tests {
         let text = standing.lineage().to_string();
         assert!(text.starts_with("born,0:0:0,2:a3:4,old:2:bb:70,0123456789abcdef:0,"), "{text}");
         assert_eq!(Lineage::parse(&text), standing.lineage());
-        assert_eq!(standing.lineage().forebears.len(), FOREBEARS_MAX);
+        assert_eq!(standing.lineage().ancestors.len(), ANCESTORS_MAX);
     }
 }

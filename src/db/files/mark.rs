@@ -19,8 +19,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::seal::Seal;
-use super::spare;
+use super::checksum::DatabaseChecksum;
+use super::spare_mark;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -159,10 +159,10 @@ impl Stamp {
 impl Mark {
     /// Reads the mark of a folder, or else its spare copy.
     pub fn read(folder: &Path) -> Result<Self, MarkError> {
-        Self::read_sealed(folder).map(|(mark, _)| mark)
+        Self::read_with_checksum(folder).map(|(mark, _)| mark)
     }
 
-    pub(super) fn read_sealed(folder: &Path) -> Result<(Self, Option<Seal>), MarkError> {
+    pub(super) fn read_with_checksum(folder: &Path) -> Result<(Self, Option<DatabaseChecksum>), MarkError> {
         let error = match Self::read_text(folder).map(|text| Self::from_text(&text)) {
             Ok(Ok(read)) => return Ok(read),
             Ok(Err(newer @ BadMark::Newer(_))) => {
@@ -171,7 +171,7 @@ impl Mark {
             Ok(Err(bad)) => MarkError::Damaged(bad.to_string()),
             Err(error) => error,
         };
-        let copy = spare::texts(folder).next().and_then(|text| Self::from_text(&text).ok());
+        let copy = spare_mark::texts(folder).next().and_then(|text| Self::from_text(&text).ok());
         // After a crash between the two writes, the copy names the database before a load.
         let has_successor = |mark: &Self| folder.join(next_name(&mark.database)).exists();
         copy.filter(|(mark, _)| !has_successor(mark)).ok_or(error)
@@ -194,14 +194,14 @@ impl Mark {
 
     /// Atomically replaces a folder's mark. A crash or error leaves either the old or the new one.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
-        self.write_sealed(folder, None)
+        self.write_with_checksum(folder, None)
     }
 
     /// Like `write`, with the checksum of the database.
-    pub(super) fn write_sealed(&self, folder: &Path, seal: Option<Seal>) -> io::Result<()> {
-        let text = self.to_text(seal);
+    pub(super) fn write_with_checksum(&self, folder: &Path, checksum: Option<DatabaseChecksum>) -> io::Result<()> {
+        let text = self.to_text(checksum);
         durable::replace(&folder.join(NAME), text.as_bytes())?;
-        spare::renew(folder, &text)
+        spare_mark::renew(folder, &text)
     }
 
     /// The path of the database file.
@@ -209,17 +209,17 @@ impl Mark {
         folder.join(&self.database)
     }
 
-    pub(in crate::db) fn to_text(&self, seal: Option<Seal>) -> String {
+    pub(in crate::db) fn to_text(&self, checksum: Option<DatabaseChecksum>) -> String {
         // `json!` sorts the keys, as every release has written them.
         let mut value = json!(self);
         value["version"] = json!(VERSION);
-        value["seal"] = json!(seal.map(|seal| seal.0));
+        value["seal"] = json!(checksum.map(|checksum| checksum.0));
         let line = value.to_string();
         let sum = crc32c::crc32c(line.as_bytes());
         format!("{line}\ncrc32c {sum:08x}\n")
     }
 
-    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<(Self, Option<Seal>), BadMark> {
+    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<(Self, Option<DatabaseChecksum>), BadMark> {
         let text = std::str::from_utf8(bytes).map_err(|_| BadMark::NotText)?;
         let (line, rest) = text.split_once('\n').ok_or(BadMark::CutShort)?;
         let sum = crc32c::crc32c(line.as_bytes());
@@ -234,8 +234,8 @@ impl Mark {
         }
         let is_inside =
             |mark: &Self| mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name));
-        let seal = value["seal"].as_u64().map(Seal);
-        Ok((Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)?, seal))
+        let checksum = value["seal"].as_u64().map(DatabaseChecksum);
+        Ok((Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)?, checksum))
     }
 }
 
@@ -341,7 +341,7 @@ mod tests {
         let applied = r#""applied":{"index":1152921504606846976,"term":4}"#;
         let membership = r#""membership":"{\"a\":\"line\\nbreak\"}""#;
         let settings = r#""settings":{"foreign_keys":true}"#;
-        for (state, seal, sealed, written) in [
+        for (state, checksum, sealed, written) in [
             (
                 State::Draining { frames: 9, salts: [1, 2] },
                 None,
@@ -350,7 +350,7 @@ mod tests {
             ),
             (
                 State::Whole(Stamp { bytes: 8192, modified: -5 }),
-                Some(Seal(6)),
+                Some(DatabaseChecksum(6)),
                 "6",
                 r#"{"whole":{"bytes":8192,"modified":"-5"}}"#,
             ),
@@ -358,7 +358,7 @@ mod tests {
             let line = format!(
                 r#"{{{applied},"begins_log":true,{standing},"database":"database-3.sqlite",{membership},"seal":{sealed},{settings},"state":{written},"undo":"database-2.sqlite","version":1}}"#
             );
-            assert_eq!(mark(state).to_text(seal), summed(&line));
+            assert_eq!(mark(state).to_text(checksum), summed(&line));
             let sent = format!("{{{applied},{standing},{membership},{settings}}}").into_bytes();
             assert_eq!(mark(state).standing.encode(), sent);
             let received = Standing { begins_log: false, ..mark(state).standing };

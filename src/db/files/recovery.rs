@@ -11,8 +11,8 @@ use rusqlite::Connection;
 
 use super::checkpoint::Marked;
 use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
-use super::seal::Seal;
-use super::{spare, sums_table, wal};
+use super::checksum::DatabaseChecksum;
+use super::{spare_mark, sums_table, wal};
 use crate::storage::durable;
 
 /// Size of a newly created database: one empty page.
@@ -60,7 +60,7 @@ pub enum RecoveryError {
 /// All but [`RecoveryError::Files`] and [`RecoveryError::Create`] need an operator.
 pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     durable::create_folder(folder).map_err(RecoveryError::Files)?;
-    let (mut mark, mut seal) = match Mark::read_sealed(folder) {
+    let (mut mark, mut checksum) = match Mark::read_with_checksum(folder) {
         Ok(read) => read,
         Err(MarkError::Missing) if is_before_first_mark(folder)? => create(folder)?,
         Err(MarkError::Read(error)) => return Err(RecoveryError::Files(error)),
@@ -70,7 +70,7 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     let stamp = Stamp::of(&database).map_err(|error| missing(&database, error))?;
     remove(&wal::shared_memory_of(&database))?;
     let as_left = match mark.state {
-        State::Draining { frames, salts } => cut_wal(&database, frames, salts),
+        State::Draining { frames, salts } => truncate_wal(&database, frames, salts),
         State::Whole(expected) if expected == stamp => Ok(()),
         State::Whole(Stamp { bytes, modified })
             if modified == stamp.modified && bytes > stamp.bytes =>
@@ -78,15 +78,15 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
             lengthen(&database, bytes).map_err(RecoveryError::Files)
         }
         State::Whole(expected) => {
-            let how = describe_change(expected, stamp, seal.is_some());
+            let how = describe_change(expected, stamp, checksum.is_some());
             Err(RecoveryError::Changed { database: database.clone(), how })
         }
     };
     if let Err(changed @ RecoveryError::Changed { .. }) = as_left {
-        (mark, seal) = recognize(folder, mark, seal)?.ok_or(changed)?;
+        (mark, checksum) = recognize(folder, mark, checksum)?.ok_or(changed)?;
         mark.state = State::Whole(stamp);
         durable::sync_file(&database).map_err(RecoveryError::Files)?;
-        mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
+        mark.write_with_checksum(folder, checksum).map_err(RecoveryError::Files)?;
     } else {
         as_left?;
     }
@@ -95,13 +95,13 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     }
     sweep(folder, &mark)?;
     let mut marked = Marked::new(folder.to_owned(), mark.clone());
-    let text = mark.to_text(seal).into_bytes();
+    let text = mark.to_text(checksum).into_bytes();
     let is_marked = Mark::read_text(folder).is_ok_and(|stored| stored == text);
-    if !is_marked && seal.is_some() {
+    if !is_marked && checksum.is_some() {
         log::warn!("the mark in {} is damaged or missing: its copy is used", folder.display());
     }
-    let is_settled = is_marked && seal.is_some() && spare::texts(folder).eq([text]);
-    if !is_settled && (seal.is_some() || !marked.sums().is_unproven()) {
+    let is_settled = is_marked && checksum.is_some() && spare_mark::texts(folder).eq([text]);
+    if !is_settled && (checksum.is_some() || !marked.sums().is_unverified()) {
         // A node must start on a full disk, and the mark that was read is still right.
         marked.replace(mark).ok();
     }
@@ -113,13 +113,13 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
 /// match that database checksum, so the node counts as damaged until it has the leader's database.
 ///
 /// Returns false, and changes nothing, for the directory of an older release.
-pub(crate) fn give_up(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
-    let Ok((old, seal @ Some(_))) = Mark::read_sealed(folder) else { return Ok(false) };
-    if !folder.join(spare::NAME).exists() {
+pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
+    let Ok((old, checksum @ Some(_))) = Mark::read_with_checksum(folder) else { return Ok(false) };
+    if !folder.join(spare_mark::NAME).exists() {
         return Ok(false);
     }
     let (database, name) = (old.path(folder), next_name(&old.database));
-    let stamp = place_empty(&folder.join(&name))?;
+    let stamp = install_empty(&folder.join(&name))?;
     let move_aside = || -> io::Result<()> {
         durable::create_folder(aside)?;
         for file in [folder.join(sums_table::NAME), wal::path_of(&database), database.clone()] {
@@ -127,7 +127,7 @@ pub(crate) fn give_up(folder: &Path, aside: &Path) -> Result<bool, RecoveryError
                 durable::rename(&file, &aside.join(file.file_name().unwrap_or_default()))?;
             }
         }
-        Mark { database: name, state: State::Whole(stamp), ..old }.write_sealed(folder, seal)
+        Mark { database: name, state: State::Whole(stamp), ..old }.write_with_checksum(folder, checksum)
     };
     move_aside().map(|()| true).map_err(RecoveryError::Files)
 }
@@ -152,20 +152,20 @@ pub fn sweep(folder: &Path, mark: &Mark) -> Result<(), RecoveryError> {
     Ok(())
 }
 
-fn create(folder: &Path) -> Result<(Mark, Option<Seal>), RecoveryError> {
+fn create(folder: &Path) -> Result<(Mark, Option<DatabaseChecksum>), RecoveryError> {
     for name in names_in(folder)? {
         remove(&folder.join(name))?;
     }
     let name = next_name("");
     let path = folder.join(&name);
-    let state = State::Whole(place_empty(&path)?);
+    let state = State::Whole(install_empty(&path)?);
     let mark = Mark { database: name, undo: None, standing: Standing::default(), state };
-    let seal = Seal::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
-    mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
-    Ok((mark, seal))
+    let checksum = DatabaseChecksum::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
+    mark.write_with_checksum(folder, checksum).map_err(RecoveryError::Files)?;
+    Ok((mark, checksum))
 }
 
-fn place_empty(path: &Path) -> Result<Stamp, RecoveryError> {
+fn install_empty(path: &Path) -> Result<Stamp, RecoveryError> {
     let unfinished = durable::temporary_path(path);
     remove(&unfinished)?;
     make_empty(&unfinished).map_err(RecoveryError::Create)?;
@@ -200,7 +200,7 @@ fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
     Ok(true)
 }
 
-fn cut_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), RecoveryError> {
+fn truncate_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), RecoveryError> {
     let path = wal::path_of(database);
     let changed = |how: &str| RecoveryError::Changed {
         database: database.to_owned(),
@@ -235,24 +235,24 @@ fn lengthen(database: &Path, bytes: u64) -> io::Result<()> {
 fn recognize(
     folder: &Path,
     mark: Mark,
-    sealed: Option<Seal>,
-) -> Result<Option<(Mark, Option<Seal>)>, RecoveryError> {
+    expected_checksum: Option<DatabaseChecksum>,
+) -> Result<Option<(Mark, Option<DatabaseChecksum>)>, RecoveryError> {
     let database = mark.path(folder);
     // The checksums of the pages are the only proof in a directory of an older release.
     let mut sums = sums_table::of_version_1(folder).unwrap_or_default().into_iter();
     let mut is_as_summed = true;
-    let seal = Seal::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
+    let checksum = DatabaseChecksum::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
         .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
-    if seal.is_none() {
+    if checksum.is_none() {
         return Ok(None);
     }
-    if seal == sealed || (is_as_summed && sums.next().is_none()) {
-        return Ok(Some((mark, seal)));
+    if checksum == expected_checksum || (is_as_summed && sums.next().is_none()) {
+        return Ok(Some((mark, checksum)));
     }
-    let mut later = spare::texts(folder).filter_map(|text| Mark::from_text(&text).ok());
-    let is_it = |(other, sealed): &(Mark, Option<Seal>)| {
+    let mut later = spare_mark::texts(folder).filter_map(|text| Mark::from_text(&text).ok());
+    let is_it = |(other, expected_checksum): &(Mark, Option<DatabaseChecksum>)| {
         let is_later = other.standing.applied.index > mark.standing.applied.index;
-        *sealed == seal && other.database == mark.database && is_later
+        *expected_checksum == checksum && other.database == mark.database && is_later
     };
     Ok(later.find(is_it).inspect(|(found, _)| {
         log::warn!(
@@ -263,7 +263,7 @@ fn recognize(
     }))
 }
 
-fn describe_change(expected: Stamp, found: Stamp, is_sealed: bool) -> String {
+fn describe_change(expected: Stamp, found: Stamp, has_checksum: bool) -> String {
     if expected.bytes != found.bytes {
         return format!(
             "it has {} bytes, not {}: another program wrote to it while the node was stopped",
@@ -271,7 +271,7 @@ fn describe_change(expected: Stamp, found: Stamp, is_sealed: bool) -> String {
         );
     }
     let time = jiff::Timestamp::from_nanosecond(expected.modified).unwrap_or_default();
-    if is_sealed {
+    if has_checksum {
         return format!(
             "its content differs: another program wrote to it while the node was stopped. If it \
              was only copied, a page is damaged: after `touch -d {time} FILE` the node starts and \

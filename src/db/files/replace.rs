@@ -65,7 +65,7 @@ pub fn replace(
     };
     let previous = marked.duplicate();
     let path = switch(marked, file, standing, Some(before.database.clone()))?;
-    if let Err(error) = previous.seal_for_undo() {
+    if let Err(error) = previous.save_undo_checksum() {
         log::warn!("an undo cannot check the previous database: {error}");
     }
     if checkpoint.complete {
@@ -93,7 +93,7 @@ fn switch(
     let before = marked.mark().clone();
     let database = recovery::next_name(&before.database);
     let path = marked.folder().join(&database);
-    bring(file, &path).map_err(ReplaceError::Files)?;
+    link_or_copy(file, &path).map_err(ReplaceError::Files)?;
     load::check_opens(&path).map_err(|error| match error {
         LoadError::Read(error) => ReplaceError::Files(error),
         error => ReplaceError::Unusable(error),
@@ -117,7 +117,7 @@ fn discard(leftover: &Path) {
 }
 
 /// Hard-links or copies `file` to `path`, and puts the result in WAL mode.
-fn bring(file: &Path, path: &Path) -> io::Result<()> {
+fn link_or_copy(file: &Path, path: &Path) -> io::Result<()> {
     durable::remove(path)?;
     let is_wal = journal_bytes(file)? == WAL_BYTES;
     // Changing the header needs a copy, because writing through a link would modify `file`.

@@ -1,6 +1,6 @@
 //! Keeps checked pages of the main file in memory, for all readers and the draft.
 //!
-//! The pages are in a [`Shelf`], where none is ever moved or freed. So a read holds the arena
+//! The pages are in a [`PageArena`], where none is ever moved or freed. So a read holds the arena
 //! once, and takes its pages without a lock. A page is kept from its second read on, so a single
 //! scan fills nothing. A full arena that keeps refusing pages is replaced by an empty one.
 //!
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use super::mapping::{Mapping, PADDING_BYTES};
-use super::seal::PageId;
+use super::checksum::PageId;
 
 /// Entries of the index for each slot, so that few pages share an entry.
 const ENTRIES_PER_SLOT: usize = 4;
@@ -25,8 +25,8 @@ const ENTRIES_PER_SLOT: usize = 4;
 const REFUSALS_PER_SLOT: usize = 4;
 
 #[derive(Debug)]
-pub(in crate::db) struct Resident {
-    shelves: RwLock<Shelves>,
+pub(in crate::db) struct ResidentPages {
+    arenas: RwLock<Arenas>,
     page_bytes: usize,
     /// Slots of an arena. 0 turns it off.
     slots: usize,
@@ -35,10 +35,10 @@ pub(in crate::db) struct Resident {
 }
 
 #[derive(Debug, Default)]
-struct Shelves {
-    open: Option<Arc<Shelf>>,
+struct Arenas {
+    open: Option<Arc<PageArena>>,
     /// The budget has space for one arena, so the next waits until all reads have left this one.
-    closed: Weak<Shelf>,
+    closed: Weak<PageArena>,
 }
 
 /// One mapping: the index, and then the slots. A slot has a page, and its checksum in the padding.
@@ -46,7 +46,7 @@ struct Shelves {
 /// The index is atomic. A slot is filled before the index names it, and changes afterwards only
 /// while no read wants its page.
 #[derive(Debug)]
-pub(in crate::db) struct Shelf {
+pub(in crate::db) struct PageArena {
     mapping: Mapping,
     page_bytes: usize,
     slots: usize,
@@ -69,7 +69,7 @@ const fn slot_in(entry: u64) -> usize {
     (entry & 0xffff_ffff) as usize
 }
 
-impl Shelf {
+impl PageArena {
     const fn bytes_per_slot(page_bytes: usize) -> usize {
         page_bytes + PADDING_BYTES + ENTRIES_PER_SLOT * size_of::<u64>()
     }
@@ -168,32 +168,32 @@ impl Shelf {
     }
 }
 
-impl Resident {
+impl ResidentPages {
     pub(super) fn new(bytes_max: usize, page_bytes: usize) -> Self {
-        let slots = bytes_max / Shelf::bytes_per_slot(page_bytes);
-        Self { shelves: RwLock::default(), page_bytes, slots, is_used: AtomicBool::new(false) }
+        let slots = bytes_max / PageArena::bytes_per_slot(page_bytes);
+        Self { arenas: RwLock::default(), page_bytes, slots, is_used: AtomicBool::new(false) }
     }
 
-    fn shelves(&self) -> RwLockReadGuard<'_, Shelves> {
+    fn arenas(&self) -> RwLockReadGuard<'_, Arenas> {
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
         }
-        self.shelves.read().unwrap_or_else(PoisonError::into_inner)
+        self.arenas.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change(&self) -> RwLockWriteGuard<'_, Shelves> {
-        self.shelves.write().unwrap_or_else(PoisonError::into_inner)
+    fn arenas_mut(&self) -> RwLockWriteGuard<'_, Arenas> {
+        self.arenas.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The arena for a read that takes its pages in place.
-    pub(in crate::db) fn shelf(&self) -> Option<Arc<Shelf>> {
-        self.shelves().open.clone()
+    pub(in crate::db) fn arena(&self) -> Option<Arc<PageArena>> {
+        self.arenas().open.clone()
     }
 
     /// Copies a page, and returns whether it is kept.
     pub(in crate::db) fn read(&self, page: u32, into: &mut [u8]) -> bool {
-        let shelves = self.shelves();
-        let Some(address) = shelves.open.as_ref().and_then(|shelf| shelf.find(page)) else {
+        let arenas = self.arenas();
+        let Some(address) = arenas.open.as_ref().and_then(|arena| arena.find(page)) else {
             return false;
         };
         // SAFETY: the slot is filled, and the lock keeps writes away.
@@ -203,66 +203,66 @@ impl Resident {
 
     /// Notes a read of the file that has passed its check.
     pub(in crate::db) fn note_read(&self, id: PageId, bytes: &[u8]) {
-        let shelves = self.shelves();
-        if let Some(shelf) = &shelves.open {
-            let should_close = shelf.note_read(id, bytes);
-            drop(shelves);
+        let arenas = self.arenas();
+        if let Some(arena) = &arenas.open {
+            let should_close = arena.note_read(id, bytes);
+            drop(arenas);
             if should_close {
                 self.close();
             }
-        } else if self.slots > 0 && shelves.closed.strong_count() == 0 {
-            drop(shelves);
+        } else if self.slots > 0 && arenas.closed.strong_count() == 0 {
+            drop(arenas);
             self.open_with(id, bytes);
         }
     }
 
     /// Opens an arena and notes its first read, unless another thread was faster.
     fn open_with(&self, id: PageId, bytes: &[u8]) {
-        let mut shelves = self.change();
-        if shelves.open.is_none()
-            && shelves.closed.strong_count() == 0
-            && let Some(shelf) = Shelf::new(self.page_bytes, self.slots)
+        let mut arenas = self.arenas_mut();
+        if arenas.open.is_none()
+            && arenas.closed.strong_count() == 0
+            && let Some(arena) = PageArena::new(self.page_bytes, self.slots)
         {
-            shelf.note_read(id, bytes);
-            shelves.open = Some(Arc::new(shelf));
+            arena.note_read(id, bytes);
+            arenas.open = Some(Arc::new(arena));
         }
     }
 
     /// Notes that the file now has this version of a page. Without `bytes`, a different version is
     /// evicted.
     pub(super) fn note_written(&self, id: PageId, bytes: Option<&[u8]>) {
-        let shelves = self.change();
-        let Some(shelf) = &shelves.open else { return };
-        debug_assert!(!shelf.is_closed.load(Ordering::Relaxed), "writes reach the open arena");
-        let Some(address) = shelf.find(id.page) else { return };
+        let arenas = self.arenas_mut();
+        let Some(arena) = &arenas.open else { return };
+        debug_assert!(!arena.is_closed.load(Ordering::Relaxed), "writes reach the open arena");
+        let Some(address) = arena.find(id.page) else { return };
         // SAFETY: the lock keeps copies away, and no read has this page in place.
         unsafe {
             if let Some(bytes) = bytes {
-                shelf.fill(address, id.sum, bytes);
+                arena.fill(address, id.sum, bytes);
             } else if address.add(self.page_bytes).cast::<u32>().read_unaligned() != id.sum {
-                shelf.entry_of(id.page).store(0, Ordering::Release);
+                arena.entry_of(id.page).store(0, Ordering::Release);
             }
         }
     }
 
     /// Forgets the pages behind the first `pages`.
-    pub(super) fn cut(&self, pages: u32) {
-        let Some(shelf) = self.change().open.clone() else { return };
-        for page in pages + 1..=shelf.highest.swap(pages, Ordering::Relaxed) {
-            if shelf.find(page).is_some() {
-                shelf.entry_of(page).store(0, Ordering::Release);
+    pub(super) fn truncate(&self, pages: u32) {
+        let Some(arena) = self.arenas_mut().open.clone() else { return };
+        for page in pages + 1..=arena.highest.swap(pages, Ordering::Relaxed) {
+            if arena.find(page).is_some() {
+                arena.entry_of(page).store(0, Ordering::Release);
             }
         }
     }
 
     fn close(&self) {
-        let mut shelves = self.change();
-        let Some(shelf) = shelves.open.take() else { return };
-        shelf.is_closed.store(true, Ordering::Release);
-        debug_assert_eq!(shelves.closed.strong_count(), 0, "only one arena takes memory");
-        shelves.closed = Arc::downgrade(&shelf);
+        let mut arenas = self.arenas_mut();
+        let Some(arena) = arenas.open.take() else { return };
+        arena.is_closed.store(true, Ordering::Release);
+        debug_assert_eq!(arenas.closed.strong_count(), 0, "only one arena takes memory");
+        arenas.closed = Arc::downgrade(&arena);
         // Unmapping takes a while.
-        drop(shelves);
+        drop(arenas);
     }
 
     /// Frees all pages, unless one was asked for since the last call.
@@ -278,8 +278,8 @@ mod tests {
     use super::*;
 
     /// It has one slot, and has read page 1 twice.
-    fn with_first_page() -> Resident {
-        let resident = Resident::new(1000, 512);
+    fn with_first_page() -> ResidentPages {
+        let resident = ResidentPages::new(1000, 512);
         for _ in 0..2 {
             assert_eq!(first_byte(&resident, 1), None);
             resident.note_read(PageId { page: 1, sum: 7 }, &[7; 512]);
@@ -288,7 +288,7 @@ mod tests {
         resident
     }
 
-    fn first_byte(resident: &Resident, page: u32) -> Option<u8> {
+    fn first_byte(resident: &ResidentPages, page: u32) -> Option<u8> {
         let mut bytes = [0; 512];
         resident.read(page, &mut bytes).then_some(bytes[0])
     }
@@ -302,7 +302,7 @@ mod tests {
         resident.note_written(PageId { page: 1, sum: 9 }, None);
         assert_eq!(first_byte(&resident, 1), None);
         let resident = with_first_page();
-        resident.cut(0);
+        resident.truncate(0);
         assert_eq!(first_byte(&resident, 1), None);
     }
 
@@ -311,8 +311,8 @@ mod tests {
     #[should_panic(expected = "no read holds a page")]
     fn overwriting_a_page_under_a_read_is_noticed() {
         let resident = with_first_page();
-        let shelf = resident.shelf().unwrap();
-        shelf.pin(shelf.find(1).unwrap());
+        let arena = resident.arena().unwrap();
+        arena.pin(arena.find(1).unwrap());
         resident.note_written(PageId { page: 1, sum: 8 }, Some(&[8; 512]));
     }
 
@@ -320,13 +320,13 @@ mod tests {
     fn pages_stay_until_others_are_refused_often_or_none_is_used() {
         // The first shares the entry of page 1, and the second finds no slot.
         for page in [5, 2] {
-            let (resident, rival) = (with_first_page(), PageId { page, sum: 1 });
+            let (resident, other) = (with_first_page(), PageId { page, sum: 1 });
             for _ in 0..REFUSALS_PER_SLOT {
-                resident.note_read(rival, &[1; 512]);
+                resident.note_read(other, &[1; 512]);
                 resident.release_if_unused();
                 assert_eq!([1, page].map(|page| first_byte(&resident, page)), [Some(7), None]);
             }
-            (0..4).for_each(|_| resident.note_read(rival, &[1; 512]));
+            (0..4).for_each(|_| resident.note_read(other, &[1; 512]));
             assert_eq!([1, page].map(|page| first_byte(&resident, page)), [None, Some(1)]);
             (0..2).for_each(|_| resident.release_if_unused());
             assert_eq!(first_byte(&resident, page), None);
@@ -334,9 +334,9 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_shelf_shows_no_page_and_has_no_successor_while_it_is_held() {
+    fn a_closed_arena_shows_no_page_and_has_no_successor_while_it_is_held() {
         let (resident, id) = (with_first_page(), PageId { page: 1, sum: 8 });
-        let held = resident.shelf().unwrap();
+        let held = resident.arena().unwrap();
         assert!(held.find(1).is_some());
         resident.close();
         (0..2).for_each(|_| resident.note_read(id, &[8; 512]));

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::mark;
-use super::seal::{self, Seal, read_or_zero};
-use super::wal::Frames;
+use super::checksum::{self, DatabaseChecksum, read_or_zero};
+use super::wal::FrameSummary;
 use crate::memory;
 use crate::stats::{self, Stat};
 
@@ -40,35 +40,35 @@ const BLOCK_BYTES: usize = 4096;
 const BLOCK_SUMS: usize = BLOCK_BYTES / size_of::<u32>();
 
 /// The most memory for checksums: enough for 8 GiB in pages of the usual size.
-const HELD_BYTES_MAX: usize = 8 << 20;
+const CACHED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct SumsTable {
     /// If the disk has no space for the file, all checksums stay in memory.
     file: Option<Arc<File>>,
     page_bytes: u32,
     /// The checksum of a page of zeros, which a page has until it is written.
     empty: u32,
     /// The first entries, as in the file.
-    held: Vec<u32>,
-    held_max: usize,
+    cached: Vec<u32>,
+    cached_max: usize,
     /// The blocks of `held` that the file lacks.
     unsaved: BTreeSet<usize>,
     first: Vec<u8>,
     is_first_saved: bool,
 }
 
-impl Table {
+impl SumsTable {
     /// A table for a database without pages. `file` must be empty.
     pub(super) fn new(file: Option<File>, page_bytes: u32) -> Self {
-        let held_bytes = memory::scaled(HELD_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
+        let held_bytes = memory::scaled(CACHED_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
         let first = vec![0; page_bytes as usize];
         Self {
-            held_max: if file.is_some() { held_bytes / size_of::<u32>() } else { usize::MAX },
+            cached_max: if file.is_some() { held_bytes / size_of::<u32>() } else { usize::MAX },
             file: file.map(Arc::new),
             page_bytes,
-            empty: seal::sum(&first),
-            held: Vec::new(),
+            empty: checksum::sum(&first),
+            cached: Vec::new(),
             unsaved: BTreeSet::new(),
             first,
             is_first_saved: false,
@@ -87,7 +87,7 @@ impl Table {
         let mut table = Self::new(Some(file), page_bytes);
         let count = usize::try_from(length.checked_sub(table.offset(0))? / 4).ok()?;
         table.file.as_ref()?.read_exact_at(&mut table.first, BLOCK_BYTES as u64).ok()?;
-        table.held = table.entries(0, count.min(table.held_max)).ok()?;
+        table.cached = table.entries(0, count.min(table.cached_max)).ok()?;
         table.is_first_saved = true;
         Some(table)
     }
@@ -107,35 +107,35 @@ impl Table {
     }
 
     pub(super) fn get(&self, page: u32) -> io::Result<u32> {
-        let place = page as usize - 1;
-        let entry = if place < self.held_max {
-            self.held.get(place).copied().unwrap_or(0)
+        let index = page as usize - 1;
+        let entry = if index < self.cached_max {
+            self.cached.get(index).copied().unwrap_or(0)
         } else {
-            self.entries(place, 1)?[0]
+            self.entries(index, 1)?[0]
         };
         Ok(entry ^ self.empty)
     }
 
     pub(super) fn set(&mut self, page: u32, sum: u32) -> io::Result<()> {
-        let (place, entry) = (page as usize - 1, sum ^ self.empty);
-        if place >= self.held_max {
-            return self.write(&entry.to_le_bytes(), self.offset(place));
+        let (index, entry) = (page as usize - 1, sum ^ self.empty);
+        if index >= self.cached_max {
+            return self.write(&entry.to_le_bytes(), self.offset(index));
         }
-        if self.held.len() <= place {
+        if self.cached.len() <= index {
             // Doubling the capacity could take twice the memory that the budget allows.
-            self.held.reserve_exact((place + 1).next_multiple_of(BLOCK_SUMS) - self.held.len());
-            self.held.resize(place + 1, 0);
+            self.cached.reserve_exact((index + 1).next_multiple_of(BLOCK_SUMS) - self.cached.len());
+            self.cached.resize(index + 1, 0);
         }
-        if std::mem::replace(&mut self.held[place], entry) != entry {
-            self.unsaved.insert(place / BLOCK_SUMS);
+        if std::mem::replace(&mut self.cached[index], entry) != entry {
+            self.unsaved.insert(index / BLOCK_SUMS);
         }
         Ok(())
     }
 
     /// Forgets the pages behind the first `pages`.
-    pub(super) fn cut(&mut self, pages: u32) -> io::Result<()> {
-        debug_assert!(self.held.len() <= self.held_max, "the checksums stay within their budget");
-        self.held.truncate(pages as usize);
+    pub(super) fn truncate(&mut self, pages: u32) -> io::Result<()> {
+        debug_assert!(self.cached.len() <= self.cached_max, "the checksums stay within their budget");
+        self.cached.truncate(pages as usize);
         let length = self.offset(pages as usize);
         match &self.file {
             Some(file) if file.metadata()?.len() > length => file.set_len(length),
@@ -144,25 +144,25 @@ impl Table {
     }
 
     /// The checksum of the database that the main file and `marked` make together.
-    pub(super) fn seal(&self, marked: &Frames) -> io::Result<Seal> {
+    pub(super) fn checksum(&self, marked: &FrameSummary) -> io::Result<DatabaseChecksum> {
         debug_assert!(
-            self.file.is_none() || self.held_max.is_multiple_of(BLOCK_SUMS),
+            self.file.is_none() || self.cached_max.is_multiple_of(BLOCK_SUMS),
             "a block is either in memory or only in the file"
         );
-        let mut seal = Seal(0);
+        let mut checksum = DatabaseChecksum(0);
         for start in (0..marked.database_pages).step_by(BLOCK_SUMS) {
-            let place = start as usize;
-            let mut entries = if place < self.held_max {
-                self.held.iter().skip(place).take(BLOCK_SUMS).copied().collect()
+            let index = start as usize;
+            let mut entries = if index < self.cached_max {
+                self.cached.iter().skip(index).take(BLOCK_SUMS).copied().collect()
             } else {
-                self.entries(place, BLOCK_SUMS)?
+                self.entries(index, BLOCK_SUMS)?
             };
             entries.resize(BLOCK_SUMS, 0);
             for (page, entry) in (start + 1..=marked.database_pages).zip(entries) {
-                seal.change(page, self.empty, marked.sum_of(page).unwrap_or(entry ^ self.empty));
+                checksum.change(page, self.empty, marked.sum_of(page).unwrap_or(entry ^ self.empty));
             }
         }
-        Ok(seal)
+        Ok(checksum)
     }
 
     /// Writes what the file lacks, and returns the file for the caller to sync.
@@ -180,7 +180,7 @@ impl Table {
             self.is_first_saved = true;
         }
         while let Some(&block) = self.unsaved.first() {
-            let entries = self.held.iter().skip(block * BLOCK_SUMS).take(BLOCK_SUMS);
+            let entries = self.cached.iter().skip(block * BLOCK_SUMS).take(BLOCK_SUMS);
             let bytes: Vec<u8> = entries.flat_map(|entry| entry.to_le_bytes()).collect();
             self.write(&bytes, self.offset(block * BLOCK_SUMS))?;
             stats::add_blocks(Stat::WrittenOther, 0, bytes.len() as u64);
@@ -190,13 +190,13 @@ impl Table {
     }
 
     /// Reads entries from the file. Those behind its end are 0.
-    fn entries(&self, place: usize, count: usize) -> io::Result<Vec<u32>> {
+    fn entries(&self, index: usize, count: usize) -> io::Result<Vec<u32>> {
         let mut entries = Vec::with_capacity(count);
         let mut bytes = [0; BLOCK_BYTES];
         while entries.len() < count {
             let bytes = &mut bytes[..4 * (count - entries.len()).min(BLOCK_SUMS)];
             if let Some(file) = &self.file {
-                read_or_zero(file, self.offset(place + entries.len()), bytes)?;
+                read_or_zero(file, self.offset(index + entries.len()), bytes)?;
             }
             entries.extend(bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes));
         }
@@ -207,8 +207,8 @@ impl Table {
         self.file.as_ref().map_or(Ok(()), |file| file.write_all_at(bytes, offset))
     }
 
-    fn offset(&self, place: usize) -> u64 {
-        BLOCK_BYTES as u64 + u64::from(self.page_bytes) + 4 * place as u64
+    fn offset(&self, index: usize) -> u64 {
+        BLOCK_BYTES as u64 + u64::from(self.page_bytes) + 4 * index as u64
     }
 }
 
@@ -243,22 +243,22 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(NAME);
         let file = File::options().read(true).write(true).create_new(true).open(&path).unwrap();
-        let (mut small, mut large) = (Table::new(Some(file), 512), Table::new(None, 512));
-        small.held_max = BLOCK_SUMS;
+        let (mut small, mut large) = (SumsTable::new(Some(file), 512), SumsTable::new(None, 512));
+        small.cached_max = BLOCK_SUMS;
         for table in [&mut small, &mut large] {
             (1..5000).for_each(|page| table.set(page, page * 7).unwrap());
-            table.cut(3000).unwrap();
+            table.truncate(3000).unwrap();
             table.set(3002, 5).unwrap();
             table.set_first(&[9; 512]);
             table.save().unwrap();
         }
-        assert_eq!(small.held.len(), BLOCK_SUMS);
-        let marked = Frames { pages: vec![(2, 1), (2900, 1)], database_pages: 3002 };
-        let seal = large.seal(&marked).unwrap();
-        for table in [small, large, Table::open(&path).unwrap()] {
+        assert_eq!(small.cached.len(), BLOCK_SUMS);
+        let marked = FrameSummary { pages: vec![(2, 1), (2900, 1)], database_pages: 3002 };
+        let checksum = large.checksum(&marked).unwrap();
+        for table in [small, large, SumsTable::open(&path).unwrap()] {
             let sums = [1, 3000, 3001, 3002, 4000].map(|page| table.get(page).unwrap());
             assert_eq!(sums, [7, 21_000, table.empty, 5, table.empty]);
-            assert_eq!((table.first(), table.seal(&marked).unwrap()), (&[9; 512][..], seal));
+            assert_eq!((table.first(), table.checksum(&marked).unwrap()), (&[9; 512][..], checksum));
         }
     }
 

@@ -23,7 +23,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use super::header::word;
-use super::seal::{self, PageId};
+use super::checksum::{self, PageId};
 use crate::storage::durable;
 
 /// Bytes before the first frame (SQLite: fileformat2.html, section 4.1).
@@ -97,7 +97,7 @@ fn set_length(path: &Path, length: u64) -> io::Result<()> {
 /// Counts the leading valid frames up to the last commit within `frames_max`.
 pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::Result<u32> {
     let count = || -> io::Result<u32> {
-        let mut walk = Walk::from(path, header, 0)?;
+        let mut walk = FrameReader::from(path, header, 0)?;
         let mut committed = 0;
         for number in 1..=frames_max {
             match walk.next() {
@@ -114,14 +114,14 @@ pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::R
 }
 
 /// Reads frames in order and verifies the running checksum.
-struct Walk<'h> {
+struct FrameReader<'h> {
     reader: BufReader<File>,
     header: &'h Header,
     frame: Vec<u8>,
     sum: [u32; 2],
 }
 
-impl<'h> Walk<'h> {
+impl<'h> FrameReader<'h> {
     /// Starts at the zero-based frame `number`, trusting the previous frame's checksum.
     fn from(path: &Path, header: &'h Header, number: u32) -> io::Result<Self> {
         let file = File::open(path)?;
@@ -164,14 +164,14 @@ impl<'h> Walk<'h> {
 
 /// A summary of a range of frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Frames {
+pub(super) struct FrameSummary {
     /// Each page that is among them, and the checksum of its last version. Sorted.
     pub(super) pages: Vec<(u32, u32)>,
     /// The database's page count after the last commit in the range.
     pub(super) database_pages: u32,
 }
 
-impl Frames {
+impl FrameSummary {
     pub(super) fn sum_of(&self, page: u32) -> Option<u32> {
         let at = self.pages.binary_search_by_key(&page, |(page, _)| *page);
         at.ok().map(|at| self.pages[at].1)
@@ -196,14 +196,14 @@ pub(super) fn read_frames(
     header: &Header,
     frames: Range<u32>,
     mut accepts: impl FnMut(u32, PageId, &[u8]) -> bool,
-) -> io::Result<Frames> {
-    let read = || -> io::Result<Frames> {
-        let mut walk = Walk::from(path, header, frames.start)?;
+) -> io::Result<FrameSummary> {
+    let read = || -> io::Result<FrameSummary> {
+        let mut walk = FrameReader::from(path, header, frames.start)?;
         let mut pages = BTreeMap::new();
         let mut database_pages = 0;
         for number in frames {
             let is_intact = walk.next()?;
-            let id = PageId { page: walk.page(), sum: seal::sum(walk.content()) };
+            let id = PageId { page: walk.page(), sum: checksum::sum(walk.content()) };
             if !is_intact || !accepts(number, id, walk.content()) {
                 let what = format!("frame {number} is not what was written");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
@@ -213,7 +213,7 @@ pub(super) fn read_frames(
                 database_pages = walk.database_pages();
             }
         }
-        Ok(Frames { pages: pages.into_iter().collect(), database_pages })
+        Ok(FrameSummary { pages: pages.into_iter().collect(), database_pages })
     };
     read().map_err(|error| durable::at(path, &error))
 }

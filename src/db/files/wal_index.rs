@@ -32,7 +32,7 @@ pub(in crate::db) const CHECKPOINT_LOCK_AT: u8 = 121;
 
 /// Where a WAL stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::db) struct Position {
+pub(in crate::db) struct WalPosition {
     /// Frames up to the last commit.
     pub(in crate::db) frames: u32,
     /// How many of them the main file holds.
@@ -41,7 +41,7 @@ pub(in crate::db) struct Position {
     pub(in crate::db) salts: [u8; 8],
 }
 
-impl Position {
+impl WalPosition {
     pub(in crate::db) fn read(index: &File) -> io::Result<Self> {
         let mut bytes = [0; COPIED_AT + 4];
         index.read_exact_at(&mut bytes, 0)?;

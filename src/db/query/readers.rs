@@ -16,7 +16,7 @@ use crate::command::Statement;
 use crate::db::cache::{WriteBackCache, CacheVersion};
 use crate::db::check::load::immutable_uri;
 use crate::db::files::healing::Healer;
-use crate::db::files::seal::PageId;
+use crate::db::files::checksum::PageId;
 use crate::db::run::counters::Counters;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
@@ -261,7 +261,7 @@ impl Readers {
 
     /// Whether the start has found damage, and no checksums that tell in which page.
     pub(crate) fn is_unproven(&self) -> bool {
-        self.version().is_some_and(|version| version.stored.sums().is_unproven())
+        self.version().is_some_and(|version| version.stored.sums().is_unverified())
     }
 
     fn version(&self) -> Option<CacheVersion> {

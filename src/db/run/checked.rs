@@ -17,8 +17,8 @@ use rusqlite::ffi;
 use super::fault::{Damage, note_disk_full};
 use super::vfs;
 use crate::db::files::header::HEADER_BYTES;
-use crate::db::files::page_sums::{Place, Sums};
-use crate::db::files::seal::PageId;
+use crate::db::files::page_sums::{PageLocation, PageSums};
+use crate::db::files::checksum::PageId;
 use crate::db::files::wal;
 use crate::os;
 
@@ -33,7 +33,7 @@ const PAGE_SIZE_AT: usize = 16;
 type Methods = ffi::sqlite3_io_methods;
 
 /// The databases that are checked, the latest last.
-static WATCHED: Mutex<Vec<(PathBuf, Sums)>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<(PathBuf, PageSums)>> = Mutex::new(Vec::new());
 
 /// Our methods for each of SQLite's tables of methods.
 static METHODS: Mutex<Vec<(&'static Methods, &'static Methods)>> = Mutex::new(Vec::new());
@@ -49,12 +49,12 @@ pub(in crate::db) struct Watch(PathBuf);
 /// What follows SQLite's own state of an open file.
 struct Tail {
     default: &'static Methods,
-    sums: Sums,
+    sums: PageSums,
     is_wal: bool,
 }
 
 impl Watch {
-    pub(in crate::db) fn new(sums: &Sums) -> Self {
+    pub(in crate::db) fn new(sums: &PageSums) -> Self {
         let path = canonical(sums.database());
         os::lock(&WATCHED).push((path.clone(), sums.clone()));
         Self(path)
@@ -267,12 +267,12 @@ unsafe extern "C" fn characteristics(file: *mut ffi::sqlite3_file) -> c_int {
 
 impl Tail {
     /// The page that these bytes of the file are, if they are exactly one.
-    fn place(&self, at: u64, length: usize) -> Option<Place> {
+    fn place(&self, at: u64, length: usize) -> Option<PageLocation> {
         let page_bytes = self.sums.page_bytes();
         let place = if self.is_wal {
-            Place::Frame(wal::frame_at(page_bytes, at)?)
+            PageLocation::Frame(wal::frame_at(page_bytes, at)?)
         } else {
-            Place::Main(u32::try_from(at / u64::from(page_bytes) + 1).ok()?)
+            PageLocation::Main(u32::try_from(at / u64::from(page_bytes) + 1).ok()?)
         };
         (length == page_bytes as usize && self.sums.offset(place) == at).then_some(place)
     }
@@ -283,8 +283,8 @@ impl Tail {
         let frame = wal::frame_at(sums.page_bytes(), at);
         let begins = |frame: &u32| wal::frame_offset(sums.page_bytes(), *frame) == at;
         match self.place(at, bytes.len()) {
-            Some(Place::Main(page)) => return sums.note_page(page, bytes),
-            Some(Place::Frame(frame)) => sums.note_frame_page(frame, bytes),
+            Some(PageLocation::Main(page)) => return sums.note_page(page, bytes),
+            Some(PageLocation::Frame(frame)) => sums.note_frame_page(frame, bytes),
             None if !is_wal => {}
             None if at == 0 => {
                 let salts = bytes.get(wal::SALTS_AT..).and_then(<[u8]>::first_chunk);

@@ -15,7 +15,7 @@ use super::changes::{Chain, PAGE_COUNT, without_counters};
 use super::draft::Step;
 use super::page_writer::Writing;
 use crate::db::cache::{WriteBackCache, OldReads, PageSlots, StoredPages};
-use crate::db::files::page_sums::Sums;
+use crate::db::files::page_sums::PageSums;
 use crate::db::run::checked::{self, Watch};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::vfs::Clock;
@@ -89,7 +89,7 @@ impl From<io::Error> for Unwritten {
 
 impl Base {
     /// Opens the database for writing, creating it if needed.
-    pub(in crate::db) fn open(sums: &Sums) -> Result<Self, Fault> {
+    pub(in crate::db) fn open(sums: &PageSums) -> Result<Self, Fault> {
         let (path, watch, files) = (sums.database(), Watch::new(sums), Clock::register());
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));

@@ -284,7 +284,7 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         }
         let (changes, to, _) = encoder.finish().unwrap();
 
-        let sums = crate::db::files::page_sums::Sums::of_file(&old);
+        let sums = crate::db::files::page_sums::PageSums::of_file(&old);
         let mut base = Base::open(&sums).unwrap();
         // An entry without changes comes first. SQLite corrects the header then.
         base.write(&mut [], &|_| Ok(())).unwrap();

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::db::lineage::{Lineage, Stretch};
+use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
 use crate::node::board::{Board, Divergence};
 use crate::node::cluster::membership::id_of;
@@ -84,9 +84,9 @@ impl LeaderCheck {
 /// before it. The leader's log no longer reaches back that far, so only the lineage tells.
 fn lacks_change(copy: &Standing, board: &Board, before_start: EntryId) -> bool {
     let disk = board.writer.disk();
-    let applied = Lineage::split(&disk.membership).0.up_to(disk.changed).stretches.pop();
-    let earlier = Stretch { term: before_start.term, id: 0, last: before_start.index };
-    let theirs = copy.lineage().stretches;
+    let applied = Lineage::split(&disk.membership).0.up_to(disk.changed).term_ranges.pop();
+    let earlier = TermRange { term: before_start.term, id: 0, last: before_start.index };
+    let theirs = copy.lineage().term_ranges;
     applied.into_iter().chain([earlier]).any(|own| {
         let is_covered = (1..=copy.applied.index).contains(&own.last)
             && theirs.first().map_or(copy.changed.index == 0, |oldest| oldest.term <= own.term);

@@ -45,7 +45,7 @@ pub(super) fn open_database(
     let mark = Mark::read(&folder).ok();
     let members = mark.and_then(|mark| Membership::decode(mark.standing.membership.as_bytes()));
     let has_peers = identity.is_some_and(|own| has_peers(settings, own, members.as_ref()));
-    if !has_peers || !recovery::give_up(&folder, &aside).map_err(sentence)? {
+    if !has_peers || !recovery::quarantine(&folder, &aside).map_err(sentence)? {
         return Err(sentence(damage));
     }
     log::warn!(

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::command::Command;
-use crate::db::lineage::{Lineage, Stretch};
+use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
 use crate::memory;
 use crate::raft::{EntryId, HardState, Index};
@@ -123,7 +123,7 @@ impl Comparison<'_> {
         if archived.index <= last.index || archived.term < last.term || is_put_back {
             return Ok(false);
         }
-        Ok(continues(&timeline.lineage().stretches, &self.lineage_at_end(log)?.stretches, last))
+        Ok(continues(&timeline.lineage().term_ranges, &self.lineage_at_end(log)?.term_ranges, last))
     }
 
     fn lineage_at_end(&self, log: &Log) -> io::Result<Lineage> {
@@ -169,11 +169,11 @@ impl Comparison<'_> {
 
 /// Whether an archive has the same changes as a log that ends at `last`, as far as both lineages
 /// go.
-fn continues(archived: &[Stretch], own: &[Stretch], last: EntryId) -> bool {
+fn continues(archived: &[TermRange], own: &[TermRange], last: EntryId) -> bool {
     let (Some(oldest), Some(newest)) = (archived.first(), archived.last()) else { return true };
-    let open = Stretch { last: Index::MAX, ..*newest };
-    let is_archived = |own: &Stretch| open.has(own) || archived.iter().any(|it| it.has(own));
-    let is_own = |archived: &Stretch| archived.last == 0 || own.iter().any(|it| it.has(archived));
+    let open = TermRange { last: Index::MAX, ..*newest };
+    let is_archived = |own: &TermRange| open.has(own) || archived.iter().any(|it| it.has(own));
+    let is_own = |archived: &TermRange| archived.last == 0 || own.iter().any(|it| it.has(archived));
     let ended = own.first().map_or(last.term, |first| first.term)..last.term;
     own.iter().filter(|it| (oldest.term..=newest.term).contains(&it.term)).all(is_archived)
         && archived.iter().filter(|it| ended.contains(&it.term)).all(is_own)
@@ -194,7 +194,7 @@ mod tests {
             ("0:0:0,2:a:20,3:b:22", "0:0:0,2:a:30", 2, false),
             ("0:0:0,2:a:30,3:b:32", "0:0:0,2:a:29", 3, false),
         ] {
-            let [theirs, ours] = [archived, own].map(|text| Lineage::parse(text).stretches);
+            let [theirs, ours] = [archived, own].map(|text| Lineage::parse(text).term_ranges);
             let found = continues(&theirs, &ours, EntryId { term, index: 30 });
             assert_eq!(found, is_same, "{archived} after {own}");
         }

@@ -160,7 +160,7 @@ impl Handle {
         let terms = (Allowance::Usual, Some(&staged), &Terms::default());
         let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
         if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
-            unknown.forebears.extend(staged.as_forebear().ok());
+            unknown.ancestors.extend(staged.as_forebear().ok());
         }
         let origin = origin.unwrap_or_default().to_string();
         let _under_way = Arc::clone(&self.inner.board.writes);

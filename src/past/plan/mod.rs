@@ -13,7 +13,7 @@ mod ranking;
 use std::cmp::Reverse;
 
 use super::catalogue::Entry;
-use crate::db::lineage::{Forebear, Lineage, Stretch};
+use crate::db::lineage::{Ancestor, Lineage, TermRange};
 use crate::raft::EntryId;
 
 pub(crate) use ranking::{idle_restores, newest, unbeaten};
@@ -81,19 +81,19 @@ impl Position {
         if entry >= self.changed.index {
             return self.clone();
         }
-        let stretch = self.lineage.stretches.iter().find(|stretch| stretch.last >= entry);
+        let stretch = self.lineage.term_ranges.iter().find(|stretch| stretch.last >= entry);
         let term = stretch.map_or(self.changed.term, |stretch| stretch.term);
         Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
     }
 
-    fn stretch(&self) -> Stretch {
-        let unnamed = Stretch { term: self.changed.term, id: 0, last: self.changed.index };
-        self.lineage.stretches.last().copied().unwrap_or(unnamed)
+    fn stretch(&self) -> TermRange {
+        let unnamed = TermRange { term: self.changed.term, id: 0, last: self.changed.index };
+        self.lineage.term_ranges.last().copied().unwrap_or(unnamed)
     }
 
     /// Its own term ranges, the newest first.
-    fn stretches(&self) -> impl Iterator<Item = Stretch> {
-        [self.stretch()].into_iter().chain(self.lineage.stretches.iter().rev().skip(1).copied())
+    fn stretches(&self) -> impl Iterator<Item = TermRange> {
+        [self.stretch()].into_iter().chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
     }
 
     /// Whether `old` is an earlier state of the same timeline, or has the same data. Without ids,
@@ -102,13 +102,13 @@ impl Position {
         self.cluster == old.cluster && self.includes(old.stretch(), is_doubted)
     }
 
-    fn includes(&self, stretch: Stretch, is_doubted: bool) -> bool {
+    fn includes(&self, stretch: TermRange, is_doubted: bool) -> bool {
         is_within(stretch, &self.stretches().collect::<Vec<_>>(), is_doubted)
     }
 }
 
 /// Whether a database with the `known` term ranges has all changes of `own`.
-fn is_within(own: Stretch, known: &[Stretch], is_doubted: bool) -> bool {
+fn is_within(own: TermRange, known: &[TermRange], is_doubted: bool) -> bool {
     if known.iter().all(|range| range.term > own.term) {
         // The lineage does not go back that far, so only the entry numbers tell.
         return !is_doubted && known.iter().any(|range| own.last <= range.last);
@@ -140,18 +140,18 @@ impl Stored {
     }
 
     /// What a database that is restored from it descends from. The last term range comes first.
-    pub(crate) fn bequest(&self) -> Vec<Forebear> {
+    pub(crate) fn bequest(&self) -> Vec<Ancestor> {
         let Position { cluster, lineage, .. } = &self.position;
         let mut stretches = Vec::new();
         if !cluster.is_empty() {
             stretches.extend(self.position.stretches());
         }
         let mut own =
-            stretches.into_iter().map(|stretch| Forebear::Stretch(cluster.clone(), stretch));
-        let replaced = self.copy.replaces.iter().map(|it| Forebear::File(it.clone(), i64::MAX));
+            stretches.into_iter().map(|stretch| Ancestor::TermRange(cluster.clone(), stretch));
+        let replaced = self.copy.replaces.iter().map(|it| Ancestor::File(it.clone(), i64::MAX));
         // A lineage is cut at its end, and a takeover stands for more than an old term range does.
         let first = own.next().into_iter().chain(replaced);
-        first.chain(own).chain(lineage.forebears.iter().cloned()).collect()
+        first.chain(own).chain(lineage.ancestors.iter().cloned()).collect()
     }
 
     fn order(&self) -> StateOrder {
@@ -212,14 +212,14 @@ impl Stored {
             return Some(FOR_EVER);
         }
         let (mut stretches, mut alive_at, mut loaded_at) = (Vec::new(), 0, None);
-        for forebear in &self.position.lineage.forebears {
+        for forebear in &self.position.lineage.ancestors {
             match forebear {
-                Forebear::Stretch(name, stretch) if name == cluster => stretches.push(*stretch),
-                Forebear::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
-                Forebear::File(name, time) if self.has_loaded_all(old, name, *time) => {
+                Ancestor::TermRange(name, stretch) if name == cluster => stretches.push(*stretch),
+                Ancestor::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
+                Ancestor::File(name, time) if self.has_loaded_all(old, name, *time) => {
                     loaded_at = loaded_at.max(Some(time.unsigned_abs()));
                 }
-                Forebear::Stretch(..) | Forebear::Alive(..) | Forebear::File(..) => {}
+                Ancestor::TermRange(..) | Ancestor::Alive(..) | Ancestor::File(..) => {}
             }
         }
         let is_doubted = head.copy.is_left || head.is_stored_after(self);
@@ -335,7 +335,7 @@ impl<'s> History<'s> {
     /// earlier one, unless its oldest backup shows that it began without that data.
     pub(crate) fn may_be_restored_from(&self, old: &Self) -> bool {
         let Some(first) = self.copies().next_back() else { return false };
-        if self.0.iter().chain(&old.0).any(|state| state.position.lineage.is_born) {
+        if self.0.iter().chain(&old.0).any(|state| state.position.lineage.is_kept_from_start) {
             // A later release has begun one of them.
             return false;
         }
@@ -354,7 +354,7 @@ impl<'s> History<'s> {
 }
 
 fn short_name(state: &Stored) -> String {
-    let Stretch { id, last, .. } = state.position.stretch();
+    let TermRange { id, last, .. } = state.position.stretch();
     format!("{}-{:06x}", state.position.cluster, if id == 0 { last } else { id.into() })
 }
 

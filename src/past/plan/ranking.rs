@@ -5,7 +5,7 @@
 //! lacks, so it has not diverged from the source, nor from a timeline that outranks the source.
 
 use super::{History, Stored};
-use crate::db::lineage::Forebear;
+use crate::db::lineage::Ancestor;
 
 struct Ranking<'s> {
     /// The one that was stored last comes first.
@@ -84,14 +84,14 @@ fn is_idle_restore(new: &History<'_>, source: &History<'_>) -> bool {
     let unwritten = lineages.find(|lineage| lineage.only_loaded == Some(head.changed.index));
     let usable = source.0.iter().filter(|state| !state.is_missing && !state.is_spent);
     let mut positions = usable.map(|state| &state.position);
-    match unwritten.and_then(|lineage| lineage.forebears.first()) {
-        Some(Forebear::Stretch(name, loaded)) => {
+    match unwritten.and_then(|lineage| lineage.ancestors.first()) {
+        Some(Ancestor::TermRange(name, loaded)) => {
             name == cluster && positions.any(|position| position.includes(*loaded, false))
         }
-        Some(Forebear::File(name, _)) => source
+        Some(Ancestor::File(name, _)) => source
             .file(name)
             .is_some_and(|file| positions.any(|it| it.changed >= file.position.changed)),
-        Some(Forebear::Alive(..)) | None => false,
+        Some(Ancestor::Alive(..)) | None => false,
     }
 }
 

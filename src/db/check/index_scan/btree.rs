@@ -10,7 +10,7 @@ use std::path::Path;
 use super::Unproven;
 use super::record::varint;
 use crate::db::check::untrusted::CheckCancellation;
-use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
+use crate::db::files::header::{TextEncoding, HEADER_BYTES, DatabaseHeader};
 
 /// Header offset of the number of reserved bytes per page.
 const RESERVED_AT: usize = 20;
@@ -40,7 +40,7 @@ pub(super) struct BtreeFile {
     page_bytes: usize,
     /// Bytes of a page without the reserved ones.
     usable: usize,
-    pub(super) encoding: Encoding,
+    pub(super) encoding: TextEncoding,
 }
 
 impl BtreeFile {
@@ -48,7 +48,7 @@ impl BtreeFile {
         let file = File::open(path).or(Err(Unproven))?;
         let mut head = [0; HEADER_BYTES];
         file.read_exact_at(&mut head, 0).or(Err(Unproven))?;
-        let header = Header::parse(&head).or(Err(Unproven))?;
+        let header = DatabaseHeader::parse(&head).or(Err(Unproven))?;
         let pages = file.metadata().or(Err(Unproven))?.len() / u64::from(header.page_bytes);
         let page_bytes = header.page_bytes as usize;
         let usable = page_bytes - usize::from(head[RESERVED_AT]);

@@ -35,7 +35,7 @@ use self::plan::{IndexTree, TreeContent};
 use self::record::IndexRecord;
 use super::error::LoadError;
 use super::untrusted::CheckCancellation;
-use crate::db::files::header::Encoding;
+use crate::db::files::header::TextEncoding;
 
 pub(super) use self::plan::filter_of;
 
@@ -167,7 +167,7 @@ impl IndexScans<'_> {
     fn hash_expected(&self, connection: &Connection, select: &str) -> Result<EntrySetHash, Unproven> {
         let mut statement = connection.prepare(select)?;
         let columns = statement.column_count();
-        let is_doubled = self.trees.encoding != Encoding::Utf8;
+        let is_doubled = self.trees.encoding != TextEncoding::Utf8;
         let (mut sum, mut rows) = (EntrySetHash::default(), statement.query([])?);
         while let Some(row) = rows.next()? {
             let mut hasher = self.key.build_hasher();

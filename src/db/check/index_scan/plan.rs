@@ -6,7 +6,7 @@ use rusqlite::{Connection, Row};
 
 use super::Unproven;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::files::header::Encoding;
+use crate::db::files::header::TextEncoding;
 use crate::db::run::extensions;
 use crate::db::sql::lexer::{Kind, Tokens};
 
@@ -89,10 +89,10 @@ struct IndexedTable<'a> {
     columns: Vec<(String, bool)>,
     /// The index that holds the rows of a WITHOUT ROWID table.
     rows_in: Option<&'a str>,
-    encoding: Encoding,
+    encoding: TextEncoding,
 }
 
-pub(super) fn read(connection: &Connection, encoding: Encoding) -> Result<IndexScanPlan, Unproven> {
+pub(super) fn read(connection: &Connection, encoding: TextEncoding) -> Result<IndexScanPlan, Unproven> {
     let schema = schema(connection)?;
     let mut plan = IndexScanPlan { indexes: Vec::new(), unproven: BTreeSet::new() };
     for stored in schema.values().filter(|stored| stored.is_table) {
@@ -134,7 +134,7 @@ fn indexes_of(
     connection: &Connection,
     schema: &BtreeObjects,
     stored: &BtreeObject,
-    encoding: Encoding,
+    encoding: TextEncoding,
 ) -> Result<Vec<IndexTree>, Unproven> {
     let listed = pragma(connection, "index_list", &stored.name, |row| {
         let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
@@ -217,8 +217,8 @@ impl IndexedTable<'_> {
                 None => format!("({})", terms.get(at).ok_or(Unproven)?),
             };
             values.push(match self.encoding {
-                Encoding::Utf8 => value,
-                Encoding::Utf16Little | Encoding::Utf16Big => {
+                TextEncoding::Utf8 => value,
+                TextEncoding::Utf16Little | TextEncoding::Utf16Big => {
                     format!("{value}, CAST({value} AS BLOB)")
                 }
             });

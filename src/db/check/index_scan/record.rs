@@ -9,7 +9,7 @@ use rusqlite::types::ValueRef;
 
 use super::Unproven;
 use super::plan::{Collation, IndexTree, TreeContent};
-use crate::db::files::header::Encoding;
+use crate::db::files::header::TextEncoding;
 
 /// Four bytes of a varint count up to 256 MiB, and fit the `usize` of every machine.
 const VARINT_BYTES_MAX: usize = 4;
@@ -74,7 +74,7 @@ impl IndexRecord {
         &self,
         last: &Self,
         index: &IndexTree,
-        encoding: Encoding,
+        encoding: TextEncoding,
     ) -> Result<(), Unproven> {
         let mut has_null = false;
         let pairs = last.values().zip(self.values()).zip(&index.columns);
@@ -175,7 +175,7 @@ fn compare(
     left: ValueRef<'_>,
     right: ValueRef<'_>,
     collation: Collation,
-    encoding: Encoding,
+    encoding: TextEncoding,
 ) -> Result<Ordering, Unproven> {
     let reals = |left: f64, right: f64| left.partial_cmp(&right).unwrap_or(Ordering::Equal);
     let mixed = |integer: i64, real: f64| {
@@ -195,7 +195,7 @@ fn compare(
         (ValueRef::Blob(left), ValueRef::Blob(right)) => left.cmp(right),
         (ValueRef::Text(left), ValueRef::Text(right)) => {
             // BINARY compares the stored bytes. The other collations exist for UTF-8 only.
-            if collation == Collation::Binary || encoding == Encoding::Utf8 {
+            if collation == Collation::Binary || encoding == TextEncoding::Utf8 {
                 collate(left, right, collation)
             } else {
                 collate(&utf8(left, encoding)?, &utf8(right, encoding)?, collation)
@@ -223,9 +223,9 @@ fn trimmed(text: &[u8]) -> &[u8] {
 }
 
 /// Converts valid UTF-16.
-fn utf8(text: &[u8], encoding: Encoding) -> Result<Vec<u8>, Unproven> {
+fn utf8(text: &[u8], encoding: TextEncoding) -> Result<Vec<u8>, Unproven> {
     let (units, []) = text.as_chunks() else { return Err(Unproven) };
-    let unit = if encoding == Encoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };
+    let unit = if encoding == TextEncoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };
     let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
     text.map(String::into_bytes).or(Err(Unproven))
 }

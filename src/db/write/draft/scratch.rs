@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::db::files::seal::read_up_to;
+use crate::db::files::checksum::read_up_to;
 use crate::memory;
 use crate::storage::durable;
 

@@ -72,7 +72,7 @@ fn run(seed: u64) {
         let made = Connection::open(&path).unwrap();
         made.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
     }
-    let mut base = Base::open(&crate::db::files::page_sums::Sums::of_file(&path)).unwrap();
+    let mut base = Base::open(&crate::db::files::page_sums::PageSums::of_file(&path)).unwrap();
     let mut random = Random::new(seed);
     let mut chain = Chain::default();
     let (mut writer, mut draft) = begin(&base, folder.path(), chain);

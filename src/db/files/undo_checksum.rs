@@ -7,13 +7,13 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::seal::{self, Seal};
+use super::checksum::{self, DatabaseChecksum};
 use crate::storage::durable;
 
 const NAME: &str = "undo.seal";
 
 /// A stream of a database that fails at its end unless its checksum matches.
-struct Sealed {
+struct VerifyingReader {
     file: Box<dyn Read>,
     path: PathBuf,
     page_bytes: usize,
@@ -23,12 +23,12 @@ struct Sealed {
     /// The checksum of a page of zeros.
     empty: u32,
     /// The expected checksum minus the pages so far.
-    left: Seal,
+    left: DatabaseChecksum,
 }
 
 /// Records the checksum of the file `database`.
-pub(super) fn write(folder: &Path, database: &str, page_bytes: u32, seal: Seal) -> io::Result<()> {
-    durable::replace(&folder.join(NAME), format!("{database} {page_bytes} {}\n", seal.0).as_bytes())
+pub(super) fn write(folder: &Path, database: &str, page_bytes: u32, checksum: DatabaseChecksum) -> io::Result<()> {
+    durable::replace(&folder.join(NAME), format!("{database} {page_bytes} {}\n", checksum.0).as_bytes())
 }
 
 /// Checks `file`, the bytes of the database at `path`. An older release has left no database
@@ -36,24 +36,24 @@ pub(super) fn write(folder: &Path, database: &str, page_bytes: u32, seal: Seal) 
 pub(in crate::db) fn check(path: &Path, file: Box<dyn Read>) -> Box<dyn Read> {
     let text = fs::read_to_string(path.with_file_name(NAME)).unwrap_or_default();
     let words: Vec<&str> = text.split_whitespace().collect();
-    let [name, page_bytes, seal] = words[..] else { return file };
+    let [name, page_bytes, checksum] = words[..] else { return file };
     if !path.ends_with(name) {
         return file;
     }
-    match (page_bytes.parse(), seal.parse()) {
-        (Ok(page_bytes @ 512..=65_536), Ok(seal)) => {
-            let (path, empty) = (path.to_owned(), seal::sum(&vec![0; page_bytes]));
-            let (page, left) = (Vec::new(), Seal(seal));
-            Box::new(Sealed { file, path, page_bytes, page, pages: 0, empty, left })
+    match (page_bytes.parse(), checksum.parse()) {
+        (Ok(page_bytes @ 512..=65_536), Ok(checksum)) => {
+            let (path, empty) = (path.to_owned(), checksum::sum(&vec![0; page_bytes]));
+            let (page, left) = (Vec::new(), DatabaseChecksum(checksum));
+            Box::new(VerifyingReader { file, path, page_bytes, page, pages: 0, empty, left })
         }
         _ => file,
     }
 }
 
-impl Read for Sealed {
+impl Read for VerifyingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
-        if count == 0 && !buffer.is_empty() && self.left != Seal(0) {
+        if count == 0 && !buffer.is_empty() && self.left != DatabaseChecksum(0) {
             let path = self.path.display();
             return Err(io::Error::other(format!(
                 "the disk has damaged a page of {path}; sqlite3 can read the other rows from a \
@@ -64,7 +64,7 @@ impl Read for Sealed {
         let whole = self.page.len() - self.page.len() % self.page_bytes;
         for page in self.page[..whole].chunks(self.page_bytes) {
             self.pages += 1;
-            self.left.change(self.pages, seal::sum(page), self.empty);
+            self.left.change(self.pages, checksum::sum(page), self.empty);
         }
         self.page.drain(..whole);
         Ok(count)

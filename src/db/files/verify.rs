@@ -10,45 +10,45 @@ use std::path::Path;
 
 use super::healing::Healer;
 use super::mark::{Mark, State};
-use super::page_sums::{Known, Sums, Written};
-use super::seal::{self, PageId, Seal};
-use super::spare;
-use super::sums_table::{self, NAME, Table};
-use super::wal::{self, Frames};
+use super::page_sums::{ExpectedSums, PageSums, WalSums};
+use super::checksum::{self, PageId, DatabaseChecksum};
+use super::spare_mark;
+use super::sums_table::{self, NAME, SumsTable};
+use super::wal::{self, FrameSummary};
 use crate::db::run::connection::PAGE_BYTES;
 use crate::flaw::{Flaw, planted};
 use crate::storage::durable;
 
 /// A database as its mark describes it.
 #[derive(Clone, Debug)]
-pub(super) struct Proven {
-    pub(super) sums: Sums,
-    pub(super) seal: Seal,
+pub(super) struct VerifiedSums {
+    pub(super) sums: PageSums,
+    pub(super) checksum: DatabaseChecksum,
     /// The pages of the marked frames, which the main file may lack, and the database's size.
-    pub(super) marked: Frames,
+    pub(super) marked: FrameSummary,
 }
 
 /// Returns the checksums for `mark`. Without a database checksum, as in an older release's mark or
 /// for a new file, what the disk holds is all that can be known.
-pub(super) fn prove(folder: &Path, mark: &Mark, sealed: Option<Seal>, healer: Healer) -> Proven {
+pub(super) fn load_sums(folder: &Path, mark: &Mark, expected_checksum: Option<DatabaseChecksum>, healer: Healer) -> VerifiedSums {
     let database = mark.path(folder);
-    let sealed = if planted(Flaw::SumsFromDisk) { None } else { sealed };
+    let expected_checksum = if planted(Flaw::SumsFromDisk) { None } else { expected_checksum };
     // Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
-    let is_older = !folder.join(spare::NAME).exists() && Table::open(&folder.join(NAME)).is_none();
+    let is_older = !folder.join(spare_mark::NAME).exists() && SumsTable::open(&folder.join(NAME)).is_none();
     let (wal, frames) = match mark.state {
         // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),
         State::Whole(_) => Default::default(),
     };
-    let verifier = SumsVerifier { folder, mark, frames, expected: sealed, is_older };
+    let verifier = SumsVerifier { folder, mark, frames, expected: expected_checksum, is_older };
     let loaded = verifier.load();
     let is_unreadable = loaded.is_err();
     let mut main = loaded.unwrap_or_else(|error| {
         log::error!("{}", durable::at(&database, &error));
-        Table::new(None, PAGE_BYTES)
+        SumsTable::new(None, PAGE_BYTES)
     });
     let (marked, found) = (verifier.marked_frames(&main), verifier.checksum_of(&main));
-    let differs = sealed.is_some() && found != sealed;
+    let differs = expected_checksum.is_some() && found != expected_checksum;
     if differs && is_older {
         log::warn!(
             "{} lacks the checksum that an older release has left for it, and is taken as it is: \
@@ -57,11 +57,11 @@ pub(super) fn prove(folder: &Path, mark: &Mark, sealed: Option<Seal>, healer: He
         );
     }
     let is_corrupt = differs && !is_older;
-    let is_unproven = is_unreadable || is_corrupt || main.cut(marked.database_pages).is_err();
-    let sums = Sums::new(&database, Known { main, wal }, is_unproven, healer);
+    let is_unverified = is_unreadable || is_corrupt || main.truncate(marked.database_pages).is_err();
+    let sums = PageSums::new(&database, ExpectedSums { main, wal }, is_unverified, healer);
     // The mark keeps a checksum that has failed, so that every later start finds the damage too.
-    let seal = if is_corrupt { sealed } else { found };
-    Proven { sums, seal: seal.unwrap_or(Seal(0)), marked }
+    let checksum = if is_corrupt { expected_checksum } else { found };
+    VerifiedSums { sums, checksum: checksum.unwrap_or(DatabaseChecksum(0)), marked }
 }
 
 /// Compares page checksums with the database checksum in a mark.
@@ -69,18 +69,18 @@ struct SumsVerifier<'a> {
     folder: &'a Path,
     mark: &'a Mark,
     /// The frames of the WAL that the mark covers.
-    frames: Frames,
-    expected: Option<Seal>,
+    frames: FrameSummary,
+    expected: Option<DatabaseChecksum>,
     /// Whether an older release wrote the mark, so that `expected` may be wrong.
     is_older: bool,
 }
 
 impl SumsVerifier<'_> {
     /// Returns the saved checksums if they match the mark. Otherwise it reads the main file.
-    fn load(&self) -> io::Result<Table> {
+    fn load(&self) -> io::Result<SumsTable> {
         let path = self.folder.join(NAME);
         if self.expected.is_some()
-            && let Some(saved) = Table::open(&path)
+            && let Some(saved) = SumsTable::open(&path)
             && self.matches(&saved)
         {
             return Ok(saved);
@@ -90,7 +90,7 @@ impl SumsVerifier<'_> {
         self.compute_and_save(&temporary).or_else(|_| self.compute(None))
     }
 
-    fn compute_and_save(&self, temporary: &Path) -> io::Result<Table> {
+    fn compute_and_save(&self, temporary: &Path) -> io::Result<SumsTable> {
         let file =
             File::options().read(true).write(true).create(true).truncate(true).open(temporary)?;
         let mut table = self.compute(Some(file))?;
@@ -103,7 +103,7 @@ impl SumsVerifier<'_> {
         Ok(table)
     }
 
-    fn compute(&self, file: Option<File>) -> io::Result<Table> {
+    fn compute(&self, file: Option<File>) -> io::Result<SumsTable> {
         let mut table = read_main(&self.mark.path(self.folder), file)?;
         if !self.matches(&table) && Mark::read(self.folder).is_ok_and(|stored| stored == *self.mark)
         {
@@ -112,48 +112,48 @@ impl SumsVerifier<'_> {
         Ok(table)
     }
 
-    fn matches(&self, table: &Table) -> bool {
+    fn matches(&self, table: &SumsTable) -> bool {
         self.expected.is_some() && self.checksum_of(table) == self.expected
     }
 
-    fn checksum_of(&self, table: &Table) -> Option<Seal> {
-        table.seal(&self.marked_frames(table)).ok()
+    fn checksum_of(&self, table: &SumsTable) -> Option<DatabaseChecksum> {
+        table.checksum(&self.marked_frames(table)).ok()
     }
 
-    fn marked_frames(&self, table: &Table) -> Frames {
+    fn marked_frames(&self, table: &SumsTable) -> FrameSummary {
         match self.mark.state {
             State::Draining { .. } => self.frames.clone(),
             State::Whole(stamp) => {
                 let pages = stamp.bytes.div_ceil(table.page_bytes().into());
-                Frames { pages: Vec::new(), database_pages: pages.try_into().unwrap_or(u32::MAX) }
+                FrameSummary { pages: Vec::new(), database_pages: pages.try_into().unwrap_or(u32::MAX) }
             }
         }
     }
 }
 
-fn read_main(database: &Path, mut file: Option<File>) -> io::Result<Table> {
+fn read_main(database: &Path, mut file: Option<File>) -> io::Result<SumsTable> {
     let mut table = None;
-    seal::read_pages(database, |number, page| {
+    checksum::read_pages(database, |number, page| {
         let page_bytes = u32::try_from(page.len()).expect("a page has 65,536 bytes at most");
-        let table = table.get_or_insert_with(|| Table::new(file.take(), page_bytes));
+        let table = table.get_or_insert_with(|| SumsTable::new(file.take(), page_bytes));
         if number == 1 {
             table.set_first(page);
         }
-        table.set(number, seal::sum(page))
+        table.set(number, checksum::sum(page))
     })?;
-    Ok(table.unwrap_or_else(|| Table::new(file, PAGE_BYTES)))
+    Ok(table.unwrap_or_else(|| SumsTable::new(file, PAGE_BYTES)))
 }
 
 /// An older release has taken its checksums before any damage that the file has now.
-fn add_version_1(table: &mut Table, folder: &Path) -> io::Result<()> {
+fn add_version_1(table: &mut SumsTable, folder: &Path) -> io::Result<()> {
     let mut known = (1..).zip(sums_table::of_version_1(folder).unwrap_or_default());
     known.try_for_each(|(page, sum)| sum.map_or(Ok(()), |sum| table.set(page, sum)))
 }
 
-fn read_wal(database: &Path, frames: u32) -> io::Result<(Written, Frames)> {
+fn read_wal(database: &Path, frames: u32) -> io::Result<(WalSums, FrameSummary)> {
     let path = wal::path_of(database);
     let header = wal::header(&path)?.ok_or(io::ErrorKind::InvalidData)?;
-    let mut written = Written { salts: header.salt_bytes(), ..Written::default() };
+    let mut written = WalSums { salts: header.salt_bytes(), ..WalSums::default() };
     let frames = wal::read_frames(&path, &header, 0..frames, |_, id: PageId, bytes| {
         written.frames.push(id);
         if id.page == 1 {
@@ -168,11 +168,11 @@ fn read_wal(database: &Path, frames: u32) -> io::Result<(Written, Frames)> {
 mod tests {
     use super::*;
 
-    impl Sums {
+    impl PageSums {
         /// The checksums of a file without a WAL, which need not exist.
         pub(in crate::db) fn of_file(database: &Path) -> Self {
-            let main = read_main(database, None).unwrap_or_else(|_| Table::new(None, PAGE_BYTES));
-            Self::new(database, Known { main, wal: Written::default() }, false, Healer::default())
+            let main = read_main(database, None).unwrap_or_else(|_| SumsTable::new(None, PAGE_BYTES));
+            Self::new(database, ExpectedSums { main, wal: WalSums::default() }, false, Healer::default())
         }
     }
 }

@@ -9,8 +9,8 @@ use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::header::{HEADER_BYTES, Header};
-use super::wal::Frames;
+use super::header::{HEADER_BYTES, DatabaseHeader};
+use super::wal::FrameSummary;
 use crate::db::run::{meanwhile, random};
 
 /// Bytes read at a time: few system calls, and still within the processor's cache.
@@ -25,7 +25,7 @@ pub(crate) struct PageId {
 
 /// The checksum of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) struct Seal(pub(super) u64);
+pub(in crate::db) struct DatabaseChecksum(pub(super) u64);
 
 /// The checksum of a page's bytes. It is never 0, which version 1 of `sums` has for "unknown".
 pub(in crate::db) fn sum(page: &[u8]) -> u32 {
@@ -55,7 +55,7 @@ pub(super) fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) -> io::Res
 /// the file open, because closing it here would drop the locks.
 pub(super) fn read_pages(
     path: &Path,
-    mut see: impl FnMut(u32, &[u8]) -> io::Result<()>,
+    mut visit: impl FnMut(u32, &[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
     let mut left = file.get_ref().metadata()?.len();
@@ -65,32 +65,32 @@ pub(super) fn read_pages(
     }
     file.read_exact(&mut head)?;
     file.rewind()?;
-    let Ok(header) = Header::parse(&head) else { return Ok(()) };
+    let Ok(header) = DatabaseHeader::parse(&head) else { return Ok(()) };
     let (mut page, mut number) = (vec![0; header.page_bytes as usize], 0);
     while left > 0 {
         let count = page.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         file.read_exact(&mut page[..count])?;
         page[count..].fill(0);
         (left, number) = (left - count as u64, number + 1);
-        see(number, &page)?;
+        visit(number, &page)?;
         meanwhile::run();
     }
     Ok(())
 }
 
-impl Seal {
+impl DatabaseChecksum {
     /// Reads a whole file, and shows the checksum of each page to `see`. Returns `None` if it is no
     /// database.
-    pub(super) fn of(path: &Path, mut see: impl FnMut(u32, u32)) -> io::Result<Option<Self>> {
-        let mut sealed = None;
+    pub(super) fn of(path: &Path, mut visit: impl FnMut(u32, u32)) -> io::Result<Option<Self>> {
+        let mut state = None;
         read_pages(path, |number, page| {
-            let (seal, empty) = sealed.get_or_insert_with(|| (Self(0), sum(&vec![0; page.len()])));
+            let (checksum, empty) = state.get_or_insert_with(|| (Self(0), sum(&vec![0; page.len()])));
             let sum = sum(page);
-            seal.change(number, *empty, sum);
-            see(number, sum);
+            checksum.change(number, *empty, sum);
+            visit(number, sum);
             Ok(())
         })?;
-        Ok(sealed.map(|(seal, _)| seal))
+        Ok(state.map(|(checksum, _)| checksum))
     }
 
     /// Returns the database checksum after `written` is applied to a database of `pages`. `sum_of`
@@ -99,7 +99,7 @@ impl Seal {
         mut self,
         (pages, page_bytes): (u32, u32),
         sum_of: impl Fn(u32) -> io::Result<u32>,
-        written: &Frames,
+        written: &FrameSummary,
     ) -> io::Result<Self> {
         // A missing page counts as one of zeros, so a hole in the file needs no term.
         let empty = sum(&vec![0; page_bytes as usize]);
