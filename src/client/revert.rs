@@ -21,7 +21,7 @@ use super::session::{self, Session};
 use super::terminal::warn;
 use super::{diff, inspect};
 use crate::db::diff::DiffError;
-use crate::db::mend::{Choices, MendError, Plan, list_statements};
+use crate::db::revert::{RevertOptions, RevertError, RevertPlan, list_statements};
 use crate::db::rehearse;
 use crate::os;
 use crate::past::revert::{self, Page, Refusal};
@@ -127,7 +127,7 @@ impl RevertCommand {
         }
         let script = revert.rehearse(&mut planned, &archive, &mut files)?.map_err(Refusal::Mend)?;
         report_later_statements(&planned.plan, report);
-        let doubtful = planned.plan.doubtful_statements();
+        let doubtful = planned.plan.uncertain_statements();
         if files.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
             warn(OLD_LEADER);
         }
@@ -149,12 +149,12 @@ impl RevertCommand {
         })?;
         let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
-            return Err(Refusal::Mend(MendError::since_preview(why)).into());
+            return Err(Refusal::Mend(RevertError::since_preview(why)).into());
         }
         report["reverted"] = json!(true);
         let page = |last| history_page(last, session);
         revert.review(&mut planned, &mut archive, page, |why| why.to_string())?;
-        if planned.plan.doubtful_statements() != doubtful {
+        if planned.plan.uncertain_statements() != doubtful {
             report_later_statements(&planned.plan, report);
         }
         let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
@@ -162,9 +162,9 @@ impl RevertCommand {
         Ok(())
     }
 
-    fn choices(&self) -> Choices {
+    fn choices(&self) -> RevertOptions {
         let Self { keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
-        Choices {
+        RevertOptions {
             keep_columns,
             skip_rows,
             skip_statements,
@@ -174,18 +174,18 @@ impl RevertCommand {
     }
 
     fn failure(&self, why: RevertFailure, report: &mut Value) -> Failure {
-        if let RevertFailure::Refused(Refusal::Mend(MendError::Conflicts { count, first, .. })) = &why {
+        if let RevertFailure::Refused(Refusal::Mend(RevertError::Conflicts { count, first, .. })) = &why {
             let listed =
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
         }
-        if let RevertFailure::Refused(Refusal::Mend(MendError::Hidden(statements))) = &why {
+        if let RevertFailure::Refused(Refusal::Mend(RevertError::Hidden(statements))) = &why {
             report["doubtful_statements"] = json!(statements);
         }
         let entry = self.entry;
         match why {
             RevertFailure::Failed(failure) => failure,
-            RevertFailure::Refused(Refusal::Mend(MendError::File(error))) => unusable(error),
+            RevertFailure::Refused(Refusal::Mend(RevertError::File(error))) => unusable(error),
             RevertFailure::Refused(Refusal::NoEntry { .. } | Refusal::NoRequest(_)) => {
                 Failure::usage(why.to_string())
             }
@@ -204,7 +204,7 @@ impl RevertCommand {
 }
 
 /// Says what becomes of the later statements that the preview cannot show.
-fn report_later_statements(plan: &Plan, report: &mut Value) {
+fn report_later_statements(plan: &RevertPlan, report: &mut Value) {
     let kept = "these later statements set values of the entry again, and those values stay. \
         --reset-columns sets them back too. To use it after the revert, first revert the revert's \
         own entry, which quorlite history --grep revert lists";
@@ -212,7 +212,7 @@ fn report_later_statements(plan: &Plan, report: &mut Value) {
         rows, and only on those rows: they have already run on the others";
     for (key, text, all) in [
         ("kept_statements", kept, plan.kept_statements()),
-        ("doubtful_statements", doubtful, plan.doubtful_statements()),
+        ("doubtful_statements", doubtful, plan.uncertain_statements()),
     ] {
         if !all.is_empty() {
             warn(format_args!("{text}:\n{}", list_statements(&all).trim_end()));

@@ -58,7 +58,7 @@ mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod legacy;
-pub(crate) mod mend;
+pub(crate) mod revert;
 mod query;
 mod run;
 mod schema;

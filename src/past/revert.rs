@@ -11,7 +11,7 @@ use super::log_file::is_load;
 use super::reader::Archive;
 use super::store::{ArchiveError, Flaw};
 use crate::command::{Command, Work, history};
-use crate::db::mend::{Choices, MendError, Plan, Shared};
+use crate::db::revert::{RevertOptions, RevertError, RevertPlan, SharedEntry};
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.
 const NAMED_MAX: usize = 20;
@@ -36,7 +36,7 @@ pub(crate) struct Revert {
     pub(crate) entry: u64,
     /// One request of it, by its number in the history.
     pub(crate) request: Option<usize>,
-    pub(crate) choices: Choices,
+    pub(crate) choices: RevertOptions,
 }
 
 /// Why an entry is not taken back.
@@ -79,12 +79,12 @@ pub(crate) enum Refusal {
     #[error("entry {0} is reverted, but that cannot be checked: {1}")]
     Unchecked(u64, String),
     #[error("{0}")]
-    Mend(MendError),
+    Mend(RevertError),
 }
 
 /// The plan that reverts an entry.
 pub(crate) struct Planned {
-    pub(crate) plan: Plan,
+    pub(crate) plan: RevertPlan,
     /// The requests that it takes back.
     pub(crate) requests: Requests,
     /// The statements of the same entry that came after them, the newest first.
@@ -139,7 +139,7 @@ impl Revert {
             states = [before, after];
         }
         let plan =
-            Plan::of_entry((self.entry, request), [&states[0], &states[1]], self.choices.clone());
+            RevertPlan::of_entry((self.entry, request), [&states[0], &states[1]], self.choices.clone());
         let plan = plan.map_err(Refusal::Mend)?;
         let requests = requests.changing(plan.may_hide_changes());
         Ok(Planned { requests, plan, following, scratch: site.scratch()? })
@@ -151,10 +151,10 @@ impl Revert {
         planned: &mut Planned,
         archive: &Archive,
         site: &mut S,
-    ) -> Result<Result<PathBuf, MendError>, S::Error> {
+    ) -> Result<Result<PathBuf, RevertError>, S::Error> {
         let (copy, script) = (site.live()?, site.scratch()?);
         self.read_later(planned, archive, |last| site.page(last), None)?;
-        Ok(planned.plan.rehearse(&copy, &script).map(|()| script))
+        Ok(planned.plan.dry_run(&copy, &script).map(|()| script))
     }
 
     /// Fails if the script no longer fits what was written during the dry run, or a question.
@@ -209,7 +209,7 @@ impl Revert {
 }
 
 /// The requests of one entry, each with its statements as the history lists them.
-pub(crate) struct Requests(pub(super) Shared);
+pub(crate) struct Requests(pub(super) SharedEntry);
 
 /// A node's history from an entry backwards, the entry before that, and whether the log has it.
 pub(crate) type Page = (Vec<Value>, u64, bool);
@@ -287,11 +287,11 @@ impl Archive {
             .filter(|found| !is_load(found))
             .and_then(crate::storage::Entry::command);
         let Some((body, Ok(command))) = body.map(|body| (body, Command::decode(body))) else {
-            return Ok(Requests(Shared::default()));
+            return Ok(Requests(SharedEntry::default()));
         };
         let foreign_keys = matches!(command.work, Work::Pages(pages) if pages.foreign_keys);
         let (requests, stamp) = (history::by_request(entry, body), command.stamp);
-        Ok(Requests(Shared { requests, stamp, foreign_keys }))
+        Ok(Requests(SharedEntry { requests, stamp, foreign_keys }))
     }
 }
 
@@ -392,7 +392,7 @@ mod tests {
     fn only_requests_that_may_have_changed_data_share_an_entry() {
         let shares = |other: Value, may_hide_changes| {
             let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
-            Requests(Shared { requests: vec![vec![mistake], vec![other]], ..Shared::default() })
+            Requests(SharedEntry { requests: vec![vec![mistake], vec![other]], ..SharedEntry::default() })
                 .changing(may_hide_changes)
                 .is_shared()
         };

@@ -16,7 +16,7 @@ use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::scratch::{self, ScratchGuard};
 use crate::db::diff::Difference;
-use crate::db::mend::{Choices, MendError};
+use crate::db::revert::{RevertOptions, RevertError};
 use crate::db::outcome::StatementResult;
 use crate::db::upload::Room;
 use crate::node::{Accept, Format};
@@ -39,7 +39,7 @@ struct RevertDryRun {
     described: Value,
     planned: Planned,
     /// The file of a script that has worked, or why the entry cannot be taken back.
-    script: Result<PathBuf, MendError>,
+    script: Result<PathBuf, RevertError>,
 }
 
 /// Describes what a revert would do, or why it would be refused.
@@ -47,7 +47,7 @@ pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let mut guard = call.api.scratch.lock(call.params.timeout())?;
     let RevertDryRun { mut described, script, .. } = rehearse(call, &mut guard)?;
-    described["can_skip"] = json!(matches!(script, Err(MendError::Hidden(_))));
+    described["can_skip"] = json!(matches!(script, Err(RevertError::Hidden(_))));
     described["refusal"] = json!(script.err().map(|error| error.to_string()));
     Ok(call.served(call.json(&described)))
 }
@@ -76,7 +76,7 @@ fn apply(call: &RouteCall<'_, '_>) -> Result<Value, ApiError> {
     let answer =
         call.node.load(&mut script, Accept::FileOrText, call.api.settings.apply_timeout)?;
     if let Some(StatementResult::Failed(why)) = answer.outcomes.first().map(|it| &it.result) {
-        return Err(refused(entry, &MendError::since_preview(why).to_string()));
+        return Err(refused(entry, &RevertError::since_preview(why).to_string()));
     }
     let describe = |failure| match failure {
         ApiError::Text(_, why) | ApiError::NotDone(why) => why,
@@ -98,7 +98,7 @@ fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), ApiE
         return Err(ApiError::Text(412, OUTDATED.to_owned()));
     }
     let mut archive = board.archive_of(&timeline, stop)?;
-    let choices = Choices { skip_statements: call.has(QueryFlag::SkipStatements), ..Choices::default() };
+    let choices = RevertOptions { skip_statements: call.has(QueryFlag::SkipStatements), ..RevertOptions::default() };
     let revert = Revert { entry, request: call.params.request, choices };
     revert.reach(&mut archive, 0, |last| page(call.api, last))??;
     Ok((revert, archive))
@@ -161,7 +161,7 @@ fn rehearse(call: &RouteCall<'_, '_>, guard: &mut ScratchGuard) -> Result<Revert
         let mut host = NodeRevertHost { api: call.api, room, archive, files: 0, bytes: 0 };
         let mut planned = revert.plan(archive, &mut host)?;
         let script = match revert.rehearse(&mut planned, archive, &mut host)? {
-            Err(error @ MendError::File(_)) => return Err(Refusal::Mend(error).into()),
+            Err(error @ RevertError::File(_)) => return Err(Refusal::Mend(error).into()),
             tried => tried,
         };
         let Planned { plan, requests, .. } = &planned;
@@ -173,7 +173,7 @@ fn rehearse(call: &RouteCall<'_, '_>, guard: &mut ScratchGuard) -> Result<Revert
             "shared": requests.is_shared(),
             "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
             "kept_statements": plan.kept_statements(),
-            "doubtful_statements": plan.doubtful_statements(),
+            "doubtful_statements": plan.uncertain_statements(),
             "changes": plan.preview.differences.iter().map(describe).collect::<Value>(),
             "pragmas": plan.preview.pragmas.iter().map(|(name, _)| *name).collect::<Value>(),
         });
@@ -193,7 +193,7 @@ fn describe(difference: &Difference) -> Value {
 impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::Mend(MendError::File(why)) => {
+            Refusal::Mend(RevertError::File(why)) => {
                 Self::Text(500, format!("cannot rehearse the revert: {why}"))
             }
             Refusal::Behind { .. } | Refusal::NoEntry { .. } | Refusal::NoRequest(_) => {

@@ -16,7 +16,7 @@ use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
 use crate::db::diff::{Change, Purpose};
-use crate::db::mend::{Choices, MendError, Plan};
+use crate::db::revert::{RevertOptions, RevertError, RevertPlan};
 use crate::db::rehearse;
 
 /// What only the user can know, for `restore --table` and for `revert`.
@@ -39,10 +39,10 @@ pub(in crate::client) struct Confirmations {
 impl Confirmations {
     pub(super) const IDS: [&str; 4] = ["same_rows", "same_parents", "trust_keys", "same_columns"];
 
-    pub(in crate::client) fn choices(&self) -> Choices {
+    pub(in crate::client) fn choices(&self) -> RevertOptions {
         let (same_rows, same_columns) = (self.same_rows || self.same_parents, self.same_columns);
         let trusted = self.trust_keys.clone();
-        Choices { same_rows, trusted, same_columns, ..Choices::default() }
+        RevertOptions { same_rows, trusted, same_columns, ..RevertOptions::default() }
     }
 }
 
@@ -57,10 +57,10 @@ impl RestoreCommand {
         let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
         let waiting = session.terminal.spinner("comparing");
         let choices = self.vouching.choices();
-        let plan = Plan::of_tables([&live.path, &file.path], &self.tables, purpose, choices)
+        let plan = RevertPlan::of_tables([&live.path, &file.path], &self.tables, purpose, choices)
             .map_err(|error| diff::failure(error, &file.name))?;
         drop(waiting);
-        if let Some(obstacle) = plan.obstacle() {
+        if let Some(obstacle) = plan.refusal() {
             return Err(refusal(obstacle));
         }
         let comparison = &plan.preview;
@@ -102,7 +102,7 @@ impl RestoreCommand {
         let sent = upload::send(session, "db/load", &source)?;
         let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
-            return Err(refusal(&MendError::since_preview(why).to_string()));
+            return Err(refusal(&RevertError::since_preview(why).to_string()));
         }
         session.terminal.remark(format_args!("restored {what} on {node}"));
         Ok(())
@@ -114,7 +114,7 @@ impl RestoreCommand {
     /// nothing, because the server runs the same guards.
     fn rehearse(
         &self,
-        plan: &Plan,
+        plan: &RevertPlan,
         copy: &LocalDatabase,
         session: &Session,
     ) -> Result<TempPath, Failure> {
@@ -124,17 +124,17 @@ impl RestoreCommand {
         let _waiting = session.terminal.spinner("rehearsing");
         let is_tried_by_server = !self.dry_run
             && plan.preview.differences.iter().all(|one| one.change() != Change::Redefined);
-        match plan.rehearse(&copy.path, script.path()) {
-            Err(MendError::File(error)) => Err(revert::unusable(error)),
-            Err(MendError::Failed(why))
-                if MendError::needs_extension(&why) && !is_tried_by_server =>
+        match plan.dry_run(&copy.path, script.path()) {
+            Err(RevertError::File(error)) => Err(revert::unusable(error)),
+            Err(RevertError::Failed(why))
+                if RevertError::needs_extension(&why) && !is_tried_by_server =>
             {
                 Err(refusal(&format!(
                     "{why}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
                  --sql into quorlite restore -"
                 )))
             }
-            Err(MendError::Failed(why)) if MendError::needs_extension(&why) => Ok(script),
+            Err(RevertError::Failed(why)) if RevertError::needs_extension(&why) => Ok(script),
             tried => tried.map(|()| script).map_err(|error| refusal(&error.to_string())),
         }
     }

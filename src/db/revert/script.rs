@@ -8,11 +8,11 @@ use std::io::{self, Write};
 
 use rusqlite::config::DbConfig;
 
-use super::derived::Keeper;
+use super::derived::DerivedColumn;
 use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
-use super::indexes::Choice;
-use super::later::{COMMENT, Entry, RESTORE_COMMENT};
-use super::rows::Work;
+use super::indexes::IndexAction;
+use super::later_writes::{COMMENT, RevertedEntry, RESTORE_COMMENT};
+use super::rows::TableScript;
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Comparison, DiffError, Number};
 use crate::db::schema::{Element, Schema};
@@ -35,7 +35,7 @@ const SCHEMA: &str = "SELECT group_concat(sql, ';' ORDER BY sql) FROM main.sqlit
 
 /// What the user has decided. The states cannot show these things.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Choices {
+pub(crate) struct RevertOptions {
     /// No key was reused, so a row that differs is the same row.
     pub(crate) same_rows: bool,
     /// The same, for these tables only.
@@ -52,28 +52,28 @@ pub(crate) struct Choices {
     pub(crate) reset_columns: bool,
 }
 
-impl Choices {
+impl RevertOptions {
     pub(super) fn trusts(&self, table: &str) -> bool {
         self.same_rows || self.trusted.iter().any(|name| name.eq_ignore_ascii_case(table))
     }
 }
 
 /// A plan, and the schema that its script is written for.
-pub(super) struct Script<'p> {
+pub(super) struct RevertScript<'p> {
     pub(super) preview: &'p Comparison,
     /// For a revert, each of these two has the other attached as `other`.
     pub(super) wanted: &'p Schema,
     pub(super) seen: &'p Schema,
     pub(super) live: &'p Schema,
     /// `None` for a restore.
-    pub(super) entry: Option<&'p Entry>,
-    pub(super) choices: &'p Choices,
+    pub(super) entry: Option<&'p RevertedEntry>,
+    pub(super) options: &'p RevertOptions,
     /// What the triggers maintain that exist after the script.
-    pub(super) keepers: Vec<Keeper<'p>>,
+    pub(super) derived_columns: Vec<DerivedColumn<'p>>,
     /// The virtual tables that exist afterwards.
-    pub(super) indexes: Vec<(&'p Element, Choice)>,
+    pub(super) indexes: Vec<(&'p Element, IndexAction)>,
     /// The triggers that run during the script, each with its shortened definition.
-    pub(super) followers: Vec<(&'p Element, String)>,
+    pub(super) running_triggers: Vec<(&'p Element, String)>,
 }
 
 /// Records a conflict of a whole table or trigger, if `test` holds.
@@ -87,7 +87,7 @@ pub(super) fn refuse(name: &str, why: &str, test: &str, out: &mut dyn Write) -> 
 }
 
 /// Fails if anything conflicts.
-fn write_verdict(out: &mut dyn Write) -> io::Result<()> {
+fn fail_on_conflicts(out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "INSERT INTO quorlite_refusals SELECT '{CONFLICTS}'||count(*)||' '||(
@@ -97,12 +97,12 @@ fn write_verdict(out: &mut dyn Write) -> io::Result<()> {
     )
 }
 
-impl<'p> Script<'p> {
+impl<'p> RevertScript<'p> {
     pub(super) fn new(
         preview: &'p Comparison,
         live: &'p Schema,
-        entry: Option<&'p Entry>,
-        choices: &'p Choices,
+        entry: Option<&'p RevertedEntry>,
+        options: &'p RevertOptions,
     ) -> Result<Self, DiffError> {
         let (wanted, seen) = (&preview.new, &preview.old);
         // Views and triggers are on so that they can be compiled. None of them runs.
@@ -110,13 +110,13 @@ impl<'p> Script<'p> {
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
         }
-        let (keepers, indexes, followers) = (Vec::new(), Vec::new(), Vec::new());
+        let (derived_columns, indexes, running_triggers) = (Vec::new(), Vec::new(), Vec::new());
         let mut own =
-            Self { preview, wanted, seen, live, entry, choices, keepers, indexes, followers };
-        own.keepers = own.result().flat_map(|(schema, one)| Keeper::all(schema, one)).collect();
+            Self { preview, wanted, seen, live, entry, options, derived_columns, indexes, running_triggers };
+        own.derived_columns = own.result().flat_map(|(schema, one)| DerivedColumn::all(schema, one)).collect();
         let indexes = own.result().map(|(_, one)| one).filter(|one| one.module.is_some());
-        own.indexes = indexes.map(|index| (index, own.choose(index))).collect();
-        own.followers = own.find_followers();
+        own.indexes = indexes.map(|index| (index, own.index_action(index))).collect();
+        own.running_triggers = own.find_running_triggers();
         Ok(own)
     }
 
@@ -143,26 +143,26 @@ impl<'p> Script<'p> {
 
     /// Begins the script, so that the history shows it. A later revert must know whether all that
     /// the entry did is gone.
-    pub(super) fn comment(entry: Option<&Entry>, choices: &Choices) -> String {
-        let Some(Entry { number, request, .. }) = entry else {
+    pub(super) fn comment(entry: Option<&RevertedEntry>, options: &RevertOptions) -> String {
+        let Some(RevertedEntry { number, request, .. }) = entry else {
             return RESTORE_COMMENT.to_owned();
         };
         let request = request.map(|request| format!("request {request} ")).unwrap_or_default();
-        let part = if choices.skip_rows || choices.keep_columns { "in part " } else { "" };
+        let part = if options.skip_rows || options.keep_columns { "in part " } else { "" };
         format!("{COMMENT}{number} {request}{part}*/")
     }
 
     pub(super) fn write(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let seen =
             self.live.connection.query_row(SCHEMA, [], |row| row.get_ref(0).map(literal_of))?;
-        writeln!(out, "{}", Self::comment(self.entry, self.choices))?;
+        writeln!(out, "{}", Self::comment(self.entry, self.options))?;
         writeln!(
             out,
             "{BEGINNING}
              INSERT INTO quorlite_refusals SELECT '{OUTDATED}' WHERE ({SCHEMA}) IS NOT {seen};"
         )?;
-        self.excuse_orphans(out)?;
-        if let Some(Entry { number, later, .. }) = self.entry {
+        self.record_existing_orphans(out)?;
+        if let Some(RevertedEntry { number, later, .. }) = self.entry {
             let test = if later.is_reverted { "1" } else { "0" };
             refuse(&format!("entry {number}"), "it is taken back already", test, out)?;
             self.refuse_stale_data(out)?;
@@ -170,14 +170,14 @@ impl<'p> Script<'p> {
         self.refuse_new_parents(out)?;
         self.check_indexes(out)?;
         for kind in ["trigger", "view", "index"] {
-            for one in self.live.elements.iter().filter(|one| one.kind == kind && self.renews(one))
+            for one in self.live.elements.iter().filter(|one| one.kind == kind && self.recreates(one))
             {
                 writeln!(out, "DROP {kind} main.{};", quote_name(&one.name))?;
             }
         }
-        self.followers.iter().try_for_each(|(_, sql)| writeln!(out, "{sql};"))?;
+        self.running_triggers.iter().try_for_each(|(_, sql)| writeln!(out, "{sql};"))?;
         self.write_tables(out)?;
-        for (trigger, _) in &self.followers {
+        for (trigger, _) in &self.running_triggers {
             writeln!(out, "DROP TRIGGER main.{};", quote_name(&trigger.name))?;
         }
         self.refuse_new_children(out)?;
@@ -190,25 +190,25 @@ impl<'p> Script<'p> {
                  PRAGMA {pragma}={new};"
             )?;
         }
-        write_verdict(out)?;
+        fail_on_conflicts(out)?;
         self.write_dependents(out)?;
         self.rebuild_indexes(out)?;
-        write_verdict(out)?;
+        fail_on_conflicts(out)?;
         Ok(writeln!(out, "COMMIT;")?)
     }
 
     /// Whether the script drops an index, view or trigger, and creates it if the result has it.
-    fn renews(&self, element: &Element) -> bool {
-        let (plan, owner) = (self.preview, &element.owner);
+    fn recreates(&self, object: &Element) -> bool {
+        let (plan, owner) = (self.preview, &object.owner);
         // A trigger that comes back takes its old place among the others.
         let is_back = |one: &Element| {
             one.kind == "trigger" && one.owner == *owner && plan.replaces("trigger", &one.name)
         };
-        plan.replaces(&element.kind, &element.name)
+        plan.replaces(&object.kind, &object.name)
             || plan.replaces("table", owner)
             || plan.replaces("view", owner)
-            || (element.kind == "trigger" && plan.find("table", owner).is_some())
-            || (element.kind == "trigger" && self.wanted.elements.iter().any(is_back))
+            || (object.kind == "trigger" && plan.find("table", owner).is_some())
+            || (object.kind == "trigger" && self.wanted.elements.iter().any(is_back))
     }
 
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -228,10 +228,10 @@ impl<'p> Script<'p> {
             if counts(self.live.find("table", &table.name)) {
                 writeln!(out, "{save}")?;
             }
-            let mut work = Work { script: self, table: &table.name, prefix: prefix.clone(), out };
-            if table.change() == Change::Changed { work.in_place() } else { work.anew() }
+            let mut work = TableScript { script: self, table: &table.name, prefix: prefix.clone(), out };
+            if table.change() == Change::Changed { work.in_place() } else { work.recreate() }
                 .map_err(|error| error.at(&table.name))?;
-            if counts(self.resulting("table", &table.name).map(|(_, element)| element)) {
+            if counts(self.resulting("table", &table.name).map(|(_, object)| object)) {
                 writeln!(
                     out,
                     "{save} DELETE {own};
@@ -250,7 +250,7 @@ impl<'p> Script<'p> {
         // Triggers fire in an order that follows from the order of their creation. One that is out
         // of its old order was created since, and so were all that follow it.
         let (mut last, mut elements) = (BTreeMap::new(), Vec::new());
-        for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.renews(one)) {
+        for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.recreates(one)) {
             let mut rank = place(self.wanted, one);
             if !self.preview.replaces(&one.kind, &one.name) {
                 let last = last.entry((&one.kind, &one.owner)).or_insert(0);

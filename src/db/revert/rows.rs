@@ -6,8 +6,8 @@
 
 use std::io::{self, Write};
 
-use super::script::{Script, refuse};
-use super::stage::{Shape, Stage, Taken, copy_rows, copy_table, same, staged};
+use super::script::{RevertScript, refuse};
+use super::staging::{TableShape, StagingTable, StagedRows, copy_rows, copy_table, same, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
@@ -20,26 +20,26 @@ const PUT_BACK: &str = "it has been deleted and inserted again; --skip-statement
     the row that the entry left";
 
 /// The script for one table.
-pub(super) struct Work<'w> {
-    pub(super) script: &'w Script<'w>,
+pub(super) struct TableScript<'w> {
+    pub(super) script: &'w RevertScript<'w>,
     pub(super) table: &'w str,
     /// Begins the names of its staging tables.
     pub(super) prefix: String,
     pub(super) out: &'w mut dyn Write,
 }
 
-impl Work<'_> {
+impl TableScript<'_> {
     /// Takes back changes of rows. The table keeps its live definition.
     pub(super) fn in_place(&mut self) -> Result<(), DiffError> {
         let Some(entry) = self.script.entry else { return self.restore() };
-        let Script { wanted, seen, live, .. } = *self.script;
+        let RevertScript { wanted, seen, live, .. } = *self.script;
         let (Some(before), Some(after), Some(now)) =
             (self.shape(wanted)?, self.shape(seen)?, self.shape(live)?)
         else {
             return Ok(());
         };
         let mut shape = now.clone();
-        shape.columns.retain(|column| after.place(column).is_some());
+        shape.columns.retain(|column| after.position(column).is_some());
         if now.rowid != after.rowid {
             shape.rowid = None;
         }
@@ -47,8 +47,8 @@ impl Work<'_> {
             shape.key.clear();
         }
         let (made, gone) = (self.stage("made", &shape)?, self.stage("gone", &shape)?);
-        self.fill(&made, seen, Taken::Own)?;
-        self.fill(&gone, wanted, Taken::Own)?;
+        self.fill(&made, seen, StagedRows::Own)?;
+        self.fill(&gone, wanted, StagedRows::Own)?;
         let has_values = self.has_values_outside(&shape)?;
         if shape.key.is_empty() {
             let why = "it is back already, or equal rows have come or gone";
@@ -57,7 +57,7 @@ impl Work<'_> {
         } else {
             entry.hidden.keep(self.table, &gone, self.out)?;
             self.merge(&made, &gone)?;
-            if !self.script.choices.skip_statements
+            if !self.script.options.skip_statements
                 && let Some(was_deleted) = entry.hidden.was_deleted(self.table, &made, self.out)?
             {
                 let test = format!("{was_deleted} AND {}", exists(&made, &is_same(&made)));
@@ -79,7 +79,7 @@ impl Work<'_> {
 
     /// Copies an index without content as it is stored.
     pub(super) fn copy_index(&mut self) -> Result<(), DiffError> {
-        let Script { preview, wanted, .. } = *self.script;
+        let RevertScript { preview, wanted, .. } = *self.script;
         let Some(index) = wanted.find("table", self.table) else { return Ok(()) };
         if index.rows() == RowStorage::Unknown {
             return Err(DiffError::Unreadable("its module is not built in".to_owned()));
@@ -106,18 +106,18 @@ impl Work<'_> {
     }
 
     /// Creates, drops or redefines the table, which changes every row.
-    pub(super) fn anew(&mut self) -> Result<(), DiffError> {
-        let Script { wanted, seen, live, entry, .. } = *self.script;
+    pub(super) fn recreate(&mut self) -> Result<(), DiffError> {
+        let RevertScript { wanted, seen, live, entry, .. } = *self.script;
         let (before, mut stages) = (self.shape(wanted)?, Vec::new());
         match self.shape(seen)? {
             Some(after) if entry.is_some() => {
                 let made = self.stage("made", &after)?;
-                self.fill(&made, seen, Taken::All)?;
+                self.fill(&made, seen, StagedRows::All)?;
                 if let Some(before) = &before {
                     let gone = self.stage("gone", before)?;
-                    self.fill(&gone, wanted, Taken::All)?;
+                    self.fill(&gone, wanted, StagedRows::All)?;
                     let names =
-                        |it: &Shape| Vec::from_iter(it.key.iter().map(|it| it.column.clone()));
+                        |it: &TableShape| Vec::from_iter(it.key.iter().map(|it| it.column.clone()));
                     if !after.key.is_empty() && names(before) == names(&after) {
                         self.merge(&made, &gone)?;
                     }
@@ -128,7 +128,7 @@ impl Work<'_> {
                 } else {
                     self.remove_by_key(&made, "0", None)?;
                 }
-                stages.extend(self.carry(&after, before.as_ref())?);
+                stages.extend(self.save_later_rows(&after, before.as_ref())?);
             }
             // Dropping the table would take rows with it that the preview did not show.
             Some(_) => self.guard_answer(&count_sql(self.table))?,
@@ -137,8 +137,8 @@ impl Work<'_> {
         if live.find("table", self.table).is_some() {
             writeln!(self.out, "DROP TABLE main.{};", quote_name(self.table))?;
         }
-        if let Some(element) = wanted.find("table", self.table) {
-            writeln!(self.out, "{};", element.sql)?;
+        if let Some(object) = wanted.find("table", self.table) {
+            writeln!(self.out, "{};", object.sql)?;
         }
         match wanted.table(self.table)? {
             Some(table) if stages.is_empty() => copy_table(wanted, &table, self.out),
@@ -148,22 +148,22 @@ impl Work<'_> {
     }
 
     /// `None` if the schema has no such table with rows of its own.
-    fn shape(&self, schema: &Schema) -> rusqlite::Result<Option<Shape>> {
-        let has_rows = |element: &&Element| element.rows() == RowStorage::Own;
-        let element = schema.find("table", self.table).filter(has_rows);
-        element.map(|element| Shape::read(schema, element)).transpose()
+    fn shape(&self, schema: &Schema) -> rusqlite::Result<Option<TableShape>> {
+        let has_rows = |object: &&Element| object.rows() == RowStorage::Own;
+        let object = schema.find("table", self.table).filter(has_rows);
+        object.map(|object| TableShape::read(schema, object)).transpose()
     }
 
-    pub(super) fn stage(&mut self, purpose: &str, shape: &Shape) -> io::Result<Stage> {
-        Stage::new(format!("{}_{purpose}", self.prefix), shape.clone(), self.out)
+    pub(super) fn stage(&mut self, purpose: &str, shape: &TableShape) -> io::Result<StagingTable> {
+        StagingTable::new(format!("{}_{purpose}", self.prefix), shape.clone(), self.out)
     }
 
-    fn fill(&mut self, stage: &Stage, schema: &Schema, taken: Taken) -> Result<(), DiffError> {
+    fn fill(&mut self, stage: &StagingTable, schema: &Schema, taken: StagedRows) -> Result<(), DiffError> {
         copy_rows(schema, &stage.shape.select(taken), &stage.name, self.out)
     }
 
     /// Tests that `l` has more than the default in a column that `shape` lacks.
-    pub(super) fn has_values_outside(&self, shape: &Shape) -> rusqlite::Result<String> {
+    pub(super) fn has_values_outside(&self, shape: &TableShape) -> rusqlite::Result<String> {
         let sql = "SELECT name, coalesce(dflt_value, 'NULL') FROM pragma_table_xinfo(?1, 'main')
                    WHERE hidden = 0";
         let connection = &self.script.live.connection;
@@ -174,7 +174,7 @@ impl Work<'_> {
             if connection.prepare(&format!("SELECT {default}")).is_err() {
                 default = literal_of(default.trim_matches(['"', '`', '[', ']']));
             }
-            if shape.place(&quote_name(&name)).is_none() {
+            if shape.position(&quote_name(&name)).is_none() {
                 tests.push(format!("l.{} IS NOT ({default}) COLLATE BINARY", quote_name(&name)));
             }
         }
@@ -195,16 +195,16 @@ impl Work<'_> {
         )
     }
 
-    pub(super) fn refuse_staged(&mut self, stage: &Stage, why: &str, test: &str) -> io::Result<()> {
+    pub(super) fn refuse_staged(&mut self, stage: &StagingTable, why: &str, test: &str) -> io::Result<()> {
         let rows = format!("{} s WHERE {test}", stage.name);
         self.refuse(&stage.shape.label(&stage.values()), why, &rows)
     }
 
     /// Moves the changed rows out of `gone`. They keep their live row id and their newer columns.
-    pub(super) fn keep(&mut self, gone: &Stage, now: &Shape) -> io::Result<Stage> {
+    pub(super) fn keep(&mut self, gone: &StagingTable, now: &TableShape) -> io::Result<StagingTable> {
         let (kept, values) = (self.stage("kept", now)?, gone.values());
         let value = |column: &String| {
-            gone.shape.place(column).map_or(format!("l.{column}"), |at| values[at].clone())
+            gone.shape.position(column).map_or(format!("l.{column}"), |at| values[at].clone())
         };
         let list = now.columns.iter().map(value).collect::<Vec<_>>().join(",");
         let (id, has_key) = (now.id("l"), gone.shape.has_key(&values));
@@ -223,16 +223,16 @@ impl Work<'_> {
     /// `has_values` tests for later values that the deletion loses, unless `kept` has the row.
     pub(super) fn remove_by_key(
         &mut self,
-        made: &Stage,
+        made: &StagingTable,
         has_values: &str,
-        kept: Option<&Stage>,
+        kept: Option<&StagingTable>,
     ) -> io::Result<()> {
-        let Shape { name, key, .. } = &made.shape;
+        let TableShape { name, key, .. } = &made.shape;
         self.refuse_staged(made, "it has been deleted", &format!("NOT {}", exists(made, "1")))?;
         self.refuse_staged(made, CHANGED, &format!("NOT {}", exists(made, &is_same(made))))?;
         let key: Vec<String> =
             key.iter().map(|it| format!("l.{}{}", it.column, it.collate)).collect();
-        let is_in = |stage: &Stage| {
+        let is_in = |stage: &StagingTable| {
             let staged = stage.shape.key_of(&stage.values()).join(",");
             format!("({}) IN (SELECT {staged} FROM {} s)", key.join(","), stage.name)
         };
@@ -244,8 +244,8 @@ impl Work<'_> {
     }
 
     /// Lists the live rows that equal a staged one, and refuses unless `expected` is their number.
-    fn count_equal(&mut self, stage: &Stage, expected: &str, why: &str) -> Result<(), DiffError> {
-        let Stage { name, shape } = stage;
+    fn count_equal(&mut self, stage: &StagingTable, expected: &str, why: &str) -> Result<(), DiffError> {
+        let StagingTable { name, shape } = stage;
         let hidden = "its columns hide every name of the row id";
         let id = shape.rowid.ok_or_else(|| DiffError::Unreadable(hidden.to_owned()))?;
         let (columns, is_same) = (staged("", shape.columns.len()).join(","), is_same(stage));
@@ -261,9 +261,9 @@ impl Work<'_> {
         Ok(self.refuse_staged(stage, why, &format!("s.n=1 AND s.{expected}<>{count}"))?)
     }
 
-    fn remove_by_value(&mut self, made: &Stage, has_values: &str) -> Result<(), DiffError> {
+    fn remove_by_value(&mut self, made: &StagingTable, has_values: &str) -> Result<(), DiffError> {
         self.count_equal(made, "own", "it has been changed, or equal rows have come or gone")?;
-        let Stage { name, shape } = made;
+        let StagingTable { name, shape } = made;
         // Among equal rows, those with the entry's row ids go first.
         let rows = format!(
             "main.{} AS l WHERE {} IN (SELECT id FROM (
@@ -279,13 +279,13 @@ impl Work<'_> {
     }
 
     /// Saves the rows that were added since, if the old definition can hold all their values.
-    fn carry(&mut self, now: &Shape, before: Option<&Shape>) -> Result<Option<Stage>, DiffError> {
+    fn save_later_rows(&mut self, now: &TableShape, before: Option<&TableShape>) -> Result<Option<StagingTable>, DiffError> {
         let (label, rows) = (now.label(&now.values("l")), format!("main.{} l", now.name));
         let mut shared = before.cloned();
         if let Some(shared) = &mut shared {
-            shared.columns.retain(|column| now.place(column).is_some());
+            shared.columns.retain(|column| now.position(column).is_some());
         }
-        let has_key = |it: &Shape| it.key.iter().all(|part| it.place(&part.column).is_some());
+        let has_key = |it: &TableShape| it.key.iter().all(|part| it.position(&part.column).is_some());
         let Some(shared) = shared.filter(|it| !it.columns.is_empty() && has_key(it)) else {
             self.refuse(&label, "it was added later, and would go with the table", &rows)?;
             return Ok(None);
@@ -299,8 +299,8 @@ impl Work<'_> {
     }
 
     /// Inserts the staged rows. A row that a constraint refuses is skipped, so that all are listed.
-    pub(super) fn insert(&mut self, stage: &Stage) -> io::Result<()> {
-        let Stage { name, shape } = stage;
+    pub(super) fn insert(&mut self, stage: &StagingTable) -> io::Result<()> {
+        let StagingTable { name, shape } = stage;
         let (table, mut columns, mut values) = (&shape.name, shape.columns.clone(), stage.values());
         if !shape.key.is_empty() {
             self.refuse_staged(stage, "it is back already", &exists(stage, &is_same(stage)))?;
@@ -334,7 +334,7 @@ impl Work<'_> {
         let mut verb = if is_findable { "OR IGNORE" } else { "OR ABORT" };
         let mut rows = format!("{name} s");
         // The statements of triggers take over this verb, and must not skip anything.
-        if self.script.followers.iter().any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table)) {
+        if self.script.running_triggers.iter().any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table)) {
             let table = self.script.live.find("table", self.table);
             verb = if table.is_some_and(|it| it.has_word("conflict")) { "OR ABORT" } else { "" };
             rows += &format!(" WHERE NOT {}", exists(stage, "1"));
@@ -352,7 +352,7 @@ impl Work<'_> {
 }
 
 /// Tests that a live row has the key of `s`, or else its row id, and passes `test`.
-pub(super) fn exists(stage: &Stage, test: &str) -> String {
+pub(super) fn exists(stage: &StagingTable, test: &str) -> String {
     let shape = &stage.shape;
     let found = if shape.key.is_empty() {
         format!("{}=s.id", shape.id("l"))
@@ -364,7 +364,7 @@ pub(super) fn exists(stage: &Stage, test: &str) -> String {
 
 /// Tests that `l` has the values of `s`, as its types store them: REAL makes 5.0 of 5. The key must
 /// be exact, or two rows could become one.
-fn is_stored(stage: &Stage) -> String {
+fn is_stored(stage: &StagingTable) -> String {
     let (shape, staged, live) = (&stage.shape, stage.values(), stage.shape.values("l"));
     let (columns, values) = (live.join(" COLLATE BINARY,"), staged.join(",+"));
     let is_equal = format!("({columns} COLLATE BINARY) IS (+{values})");
@@ -374,6 +374,6 @@ fn is_stored(stage: &Stage) -> String {
     format!("{is_equal} AND {}", same(&shape.key_of(&staged), &shape.key_of(&live)))
 }
 
-pub(super) fn is_same(stage: &Stage) -> String {
+pub(super) fn is_same(stage: &StagingTable) -> String {
     same(&stage.values(), &stage.shape.values("l"))
 }

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use super::later::Assumed;
-use super::script::{Script, refuse};
-use super::stage::{copy_rows, differ, staged};
+use super::later_writes::Assumption;
+use super::script::{RevertScript, refuse};
+use super::staging::{copy_rows, differ, staged};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Counts, DiffError, rows};
@@ -19,7 +19,7 @@ use crate::db::schema::{
 use crate::db::sql::lexer::Token;
 
 /// A column, or a whole table, that one statement of a trigger maintains. Columns are quoted.
-pub(super) struct Keeper<'s> {
+pub(super) struct DerivedColumn<'s> {
     pub(super) trigger: &'s Element,
     pub(super) event: WriteVerb,
     /// The table that it writes to, in lower case.
@@ -34,11 +34,11 @@ pub(super) struct Keeper<'s> {
 }
 
 /// What becomes of a column that the entry changed, and later writes too.
-pub(super) enum Rule {
+pub(super) enum MergeRule {
     /// What was added since is added to the old value.
     Add,
     /// Every change of the row sets it, so it stays even if it has the value that the entry left.
-    Stamp,
+    Timestamp,
     /// The later value stays.
     Latest,
     /// The user decides. No option is advised if the later value was computed from the wrong one.
@@ -47,7 +47,7 @@ pub(super) enum Rule {
     Refuse(String),
 }
 
-impl<'s> Keeper<'s> {
+impl<'s> DerivedColumn<'s> {
     pub(super) fn all(schema: &'s Schema, trigger: &'s Element) -> Vec<Self> {
         let Some(Trigger { event, condition, steps, .. }) = Trigger::of(trigger) else {
             return Vec::new();
@@ -104,7 +104,7 @@ impl<'s> Keeper<'s> {
         all
     }
 
-    pub(super) fn keeps(&self, table: &str, column: &str) -> bool {
+    pub(super) fn maintains(&self, table: &str, column: &str) -> bool {
         self.target.eq_ignore_ascii_case(table)
             && self.column.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(column))
     }
@@ -131,7 +131,7 @@ impl<'s> Keeper<'s> {
     }
 
     /// Whether it sets a time at each UPDATE of its row.
-    pub(super) fn stamps(&self) -> bool {
+    pub(super) fn is_update_timestamp(&self) -> bool {
         let Some(link) = &self.link else { return false };
         let is_link = |input: &String| link.target_column.eq_ignore_ascii_case(input);
         self.formula == Formula::Clock
@@ -142,7 +142,7 @@ impl<'s> Keeper<'s> {
     }
 
     /// Says that its data would be wrong, and what to do.
-    pub(super) fn complaint(&self) -> String {
+    pub(super) fn conflict_message(&self) -> String {
         let column = self.column.as_ref().map(|it| format!(".{}", it.trim_matches('"')));
         format!(
             "the trigger {} keeps {}{}, which would be wrong; drop that trigger and its like, try \
@@ -193,34 +193,34 @@ pub(super) fn count_in(
     rows::count(old.as_ref(), new.as_ref())
 }
 
-impl Script<'_> {
-    pub(super) fn rule(&self, table: &str, column: &str) -> Rule {
-        let keepers = self.keepers.iter().filter(|keeper| keeper.keeps(table, column));
-        let Some(entry) = self.entry else { return Rule::Ask { is_computed: false } };
-        let kept: BTreeSet<Formula> = keepers.clone().map(|keeper| keeper.formula).collect();
+impl RevertScript<'_> {
+    pub(super) fn merge_rule(&self, table: &str, column: &str) -> MergeRule {
+        let derived_columns = self.derived_columns.iter().filter(|derived| derived.maintains(table, column));
+        let Some(entry) = self.entry else { return MergeRule::Ask { is_computed: false } };
+        let kept: BTreeSet<Formula> = derived_columns.clone().map(|derived| derived.formula).collect();
         let is_gone = |it: &&Element| self.resulting("trigger", &it.name).is_none();
         let gone =
-            self.seen.elements.iter().filter(is_gone).flat_map(|it| Keeper::all(self.seen, it));
-        let gone: Vec<_> = gone.filter(|keeper| keeper.keeps(table, column)).collect();
+            self.seen.elements.iter().filter(is_gone).flat_map(|it| DerivedColumn::all(self.seen, it));
+        let gone: Vec<_> = gone.filter(|derived| derived.maintains(table, column)).collect();
         let key = self.seen.columns(table, "pk").unwrap_or_default();
         let (later, is_whole) = entry.later.formulas(table, column, &key);
         let mut all = &later | &kept;
-        all.extend(gone.iter().map(|keeper| keeper.formula));
+        all.extend(gone.iter().map(|derived| derived.formula));
         if is_whole && all == [Formula::Sum].into() {
             let (table, column) = (table.to_owned(), column.to_owned());
-            entry.assumed.borrow_mut().push(Assumed::Sum { table, column, key });
-            Rule::Add
-        } else if let Some(keeper) = keepers.clone().find(|keeper| keeper.is_shared()) {
-            Rule::Refuse(keeper.complaint())
-        } else if keepers.clone().any(Keeper::stamps) {
-            Rule::Stamp
+            entry.assumed.borrow_mut().push(Assumption::Sum { table, column, key });
+            MergeRule::Add
+        } else if let Some(derived) = derived_columns.clone().find(|derived| derived.is_shared()) {
+            MergeRule::Refuse(derived.conflict_message())
+        } else if derived_columns.clone().any(DerivedColumn::is_update_timestamp) {
+            MergeRule::Timestamp
         } else if kept.contains(&Formula::Clock)
             || is_whole && (all == [Formula::Clock].into() || !kept.is_empty() && later.is_empty())
         {
-            Rule::Latest
+            MergeRule::Latest
         } else {
             let is_computed = later.contains(&Formula::Sum) || later.contains(&Formula::Own);
-            Rule::Ask { is_computed: is_computed || gone.iter().any(Keeper::is_shared) }
+            MergeRule::Ask { is_computed: is_computed || gone.iter().any(DerivedColumn::is_shared) }
         }
     }
 
@@ -229,52 +229,52 @@ impl Script<'_> {
         let (preview, is_replaced) =
             (self.preview, |it: &&Element| self.preview.replaces("trigger", &it.name));
         let going = self.live.elements.iter().filter(is_replaced);
-        let going: Vec<_> = going.flat_map(|trigger| Keeper::all(self.live, trigger)).collect();
-        for (number, keeper) in self.keepers.iter().chain(&going).enumerate() {
-            let (trigger, source) = (keeper.trigger, &keeper.trigger.owner);
-            let is_idle = keeper.formula == Formula::Clock
-                || keeper.stays_in_row() && keeper.formula == Formula::Sum;
+        let going: Vec<_> = going.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
+        for (number, derived) in self.derived_columns.iter().chain(&going).enumerate() {
+            let (trigger, source) = (derived.trigger, &derived.trigger.owner);
+            let is_idle = derived.formula == Formula::Clock
+                || derived.stays_in_row() && derived.formula == Formula::Sum;
             if is_idle {
                 continue;
             }
             let mut counts = Counts::default();
             if preview.find("table", source).is_some() {
-                counts = count_in([self.seen, self.wanted], source, &keeper.inputs)?;
+                counts = count_in([self.seen, self.wanted], source, &derived.inputs)?;
             }
             let (moves, returns) =
-                (counts != Counts::default(), preview.counts(&keeper.target).added.rows > 0);
+                (counts != Counts::default(), preview.counts(&derived.target).added.rows > 0);
             let then = self.seen.find("trigger", &trigger.name);
             let keys = if is_replaced(&trigger) {
                 None
             } else if then.is_none_or(|it| it.sql != trigger.sql) {
-                let only_go = keeper.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
+                let only_go = derived.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
                 if (moves || returns) && !only_go {
-                    let why = format!("it is newer than the entry, and {}", keeper.complaint());
+                    let why = format!("it is newer than the entry, and {}", derived.conflict_message());
                     refuse(&trigger.name, &why, "1", out)?;
                 }
                 continue;
-            } else if keeper.is_shared() && !keeper.stays_in_row() {
-                let target = preview.counts(&keeper.target);
-                let moves = match keeper.formula {
+            } else if derived.is_shared() && !derived.stays_in_row() {
+                let target = preview.counts(&derived.target);
+                let moves = match derived.formula {
                     Formula::Sum => false,
-                    Formula::Given if keeper.column.is_none() => target.removed.rows > 0,
+                    Formula::Given if derived.column.is_none() => target.removed.rows > 0,
                     _ => moves,
                 };
-                let is_swallowed = match self.swallowed(keeper, "1") {
+                let is_masked = match self.select_masked_sums(derived, "1") {
                     Some(sql) if target.changed.rows > 0 => {
                         self.seen.connection.prepare(&sql)?.exists([])?
                     }
                     Some(_) | None => false,
                 };
-                if !moves && !returns && !is_swallowed {
+                if !moves && !returns && !is_masked {
                     continue;
                 }
-                self.keys_of(keeper, moves)
+                self.keys_of(derived, moves)
             } else {
                 continue;
             };
-            let (stage, why) = (format!("quorlite_kept_{number}"), keeper.complaint());
-            let test = self.has_later_writes(&stage, (source, &keeper.inputs), keys, out)?;
+            let (stage, why) = (format!("quorlite_kept_{number}"), derived.conflict_message());
+            let test = self.has_later_writes(&stage, (source, &derived.inputs), keys, out)?;
             refuse(&trigger.name, &format!("{source} was written since, and {why}"), &test, out)?;
         }
         Ok(())
@@ -282,30 +282,30 @@ impl Script<'_> {
 
     /// Selects `list` from the rows whose sum the entry has made NULL or huge. Nothing that is
     /// added to such a value shows.
-    fn swallowed(&self, keeper: &Keeper<'_>, list: &str) -> Option<String> {
-        let (table, column) = (quote_name(&keeper.target), keeper.column.clone()?);
-        let key = self.seen.columns(&keeper.target, "pk").ok()?;
+    fn select_masked_sums(&self, derived: &DerivedColumn<'_>, list: &str) -> Option<String> {
+        let (table, column) = (quote_name(&derived.target), derived.column.clone()?);
+        let key = self.seen.columns(&derived.target, "pk").ok()?;
         let all = [key, vec![column.clone(), format!("{list} quorlite_key")]].concat().join(",");
         let sql = format!(
             "SELECT quorlite_key FROM (SELECT {all} FROM main.{table} WHERE {column} ISNULL OR abs({column}+0.0)>1e15
                EXCEPT SELECT {all} FROM other.{table})"
         );
-        (keeper.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
+        (derived.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
             .then_some(sql)
     }
 
     /// The column of the trigger's table that names the rows to be set, and a query for those rows
     /// that come back. With `moves`, it also has those that the entry's rows name.
-    fn keys_of<'k>(&self, keeper: &'k Keeper<'_>, moves: bool) -> Option<(&'k str, String)> {
-        let RowLink { target_column: to, trigger_column: from } = keeper.link.as_ref()?;
+    fn keys_of<'k>(&self, derived: &'k DerivedColumn<'_>, moves: bool) -> Option<(&'k str, String)> {
+        let RowLink { target_column: to, trigger_column: from } = derived.link.as_ref()?;
         let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
             let table = quote_name(table);
             format!("(SELECT {list} FROM {one}.{table} EXCEPT SELECT {list} FROM {other}.{table})")
         };
         let (source, list) =
-            (&keeper.trigger.owner, [&keeper.inputs[..], std::slice::from_ref(from)].concat());
-        let mut query = format!("SELECT * FROM {}", only(to, &keeper.target, ["other", "main"]));
-        query += &self.swallowed(keeper, to).map(|sql| format!(" UNION {sql}")).unwrap_or_default();
+            (&derived.trigger.owner, [&derived.inputs[..], std::slice::from_ref(from)].concat());
+        let mut query = format!("SELECT * FROM {}", only(to, &derived.target, ["other", "main"]));
+        query += &self.select_masked_sums(derived, to).map(|sql| format!(" UNION {sql}")).unwrap_or_default();
         if moves {
             for sides in [["main", "other"], ["other", "main"]] {
                 let key = self.seen.columns(source, "pk").ok()?;

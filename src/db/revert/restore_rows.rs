@@ -4,14 +4,14 @@
 
 use rusqlite::types::ValueRef;
 
-use super::rows::{Work, is_same};
+use super::rows::{TableScript, is_same};
 use super::script::refuse;
-use super::stage::{Shape, Stage, copy_table, staged};
+use super::staging::{TableShape, StagingTable, copy_table, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::diff::{DiffError, Purpose, rows};
 use crate::db::schema::Table;
 
-impl Work<'_> {
+impl TableScript<'_> {
     /// Gives the table the rows of the file, or only those that it lacks. The seen state is recent,
     /// so a row without a key is known by its row id.
     pub(super) fn restore(&mut self) -> Result<(), DiffError> {
@@ -24,7 +24,7 @@ impl Work<'_> {
             return copy_table(self.script.wanted, &new, self.out);
         };
         let by_id = old.rowid.filter(|id| *id == first.column);
-        let shape = |columns: &[String]| Shape {
+        let shape = |columns: &[String]| TableShape {
             name: old.name.clone(),
             columns: by_id.map(str::to_owned).into_iter().chain(columns.iter().cloned()).collect(),
             key: key.clone(),
@@ -33,7 +33,7 @@ impl Work<'_> {
         let (now, shared) = (shape(&old.columns), new.shared_with(&old));
         let (made, gone) = (self.stage("made", &now)?, self.stage("gone", &shape(&shared))?);
         let list = [vec![new.rowid.unwrap_or("NULL").to_owned()], shared.clone()].concat();
-        let keyless = Shape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() };
+        let keyless = TableShape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() };
         let back = self.stage("back", &keyless)?;
         let mut batches = [made.batch(), gone.batch(), back.batch()];
         if is_whole {
@@ -71,15 +71,15 @@ impl Work<'_> {
     }
 
     /// Without a key, nothing else stops a row that somebody has put back from coming twice.
-    fn guard_copies(&mut self, back: &Stage, table: &Table<'_>) -> Result<(), DiffError> {
-        let Some((partners, _)) = table.partners else { return Ok(()) };
+    fn guard_copies(&mut self, back: &StagingTable, table: &Table<'_>) -> Result<(), DiffError> {
+        let Some((row_pairs, _)) = table.partners else { return Ok(()) };
         let (name, columns) = (&back.name, staged("", back.shape.columns.len()).join(","));
         writeln!(self.out, "CREATE INDEX temp.{name}_values ON {name}({columns});")?;
         let test = format!(
             "(SELECT count(*) FROM main.{} l WHERE EXISTS(SELECT 1 FROM {name} s WHERE {}))>{}",
             table.name,
             is_same(back),
-            partners.copies_of_missing()?
+            row_pairs.copies_of_missing()?
         );
         Ok(refuse(self.table, "a row is back already", &test, self.out)?)
     }

@@ -4,35 +4,35 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::error::Obstacle;
-use super::plan::Plan;
-use super::script::Choices;
+use super::error::TableRestoreRefusal;
+use super::plan::RevertPlan;
+use super::script::RevertOptions;
 use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::schema::{Element, Migration, Partners, Table};
 
 /// A restore that is being planned. All names are in lower case.
-pub(super) struct Restore<'r> {
+pub(super) struct TableRestorePlanner<'r> {
     pub(super) all: Comparison,
-    choices: &'r Choices,
+    options: &'r RevertOptions,
     /// The tables that come from the file.
     pub(super) tables: BTreeSet<String>,
     /// The tables in which a row keeps values that the file lacks.
     pub(super) merged: BTreeSet<String>,
-    obstacle: Option<Obstacle>,
+    refusal: Option<TableRestoreRefusal>,
 }
 
-impl Plan {
+impl RevertPlan {
     /// Compares `tables` in a copy of the live database and in a file, or all if none is named.
     pub(crate) fn of_tables(
         files: [&Path; 2],
         tables: &[String],
         purpose: Purpose,
-        choices: Choices,
+        options: RevertOptions,
     ) -> Result<Self, DiffError> {
         let all = Comparison::open(files, tables, purpose)?;
         let is_known = |name: &&String| all.sides("table", name).iter().any(Option::is_some);
-        if let Some(name) = choices.trusted.iter().find(|name| !is_known(name)) {
+        if let Some(name) = options.trusted.iter().find(|name| !is_known(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
         let tables = if tables.is_empty() {
@@ -42,14 +42,14 @@ impl Plan {
             tables.iter().map(|name| name.to_ascii_lowercase()).collect()
         };
         let mut restore =
-            Restore { all, choices: &choices, tables, merged: BTreeSet::new(), obstacle: None };
+            TableRestorePlanner { all, options: &options, tables, merged: BTreeSet::new(), refusal: None };
         restore.plan()?;
-        restore.all.restore.refusal = restore.obstacle.map(|why| why.to_string());
-        Ok(Self { preview: restore.all, choices, entry: None })
+        restore.all.restore.refusal = restore.refusal.map(|why| why.to_string());
+        Ok(Self { preview: restore.all, options, entry: None })
     }
 
     /// Why the restore must not run.
-    pub(crate) fn obstacle(&self) -> Option<&str> {
+    pub(crate) fn refusal(&self) -> Option<&str> {
         self.preview.restore.refusal.as_deref()
     }
 
@@ -79,13 +79,13 @@ impl Plan {
     }
 }
 
-impl Restore<'_> {
-    pub(super) fn refuse(&mut self, obstacle: Obstacle) {
-        self.obstacle.get_or_insert(obstacle);
+impl TableRestorePlanner<'_> {
+    pub(super) fn refuse(&mut self, refusal: TableRestoreRefusal) {
+        self.refusal.get_or_insert(refusal);
     }
 
     /// Why the file's values may not belong into a table that keeps its definition.
-    fn find_doubt(&self, name: &str) -> Result<Option<Obstacle>, DiffError> {
+    fn find_reused_name(&self, name: &str) -> Result<Option<TableRestoreRefusal>, DiffError> {
         let ([Some(now), Some(then)], Some(_)) =
             (self.all.sides("table", name), self.all.find("table", name))
         else {
@@ -93,18 +93,18 @@ impl Restore<'_> {
         };
         let migration = Migration::read([(&self.all.new, then), (&self.all.old, now)])?;
         let (table, only_adds) = (name.to_owned(), self.all.purpose == Purpose::Missing);
-        if only_adds && let Some(heir) = self.find_heir(then, now)? {
-            return Ok(Some(Obstacle::Replaced { table, heir }));
+        if only_adds && let Some(heir) = self.find_renamed_table(then, now)? {
+            return Ok(Some(TableRestoreRefusal::Replaced { table, heir }));
         }
         let column = match migration.moved()? {
             None if only_adds => migration.refilled()?,
             moved => moved,
         };
-        Ok(column.map(|column| Obstacle::Moved { table, column }))
+        Ok(column.map(|column| TableRestoreRefusal::Moved { table, column }))
     }
 
     /// A newer table with the columns of `then` that has more of its rows than `now` has.
-    fn find_heir(&self, then: &Element, now: &Element) -> Result<Option<String>, DiffError> {
+    fn find_renamed_table(&self, then: &Element, now: &Element) -> Result<Option<String>, DiffError> {
         let file = Table::read(&self.all.new, then)?;
         let lacks = |table: &Element| -> Result<u64, DiffError> {
             let counts = rows::count(Some(&Table::read(&self.all.old, table)?), Some(&file))?;
@@ -128,21 +128,21 @@ impl Restore<'_> {
         for table in self.tables.clone() {
             self.plan_table(&table).map_err(|error| error.at(&table))?;
         }
-        self.keep_newer_feeders();
+        self.keep_newer_index_triggers();
         self.find_changes()?;
         if self.plan_indexes()? {
             self.find_changes()?;
         }
         for table in self.merged.intersection(&self.tables).cloned().collect::<Vec<_>>() {
-            if !self.choices.same_columns
-                && let Some(doubt) = self.find_doubt(&table)?
+            if !self.options.same_columns
+                && let Some(doubt) = self.find_reused_name(&table)?
             {
                 // Rows differ anyway if their columns have moved.
-                self.obstacle.take_if(|it| matches!(it, Obstacle::KeyReused { .. }));
+                self.refusal.take_if(|it| matches!(it, TableRestoreRefusal::KeyReused { .. }));
                 self.refuse(doubt);
             }
             if let Some(key) = self.find_reused_key(&table)? {
-                self.refuse(Obstacle::KeyReused { table, key });
+                self.refuse(TableRestoreRefusal::KeyReused { table, key });
             }
         }
         self.plan_derived()
@@ -178,15 +178,15 @@ impl Restore<'_> {
             }
             let key = file.key_towards(&live);
             if let (Some(old), Some(new)) = (lost.cloned(), gained.cloned()) {
-                self.refuse(Obstacle::Renamed { table: table.clone(), old, new });
+                self.refuse(TableRestoreRefusal::Renamed { table: table.clone(), old, new });
             } else if key.is_empty() {
-                self.refuse(Obstacle::NoPairs { table: table.clone() });
+                self.refuse(TableRestoreRefusal::NoPairs { table: table.clone() });
             } else if old.module.is_none() && file.rowid == Some(&key[0].column) {
-                let partners = Partners::of([&live, &file])?;
-                if partners.is_in_doubt()? && !self.choices.trusts(name) {
-                    self.refuse(Obstacle::NewOrChanged { table: table.clone() });
+                let row_pairs = Partners::of([&live, &file])?;
+                if row_pairs.is_in_doubt()? && !self.options.trusts(name) {
+                    self.refuse(TableRestoreRefusal::NewOrChanged { table: table.clone() });
                 }
-                self.all.restore.row_pairs.insert(table.clone(), partners);
+                self.all.restore.row_pairs.insert(table.clone(), row_pairs);
             }
             self.merged.insert(table);
         } else if is_whole {
@@ -210,7 +210,7 @@ impl Restore<'_> {
         let (Some(live), Some(file)) = self.all.pair(name)? else { return Ok(None) };
         let counts_on = new.is_some_and(|new| new.has_word("autoincrement"))
             && self.all.old.counter(name)? >= self.all.new.counter(name)?;
-        if !file.is_numbered || counts_on || self.choices.trusts(name) {
+        if !file.is_numbered || counts_on || self.options.trusts(name) {
             return Ok(None);
         }
         rows::first_of_last_changes(&live, &file)

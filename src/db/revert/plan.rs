@@ -4,36 +4,36 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use super::error::MendError;
-use super::later::Entry;
-use super::script::{Choices, Script};
+use super::error::RevertError;
+use super::later_writes::RevertedEntry;
+use super::script::{RevertOptions, RevertScript};
 use crate::db::check::rehearse::{self, RehearsalError};
 use crate::db::diff::{self, Comparison, DiffError, Purpose};
 
 /// A planned revert of an entry, or a planned restore of tables from a file.
-pub(crate) struct Plan {
+pub(crate) struct RevertPlan {
     /// The differences from the seen state to the wanted one.
     pub(crate) preview: Comparison,
-    pub(super) choices: Choices,
+    pub(super) options: RevertOptions,
     /// `None` for a restore.
-    pub(super) entry: Option<Entry>,
+    pub(super) entry: Option<RevertedEntry>,
 }
 
-impl Plan {
+impl RevertPlan {
     /// Writes the script into the file `script`, and tries it on `copy`, a scratch copy of the live
     /// database. Discard all its [`rehearse::files`] afterwards.
-    pub(crate) fn rehearse(&self, copy: &Path, script: &Path) -> Result<(), MendError> {
+    pub(crate) fn dry_run(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
         let live = diff::open(copy)?;
-        let writer = Script::new(&self.preview, &live, self.entry.as_ref(), &self.choices)?;
+        let writer = RevertScript::new(&self.preview, &live, self.entry.as_ref(), &self.options)?;
         writer.check_schema()?;
         let mut out = BufWriter::new(File::create(script)?);
         writer.write(&mut out)?;
         out.flush()?;
-        let (uses, way) = (writer.uses(), writer.way_out()?);
+        let (uses, way) = (writer.compile_checks(), writer.advice()?);
         drop(live);
         match rehearse::rehearse_on_copy(&mut File::open(script)?, copy) {
             Ok(()) => uses.check(copy).and_then(|()| self.check_hidden()),
-            Err(RehearsalError::Failed(why)) => Err(MendError::of_script(&why, way)),
+            Err(RehearsalError::Failed(why)) => Err(RevertError::of_script(&why, way)),
             Err(RehearsalError::Fault(fault)) => Err(io::Error::other(fault.to_string()).into()),
         }
     }
@@ -46,7 +46,7 @@ impl Comparison {
         if purpose == Purpose::Exact {
             return Self::exact(files, tables);
         }
-        Ok(Plan::of_tables(files, tables, purpose, Choices::default())?.preview)
+        Ok(RevertPlan::of_tables(files, tables, purpose, RevertOptions::default())?.preview)
     }
 
     /// Writes the SQL that turns the first file into the second. After an error, the output has
@@ -57,7 +57,7 @@ impl Comparison {
         }
         match &self.restore.refusal {
             Some(why) => Err(DiffError::Unreadable(why.clone())),
-            None => Script::new(self, &self.old, None, &Choices::default())?.write(out),
+            None => RevertScript::new(self, &self.old, None, &RevertOptions::default())?.write(out),
         }
     }
 }

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::later::Alter;
-use super::candidates::Candidate;
-use super::footprint::{Columns, Footprint};
+use super::super::later_writes::AlterTable;
+use super::candidates::ReplayCandidate;
+use super::table_changes::{ColumnSet, TableChanges};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::lexer::Token;
 use crate::db::write::redact;
@@ -23,13 +23,13 @@ pub(super) struct Renames {
     /// The same, quoted, for each name of a table.
     columns: BTreeMap<String, Vec<[String; 2]>>,
     /// The newest write with each text.
-    writes: BTreeMap<String, Candidate>,
+    writes: BTreeMap<String, ReplayCandidate>,
     bytes: usize,
 }
 
 impl Renames {
     pub(super) fn note_rename(&mut self, tokens: &[Token<'_>]) {
-        let Some(Alter { table, column, to: Some(to) }) = Alter::parse(tokens) else { return };
+        let Some(AlterTable { table, column, to: Some(to) }) = AlterTable::parse(tokens) else { return };
         match column {
             None => self.tables.push([table, to]),
             Some(column) => {
@@ -38,17 +38,17 @@ impl Renames {
         }
     }
 
-    pub(super) fn note_write(&mut self, mut write: Candidate) {
+    pub(super) fn note_write(&mut self, mut write: ReplayCandidate) {
         if self.bytes > BYTES_MAX {
             (write.sql, write.parameters) = (redact::idle_sql(&write.sql), Vec::new());
         }
         self.writes.entry(write.text()).or_insert_with_key(|text| {
-            self.bytes += size_of::<Candidate>() + 2 * text.len();
+            self.bytes += size_of::<ReplayCandidate>() + 2 * text.len();
             write
         });
     }
 
-    pub(super) fn writes(&self) -> impl Iterator<Item = &Candidate> {
+    pub(super) fn writes(&self) -> impl Iterator<Item = &ReplayCandidate> {
         self.writes.values()
     }
 
@@ -58,12 +58,12 @@ impl Renames {
     }
 
     /// The columns of the entry's table for which one of the `used` names is another name.
-    pub(super) fn columns_behind(&self, footprint: &Footprint, used: &Columns) -> Columns {
-        let tables = self.table_names(&footprint.table);
+    pub(super) fn columns_behind(&self, changes: &TableChanges, used: &ColumnSet) -> ColumnSet {
+        let tables = self.table_names(&changes.table);
         let pairs = tables.iter().filter_map(|table| self.columns.get(table));
         let pairs: Vec<_> = pairs.flatten().cloned().collect();
-        let stored = footprint.shape.columns.iter().map(|it| it.to_ascii_lowercase());
-        let all = stored.chain(footprint.generated.iter().cloned());
+        let stored = changes.shape.columns.iter().map(|it| it.to_ascii_lowercase());
+        let all = stored.chain(changes.generated.iter().cloned());
         all.filter(|own| linked(own, &pairs).intersection(used).any(|name| name != own)).collect()
     }
 }

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::super::{Choices, MendError, Shared};
-use super::{Story, check};
+use super::super::{RevertOptions, RevertError, SharedEntry};
+use super::{RevertScenario, check};
 
 const BANK: &str = "
     CREATE TABLE a(id INTEGER PRIMARY KEY, name, sum DEFAULT 0, top);
@@ -20,8 +20,8 @@ const TOP: &str = "CREATE TRIGGER high AFTER DELETE ON m BEGIN
 
 const SUMS: &str = "SELECT group_concat(sum) FROM a";
 
-fn all_options() -> Choices {
-    Choices { same_rows: true, keep_columns: true, skip_rows: true, ..Choices::default() }
+fn all_options() -> RevertOptions {
+    RevertOptions { same_rows: true, keep_columns: true, skip_rows: true, ..RevertOptions::default() }
 }
 
 #[test]
@@ -63,8 +63,8 @@ fn a_sum_is_right_or_its_trigger_is_named_whatever_the_options() {
         ("DROP TRIGGER paid", pay, "paid: m was written since"),
         (delete, TOP, "high: it is newer than the entry"),
     ] {
-        for choices in [Choices::default(), all_options()] {
-            let found = super::outcome([BANK, mistake, later], &choices, SUMS);
+        for options in [RevertOptions::default(), all_options()] {
+            let found = super::outcome([BANK, mistake, later], &options, SUMS);
             let is_it =
                 if found.contains(": ") { found.contains(expected) } else { found == expected };
             assert!(
@@ -78,24 +78,24 @@ fn a_sum_is_right_or_its_trigger_is_named_whatever_the_options() {
 #[test]
 fn the_advice_for_a_sum_leads_to_the_rows() {
     let later = "UPDATE a SET sum = 7; DROP TRIGGER paid; DROP TRIGGER back; DROP TRIGGER moved";
-    let (story, query) = ([BANK, "DELETE FROM m", later], "SELECT '' || sum(n) FROM m");
-    check(story, &all_options(), query, "1001");
+    let (scenario, query) = ([BANK, "DELETE FROM m", later], "SELECT '' || sum(n) FROM m");
+    check(scenario, &all_options(), query, "1001");
 }
 
 #[test]
 fn a_sum_needs_the_whole_history() {
-    let story = Story::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
+    let scenario = RevertScenario::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
     for later in [None, Some("-- a file of SQL was run")] {
-        let said = story.revert_with("live", all_options(), later).unwrap_err().to_string();
+        let said = scenario.revert_with("live", all_options(), later).unwrap_err().to_string();
         assert!(said.contains("the trigger paid keeps a.sum"), "{said}");
     }
 }
 
 #[test]
 fn no_entry_is_taken_back_twice() {
-    let story = Story::of(BANK, "UPDATE a SET sum = sum - 1", "");
+    let scenario = RevertScenario::of(BANK, "UPDATE a SET sum = sum - 1", "");
     let again =
-        story.revert_with("live", Choices::default(), Some("/* revert of entry 7 */ BEGIN"));
+        scenario.revert_with("live", RevertOptions::default(), Some("/* revert of entry 7 */ BEGIN"));
     assert!(again.unwrap_err().to_string().contains("entry 7: it is taken back already"));
 }
 
@@ -116,7 +116,7 @@ fn a_trigger_is_named_if_its_result_depends_on_the_order_of_rows() {
         );
         let later = format!("INSERT INTO m(a, n) VALUES(1, {n})");
         check([&start, mistake, &later], &all_options(), query, "its: m was written since");
-        check([&start, mistake, ""], &Choices::default(), query, "3");
+        check([&start, mistake, ""], &RevertOptions::default(), query, "3");
     }
 }
 
@@ -128,7 +128,7 @@ fn a_row_that_was_put_back_gets_no_old_sum() {
     let why = "t, row 1: it has been changed again in \"n\"; a later statement has computed";
     check(
         [start, "UPDATE t SET n = 0", later],
-        &Choices::default(),
+        &RevertOptions::default(),
         "SELECT '' || sum(n) FROM t",
         why,
     );
@@ -159,11 +159,11 @@ fn a_dropped_column_comes_back_to_rows_that_have_changed() {
             "t, row '1': it has been changed, or is",
         ),
     ] {
-        check([start, "ALTER TABLE t DROP b", later], &Choices::default(), query, expected);
+        check([start, "ALTER TABLE t DROP b", later], &RevertOptions::default(), query, expected);
     }
-    let story = [start, "ALTER TABLE t ADD c", "UPDATE t SET c = 1"];
+    let scenario = [start, "ALTER TABLE t ADD c", "UPDATE t SET c = 1"];
     check(
-        story,
+        scenario,
         &all_options(),
         query,
         "t, row '1': it has been changed again in \"c\"; that column",
@@ -182,13 +182,13 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
         ([delete, "UPDATE t SET v = random() WHERE id = 2", random], false),
         ([delete, "DELETE FROM t WHERE v = 77", random], false),
     ] {
-        let story = Story::of(start, &requests.join(";"), "");
+        let scenario = RevertScenario::of(start, &requests.join(";"), "");
         let requests = requests.map(|sql| vec![json!({ "sql": sql, "rows": 1 })]).to_vec();
-        let files = ["wanted", "seen", "spare"].map(|name| story.file(name));
-        let shared = Shared { requests, ..Shared::default() };
-        let done = shared.separate(1, [&story.file("before"), &story.file("after")], &files);
+        let files = ["wanted", "seen", "spare"].map(|name| scenario.file(name));
+        let shared = SharedEntry { requests, ..SharedEntry::default() };
+        let done = shared.separate(1, [&scenario.file("before"), &scenario.file("after")], &files);
         assert!(
-            matches!((&done, is_apart), (Ok(()), true) | (Err(MendError::Inseparable(_)), false)),
+            matches!((&done, is_apart), (Ok(()), true) | (Err(RevertError::Inseparable(_)), false)),
             "{:?}: {done:?}",
             shared.requests
         );
@@ -201,7 +201,7 @@ fn what_was_added_to_null_or_a_huge_number_is_not_lost_in_silence() {
     let (later, query) = ("UPDATE t SET n = n + 1", "SELECT '' || sum(n) FROM t");
     for mistake in ["UPDATE t SET n = NULL", "UPDATE t SET n = 1e20 WHERE id = 1"] {
         let why = "t, row 1: in \"n\", the entry left NULL";
-        check([start, mistake, later], &Choices::default(), query, why);
+        check([start, mistake, later], &RevertOptions::default(), query, why);
         check([start, mistake, later], &all_options(), query, "9");
     }
 }

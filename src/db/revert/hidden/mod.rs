@@ -12,7 +12,7 @@
 //! | `replay` | runs them on the entry's rows, with the entry and without it |
 
 mod candidates;
-mod footprint;
+mod table_changes;
 mod renames;
 mod replay;
 
@@ -20,67 +20,67 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::Path;
 
-pub(super) use candidates::Candidates;
-pub(super) use footprint::Footprint;
+pub(super) use candidates::ReplayCandidates;
+pub(super) use table_changes::TableChanges;
 
-use super::error::MendError;
-use super::stage::{Stage, staged};
+use super::error::RevertError;
+use super::staging::{StagingTable, staged};
 use crate::db::diff::Comparison;
-use candidates::Candidate;
+use candidates::ReplayCandidate;
 
 /// Characters shown of a statement. `quorlite history` has the rest.
 const CHARACTERS_MAX: usize = 200;
 
 /// What the later statements mean for a revert.
 #[derive(Default)]
-pub(super) struct Hidden {
+pub(super) struct HiddenWrites {
     /// The statements whose effect the revert may undo.
-    pub(super) doubtful: Named,
+    pub(super) uncertain: StatementList,
     /// Those whose values stay.
-    pub(super) honoured: Named,
-    kept: Vec<Kept>,
+    pub(super) preserved: StatementList,
+    kept: Vec<PreservedColumn>,
     /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
-    deleted: BTreeMap<String, Listed>,
+    deleted: BTreeMap<String, TempTableSql>,
 }
 
 /// Statements as a message shows them, each with its newest entry.
 #[derive(Default)]
-pub(super) struct Named(BTreeMap<String, u64>);
+pub(super) struct StatementList(BTreeMap<String, u64>);
 
 /// The values of one quoted column that stay, each behind the key of its row.
 #[derive(PartialEq, Eq)]
-struct Kept {
+struct PreservedColumn {
     table: String,
     column: String,
-    rows: Listed,
+    rows: TempTableSql,
 }
 
 /// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that makes
 /// it.
 #[derive(PartialEq, Eq)]
-struct Listed {
+struct TempTableSql {
     name: String,
     sql: Vec<u8>,
 }
 
-impl Hidden {
+impl HiddenWrites {
     /// Analyzes the statements. `scratch` names a file that may be written.
     pub(super) fn find(
-        candidates: Candidates<'_>,
+        candidates: ReplayCandidates<'_>,
         preview: &Comparison,
         scratch: &Path,
-    ) -> Result<Self, MendError> {
-        let (mut tables, doubtful) = candidates.finish();
-        let mut hidden = Self { doubtful, ..Self::default() };
+    ) -> Result<Self, RevertError> {
+        let (mut tables, uncertain) = candidates.finish();
+        let mut hidden = Self { uncertain, ..Self::default() };
         for (number, table) in tables.iter_mut().enumerate() {
-            replay::judge(table, number, preview, scratch, &mut hidden)?;
+            replay::analyze(table, number, preview, scratch, &mut hidden)?;
         }
         Ok(hidden)
     }
 
     /// Lets the revert set back the values that were set again.
     pub(super) fn keep_nothing(&mut self) {
-        (self.kept, self.honoured) = (Vec::new(), Named::default());
+        (self.kept, self.preserved) = (Vec::new(), StatementList::default());
     }
 
     pub(super) fn keeps_the_same(&self, other: &Self) -> bool {
@@ -88,11 +88,11 @@ impl Hidden {
     }
 
     /// Puts the values that stay into the rows before the entry, as if it had not changed them.
-    pub(super) fn keep(&self, table: &str, gone: &Stage, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn keep(&self, table: &str, gone: &StagingTable, out: &mut dyn Write) -> io::Result<()> {
         let key = gone.shape.key_of(&gone.values());
         for kept in self.kept.iter().filter(|kept| kept.table.eq_ignore_ascii_case(table)) {
             // The column may have been dropped since.
-            let Some(at) = gone.shape.place(&kept.column) else {
+            let Some(at) = gone.shape.position(&kept.column) else {
                 continue;
             };
             out.write_all(&kept.rows.sql)?;
@@ -113,7 +113,7 @@ impl Hidden {
     pub(super) fn was_deleted(
         &self,
         table: &str,
-        made: &Stage,
+        made: &StagingTable,
         out: &mut dyn Write,
     ) -> io::Result<Option<String>> {
         let Some(keys) = self.deleted.get(&table.to_ascii_lowercase()) else { return Ok(None) };
@@ -122,7 +122,7 @@ impl Hidden {
     }
 }
 
-impl Named {
+impl StatementList {
     fn add(&mut self, entry: u64, text: &str) {
         let words = text.split_whitespace().take(CHARACTERS_MAX);
         let mut text = words.collect::<Vec<_>>().join(" ");
@@ -133,7 +133,7 @@ impl Named {
         *newest = entry.max(*newest);
     }
 
-    fn add_write(&mut self, write: &Candidate) {
+    fn add_write(&mut self, write: &ReplayCandidate) {
         self.add(write.entry, &write.text());
     }
 

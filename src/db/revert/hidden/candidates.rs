@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::super::later::{COMMENT, Later, RESTORE_COMMENT};
-use super::Named;
-use super::footprint::{Columns, Footprint, Matched, has_query, names};
+use super::super::later_writes::{COMMENT, LaterWrites, RESTORE_COMMENT};
+use super::StatementList;
+use super::table_changes::{ColumnSet, TableChanges, RowsMatched, has_query, names};
 use super::renames::Renames;
 use crate::command::history::{self, LEFT_OUT};
 use crate::db::export::dump::literal::quote_name;
@@ -36,15 +36,15 @@ const VOLATILE: [&str; 7] = [
 ];
 
 /// Collects statements, the newest first.
-pub(in crate::db::mend) struct Candidates<'p> {
+pub(in crate::db::revert) struct ReplayCandidates<'p> {
     preview: &'p Comparison,
     triggers: Vec<Trigger<'p>>,
     /// The positions of those that a statement may have fired.
     fired: BTreeSet<usize>,
     /// Whether a revert or a restore has written rows. The history does not say which.
     has_own_script: bool,
-    tables: Vec<Written<'p>>,
-    doubtful: Named,
+    tables: Vec<TableCandidates<'p>>,
+    uncertain: StatementList,
     renames: Renames,
     /// The statements without values so far. A poller repeats one many times.
     known: BTreeSet<String>,
@@ -54,32 +54,32 @@ pub(in crate::db::mend) struct Candidates<'p> {
 }
 
 /// A table of the entry with its later statements.
-pub(super) struct Written<'p> {
-    pub(super) footprint: &'p Footprint,
-    pub(super) writes: Vec<Candidate>,
+pub(super) struct TableCandidates<'p> {
+    pub(super) changes: &'p TableChanges,
+    pub(super) writes: Vec<ReplayCandidate>,
     /// Whether a statement has inserted rows.
     pub(super) has_grown: bool,
     /// The changed columns that `writes` may have set again.
-    pub(super) set_again: Columns,
+    pub(super) set_again: ColumnSet,
     /// The columns that were written while they or the table had another name.
-    written_renamed: Columns,
+    written_renamed: ColumnSet,
 }
 
 /// One later statement.
 #[derive(Clone)]
-pub(super) struct Candidate {
+pub(super) struct ReplayCandidate {
     pub(super) entry: u64,
     pub(super) unix_ms: i64,
     pub(super) sql: String,
     pub(super) parameters: Vec<Value>,
-    /// See [`Footprint::may_hide`]. Any other statement only prepares the rows for such a one.
+    /// See [`TableChanges::may_hide`]. Any other statement only prepares the rows for such a one.
     pub(super) may_hide: bool,
-    matched: Matched,
+    matched: RowsMatched,
     /// Whether it is known to have lasted, and with which values.
     is_exact: bool,
 }
 
-impl Candidate {
+impl ReplayCandidate {
     /// The statement with its values.
     pub(super) fn text(&self) -> String {
         if self.parameters.is_empty() {
@@ -90,22 +90,22 @@ impl Candidate {
     }
 }
 
-impl<'p> Candidates<'p> {
-    pub(in crate::db::mend) fn new(preview: &'p Comparison, footprints: &'p [Footprint]) -> Self {
-        let table = |footprint| Written {
-            footprint,
+impl<'p> ReplayCandidates<'p> {
+    pub(in crate::db::revert) fn new(preview: &'p Comparison, table_changes: &'p [TableChanges]) -> Self {
+        let table = |changes| TableCandidates {
+            changes,
             writes: Vec::new(),
             has_grown: false,
-            set_again: Columns::new(),
-            written_renamed: Columns::new(),
+            set_again: ColumnSet::new(),
+            written_renamed: ColumnSet::new(),
         };
         Self {
             preview,
             triggers: preview.old.triggers().collect(),
             fired: BTreeSet::new(),
             has_own_script: false,
-            tables: footprints.iter().map(table).collect(),
-            doubtful: Named::default(),
+            tables: table_changes.iter().map(table).collect(),
+            uncertain: StatementList::default(),
             renames: Renames::default(),
             known: BTreeSet::new(),
             failed: None,
@@ -114,7 +114,7 @@ impl<'p> Candidates<'p> {
     }
 
     /// Takes note of a text as the history lists it. `later` must know the newer ones.
-    pub(in crate::db::mend) fn note(&mut self, change: &Value, later: &Later) {
+    pub(in crate::db::revert) fn note(&mut self, change: &Value, later: &LaterWrites) {
         let sql = change["sql"].as_str().unwrap_or_default();
         let (entry, pieces) = (change["entry"].as_u64().unwrap_or(0), Splitter::pieces(sql));
         let request = Some([change["entry"].clone(), change["request"].clone()]);
@@ -138,7 +138,7 @@ impl<'p> Candidates<'p> {
             return;
         }
         if history::is_partial(sql) {
-            return self.doubtful.add(entry, &format!("(the log lacks a part) {sql}"));
+            return self.uncertain.add(entry, &format!("(the log lacks a part) {sql}"));
         }
         let undoes = |it: &&str| matches!(Class::of(it), Class::Rollback | Class::RollbackTo);
         let has_lasted = self.failed != request && !pieces.iter().any(undoes);
@@ -146,11 +146,11 @@ impl<'p> Candidates<'p> {
         // Nothing says which of several statements has taken which value.
         parameters.retain(|value| is_single && *value != json!([LEFT_OUT]));
         let matched =
-            if is_single && change["rows"] == 0 { Matched::None } else { Matched::Perhaps };
+            if is_single && change["rows"] == 0 { RowsMatched::None } else { RowsMatched::Perhaps };
         for piece in pieces.into_iter().rev() {
             let has_values =
                 !parameters.is_empty() || !lexer::solid(piece).any(redact::is_variable);
-            self.note_statement(Candidate {
+            self.note_statement(ReplayCandidate {
                 entry,
                 unix_ms: change["unix_ms"].as_i64().unwrap_or(0),
                 sql: piece.to_owned(),
@@ -162,21 +162,21 @@ impl<'p> Candidates<'p> {
         }
     }
 
-    fn note_statement(&mut self, mut write: Candidate) {
+    fn note_statement(&mut self, mut write: ReplayCandidate) {
         let tokens = tokens_of(&write.sql);
         let Some(step) = Step::of(&tokens) else {
             if self.repeats_definition(&tokens) {
-                self.doubtful.add_write(&write);
+                self.uncertain.add_write(&write);
             }
             return;
         };
         self.renames.note_write(write.clone());
         self.note_triggers(&step, &write);
         let mut tables = self.tables.iter_mut();
-        let Some(table) = tables.find(|it| it.footprint.table == step.target) else { return };
+        let Some(table) = tables.find(|it| it.changes.table == step.target) else { return };
         table.has_grown |= step.verb == WriteVerb::Insert;
-        write.may_hide = table.footprint.may_hide(&step, write.matched);
-        if table.footprint.only_adds(&step) || write.matched == Matched::None && !write.may_hide {
+        write.may_hide = table.changes.may_hide(&step, write.matched);
+        if table.changes.only_adds(&step) || write.matched == RowsMatched::None && !write.may_hide {
             return;
         }
         let is_full = self.bytes > memory::scaled(BYTES_MAX);
@@ -184,30 +184,30 @@ impl<'p> Candidates<'p> {
             write.sql = redact::idle_sql(&write.sql);
             (write.parameters, write.is_exact) = (Vec::new(), false);
         }
-        if write.matched == Matched::None && !write.is_exact {
-            self.doubtful.add_write(&write);
+        if write.matched == RowsMatched::None && !write.is_exact {
+            self.uncertain.add_write(&write);
         } else if !is_full || self.known.insert(write.sql.clone()) {
             let value_bytes = |value: &Value| size_of::<Value>() + value.to_string().len();
-            self.bytes += size_of::<Candidate>() + write.sql.len();
+            self.bytes += size_of::<ReplayCandidate>() + write.sql.len();
             self.bytes += write.parameters.iter().map(value_bytes).sum::<usize>();
             table.writes.push(write);
         }
     }
 
-    fn note_triggers(&mut self, step: &Step<'_>, write: &Candidate) {
+    fn note_triggers(&mut self, step: &Step<'_>, write: &ReplayCandidate) {
         // SQLite counts no rows for a view.
         let is_view = self.preview.old.find("view", &step.target).is_some();
-        if is_view || write.matched == Matched::Perhaps {
+        if is_view || write.matched == RowsMatched::Perhaps {
             let fired = self.fired_by(step);
             if fired.iter().any(|place| self.has_hidden_write(&self.triggers[*place])) {
-                self.doubtful.add_write(write);
+                self.uncertain.add_write(write);
             }
             self.fired.extend(fired);
         }
     }
 
     /// Names a write that may be hidden under another name. Such a one cannot run again.
-    fn note_renamed(&mut self, write: &Candidate, renames: &Renames) {
+    fn note_renamed(&mut self, write: &ReplayCandidate, renames: &Renames) {
         let tokens = tokens_of(&write.sql);
         let Some(mut step) = Step::of(&tokens) else { return };
         let target = step.target.clone();
@@ -218,20 +218,20 @@ impl<'p> Candidates<'p> {
                 self.note_triggers(&step, write);
             }
             let mut tables = self.tables.iter_mut();
-            let Some(table) = tables.find(|it| it.footprint.table == step.target) else { continue };
-            let footprint = table.footprint;
+            let Some(table) = tables.find(|it| it.changes.table == step.target) else { continue };
+            let changes = table.changes;
             table.has_grown |= step.verb == WriteVerb::Insert;
-            let written = footprint.written(&step);
+            let written = changes.written(&step);
             let used = names(&tokens).chain(written.iter().cloned()).collect();
-            let renamed = renames.columns_behind(footprint, &used);
-            if footprint.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
+            let renamed = renames.columns_behind(changes, &used);
+            if changes.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
                 continue;
             }
-            table.written_renamed.extend(renames.columns_behind(footprint, &written));
+            table.written_renamed.extend(renames.columns_behind(changes, &written));
             table.written_renamed.extend(written);
-            let uses_changed = !renamed.is_disjoint(&(&footprint.changed | &footprint.generated));
-            if uses_changed || footprint.may_hide(&step, write.matched) {
-                self.doubtful.add_write(write);
+            let uses_changed = !renamed.is_disjoint(&(&changes.changed | &changes.generated));
+            if uses_changed || changes.may_hide(&step, write.matched) {
+                self.uncertain.add_write(write);
             }
         }
     }
@@ -257,17 +257,17 @@ impl<'p> Candidates<'p> {
     /// Whether the entry may hide what a trigger writes. The module `derived`
     /// handles sums, times, and what triggers make of the rows that the entry changed.
     fn has_hidden_write(&self, trigger: &Trigger<'_>) -> bool {
-        let footprint =
-            |name: &str| self.tables.iter().map(|it| it.footprint).find(|it| it.table == name);
+        let changes =
+            |name: &str| self.tables.iter().map(|it| it.changes).find(|it| it.table == name);
         trigger.steps.iter().any(|step| {
-            let Some(target) = footprint(&step.target) else { return false };
+            let Some(target) = changes(&step.target) else { return false };
             let set = step.assignments();
             let is_derived = |formula| matches!(formula, Formula::Sum | Formula::Clock);
             if !set.is_empty() && set.iter().all(|one| is_derived(one.formula())) {
                 return false;
             }
-            match footprint(&trigger.element.owner) {
-                None => target.may_hide(step, Matched::Perhaps),
+            match changes(&trigger.element.owner) {
+                None => target.may_hide(step, RowsMatched::Perhaps),
                 Some(source) => {
                     source.table == target.table
                         && trigger.event == WriteVerb::Update
@@ -294,69 +294,69 @@ impl<'p> Candidates<'p> {
     }
 
     /// Returns the statements to run again, the oldest first, and those that should but cannot.
-    pub(super) fn finish(mut self) -> (Vec<Written<'p>>, Named) {
+    pub(super) fn finish(mut self) -> (Vec<TableCandidates<'p>>, StatementList) {
         let renames = std::mem::take(&mut self.renames);
         for write in renames.writes() {
             self.note_renamed(write, &renames);
         }
         let mut tables = std::mem::take(&mut self.tables);
         for table in &mut tables {
-            let unknown = &self.written_otherwise(table.footprint) | &table.written_renamed;
-            table.choose(unknown, &mut self.doubtful);
+            let unknown = &self.written_otherwise(table.changes) | &table.written_renamed;
+            table.choose(unknown, &mut self.uncertain);
         }
-        (tables, self.doubtful)
+        (tables, self.uncertain)
     }
 
     /// The columns that triggers, foreign keys or our own scripts may have written since.
-    fn written_otherwise(&self, footprint: &Footprint) -> Columns {
+    fn written_otherwise(&self, changes: &TableChanges) -> ColumnSet {
         let has = |table: &str, words: [&str; 2]| {
             let table = self.preview.old.find("table", table);
             table.is_some_and(|table| words.iter().any(|word| table.has_word(word)))
         };
-        let mut columns = Columns::new();
+        let mut columns = ColumnSet::new();
         if self.has_own_script {
-            columns.extend(footprint.shape.columns.iter().map(|it| it.to_ascii_lowercase()));
-        } else if has(&footprint.table, ["update", "set"]) {
-            columns.clone_from(&footprint.keys);
+            columns.extend(changes.shape.columns.iter().map(|it| it.to_ascii_lowercase()));
+        } else if has(&changes.table, ["update", "set"]) {
+            columns.clone_from(&changes.keys);
         }
-        for part in &footprint.shape.key {
+        for part in &changes.shape.key {
             columns.remove(&part.column.to_ascii_lowercase());
         }
         for (place, trigger) in self.triggers.iter().enumerate() {
             if self.fired.contains(&place) || has(&trigger.element.owner, ["cascade", "set"]) {
-                let steps = trigger.steps_to(&footprint.table);
-                columns.extend(steps.flat_map(|step| footprint.written(step)));
+                let steps = trigger.steps_to(&changes.table);
+                columns.extend(steps.flat_map(|step| changes.written(step)));
             }
         }
         columns
     }
 }
 
-impl Written<'_> {
+impl TableCandidates<'_> {
     /// Leaves out the statements at these positions, and those that read what they have written.
-    pub(super) fn leave_out(&mut self, places: &[usize], doubtful: &mut Named) {
+    pub(super) fn leave_out(&mut self, places: &[usize], uncertain: &mut StatementList) {
         for place in places {
             self.writes[*place].is_exact = false;
         }
-        self.choose(Columns::new(), doubtful);
+        self.choose(ColumnSet::new(), uncertain);
     }
 
     /// Leaves the statements that must and can run again. `unknown` has the columns whose values
     /// such a run does not know, and grows with each statement that is left out.
-    fn choose(&mut self, mut unknown: Columns, doubtful: &mut Named) {
-        let (footprint, mut needed) = (self.footprint, Columns::new());
+    fn choose(&mut self, mut unknown: ColumnSet, uncertain: &mut StatementList) {
+        let (changes, mut needed) = (self.changes, ColumnSet::new());
         for write in self.writes.iter().filter(|write| write.may_hide) {
             needed.extend(names(&tokens_of(&write.sql)));
         }
         for write in std::mem::take(&mut self.writes).into_iter().rev() {
             let tokens = tokens_of(&write.sql);
             let Some(step) = Step::of(&tokens) else { continue };
-            let (written, set_again) = (footprint.written(&step), footprint.set_again(&step));
+            let (written, set_again) = (changes.written(&step), changes.set_again(&step));
             let is_needed = write.may_hide
                 || !written.is_disjoint(&needed)
                 || step.verb == WriteVerb::Delete && self.has_grown;
-            let can_run = write.is_exact && footprint.can_replay && !tokens[0].is_word("WITH");
-            match unknown_after(&step, footprint, &unknown) {
+            let can_run = write.is_exact && changes.can_replay && !tokens[0].is_word("WITH");
+            match unknown_after(&step, changes, &unknown) {
                 Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
                     unknown.extend(more);
                     self.set_again.extend(set_again);
@@ -365,7 +365,7 @@ impl Written<'_> {
                 Some(_) | None => {
                     unknown.extend(written);
                     if write.may_hide {
-                        doubtful.add_write(&write);
+                        uncertain.add_write(&write);
                     }
                 }
             }
@@ -374,11 +374,11 @@ impl Written<'_> {
 }
 
 /// The columns to which a second run may give other values. `None` if it may find other rows.
-fn unknown_after(step: &Step<'_>, footprint: &Footprint, unknown: &Columns) -> Option<Columns> {
+fn unknown_after(step: &Step<'_>, changes: &TableChanges, unknown: &ColumnSet) -> Option<ColumnSet> {
     let is_volatile =
         |it: &Token<'_>| VOLATILE.iter().any(|word| it.text.eq_ignore_ascii_case(word));
     let is_unknown =
-        |part: &[Token<'_>]| part.iter().any(is_volatile) || footprint.reads(part, unknown);
+        |part: &[Token<'_>]| part.iter().any(is_volatile) || changes.reads(part, unknown);
     let set = step.assignments();
     let finds_others = match step.verb {
         WriteVerb::Delete => is_unknown(&step.rest),

@@ -24,7 +24,7 @@ const LABEL_VALUES_MAX: usize = 8;
 
 /// How the rows of a table are read and found. All names are quoted for SQL.
 #[derive(Clone)]
-pub(super) struct Shape {
+pub(super) struct TableShape {
     pub(super) name: String,
     pub(super) columns: Vec<String>,
     /// Empty if rows are known by their values.
@@ -35,30 +35,30 @@ pub(super) struct Shape {
 
 /// Which rows of a state are staged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum StagedRows {
     All,
     /// Those that the other state lacks.
     Own,
 }
 
 /// A temporary table with rows of a shape.
-pub(super) struct Stage {
+pub(super) struct StagingTable {
     pub(super) name: String,
-    pub(super) shape: Shape,
+    pub(super) shape: TableShape,
 }
 
 /// Writes rows into a table, many in one statement.
-pub(super) struct Batch {
+pub(super) struct InsertBatch {
     /// The statement up to VALUES.
     head: String,
     text: Vec<u8>,
 }
 
-impl Shape {
-    pub(super) fn read(schema: &Schema, element: &Element) -> rusqlite::Result<Self> {
-        let Table { name, mut columns, mut key, mut rowid, .. } = Table::read(schema, element)?;
+impl TableShape {
+    pub(super) fn read(schema: &Schema, object: &Element) -> rusqlite::Result<Self> {
+        let Table { name, mut columns, mut key, mut rowid, .. } = Table::read(schema, object)?;
         // The row ids of a virtual table never move, so they are its key.
-        if element.module.is_some()
+        if object.module.is_some()
             && let Some(id) = rowid.take()
         {
             columns.insert(0, id.to_owned());
@@ -67,7 +67,7 @@ impl Shape {
         Ok(Self { name, columns, key, rowid })
     }
 
-    pub(super) fn place(&self, column: &str) -> Option<usize> {
+    pub(super) fn position(&self, column: &str) -> Option<usize> {
         self.columns.iter().position(|own| own.eq_ignore_ascii_case(column))
     }
 
@@ -89,7 +89,7 @@ impl Shape {
     }
 
     pub(super) fn key_of(&self, values: &[String]) -> Vec<String> {
-        let places = self.key.iter().filter_map(|part| self.place(&part.column));
+        let places = self.key.iter().filter_map(|part| self.position(&part.column));
         places.map(|at| values[at].clone()).collect()
     }
 
@@ -103,16 +103,16 @@ impl Shape {
     }
 
     pub(super) fn has_own_rows(&self, schema: &Schema) -> rusqlite::Result<bool> {
-        schema.connection.prepare(&self.select(Taken::Own))?.exists([])
+        schema.connection.prepare(&self.select(StagedRows::Own))?.exists([])
     }
 
     /// The query whose rows fill a staging table.
-    pub(super) fn select(&self, taken: Taken) -> String {
+    pub(super) fn select(&self, taken: StagedRows) -> String {
         let (name, id, values) = (&self.name, self.id("s"), self.values("s"));
         let is_same = same(&values, &self.values("l"));
         let in_other = |found: String| match taken {
-            Taken::All => "0".to_owned(),
-            Taken::Own => {
+            StagedRows::All => "0".to_owned(),
+            StagedRows::Own => {
                 format!("EXISTS(SELECT 1 FROM other.{name} l WHERE {found} AND {is_same})")
             }
         };
@@ -125,7 +125,7 @@ impl Shape {
         let list = named.collect::<Vec<_>>().join(",");
         let stays = self.rowid.map_or("0".to_owned(), |rowid| in_other(format!("l.{rowid}={id}")));
         let mut both = format!("SELECT 0 side,{stays} stays,{id} id,{list} FROM main.{name} s");
-        if taken == Taken::Own {
+        if taken == StagedRows::Own {
             both += &format!(" UNION ALL SELECT 1,0,NULL,{list} FROM other.{name} s");
         }
         let (list, exact) = (staged.join(","), exact(&staged, ""));
@@ -139,16 +139,16 @@ impl Shape {
     }
 }
 
-impl Stage {
+impl StagingTable {
     /// Writes the creation of an empty staging table.
-    pub(super) fn new(name: String, shape: Shape, out: &mut dyn Write) -> io::Result<Self> {
+    pub(super) fn new(name: String, shape: TableShape, out: &mut dyn Write) -> io::Result<Self> {
         let columns = staged("", shape.columns.len()).join(",");
         writeln!(out, "CREATE TEMP TABLE {name}(id,n,own,other,{columns});")?;
         Ok(Self { name, shape })
     }
 
-    pub(super) fn batch(&self) -> Batch {
-        Batch::new(&self.name)
+    pub(super) fn batch(&self) -> InsertBatch {
+        InsertBatch::new(&self.name)
     }
 
     /// The values of its row `s`.
@@ -164,7 +164,7 @@ pub(super) fn copy_rows(
     table: &str,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
-    Batch::new(table).copy(&schema.connection, query, out)
+    InsertBatch::new(table).copy(&schema.connection, query, out)
 }
 
 /// Writes the statements that put all rows of a table into the empty one of the same definition.
@@ -176,11 +176,11 @@ pub(super) fn copy_table(
     let (name, columns) = (&table.name, table.columns.iter().map(String::as_str));
     let list = columns.chain(table.rowid).collect::<Vec<_>>().join(",");
     let batch =
-        Batch { head: format!("INSERT OR ABORT INTO main.{name}({list})"), text: Vec::new() };
+        InsertBatch { head: format!("INSERT OR ABORT INTO main.{name}({list})"), text: Vec::new() };
     batch.copy(&schema.connection, &format!("SELECT {list} FROM main.{name} NOT INDEXED"), out)
 }
 
-impl Batch {
+impl InsertBatch {
     pub(super) fn new(table: &str) -> Self {
         Self { head: format!("INSERT OR IGNORE INTO {table}"), text: Vec::new() }
     }

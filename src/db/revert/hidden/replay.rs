@@ -15,11 +15,11 @@ use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 use serde_json::json;
 
-use super::super::error::MendError;
-use super::super::stage::{self, Shape, Taken, same, staged};
-use super::candidates::{Candidate, Written};
-use super::footprint::Columns;
-use super::{Hidden, Kept, Listed, Named};
+use super::super::error::RevertError;
+use super::super::staging::{self, TableShape, StagedRows, same, staged};
+use super::candidates::{ReplayCandidate, TableCandidates};
+use super::table_changes::ColumnSet;
+use super::{HiddenWrites, PreservedColumn, TempTableSql, StatementList};
 use crate::command::{Batch, Stamp, parse_statements};
 use crate::db::check::rehearse;
 use crate::db::export::dump::literal::quote_name;
@@ -42,9 +42,9 @@ const STATEMENTS_AT_ONCE: usize = 256;
 /// copies the entry's rows.
 const ATTEMPTS_MAX: usize = 4;
 
-struct Replay<'r> {
-    table: &'r Written<'r>,
-    shape: &'r Shape,
+struct ScratchReplay<'r> {
+    table: &'r TableCandidates<'r>,
+    shape: &'r TableShape,
     preview: &'r Comparison,
     applier: Applier,
     /// Begins the names of its tables in the script.
@@ -52,40 +52,40 @@ struct Replay<'r> {
 }
 
 /// Adds to `hidden` what the statements of the table with this `number` mean.
-pub(super) fn judge(
-    table: &mut Written<'_>,
+pub(super) fn analyze(
+    table: &mut TableCandidates<'_>,
     number: usize,
     preview: &Comparison,
     scratch: &Path,
-    hidden: &mut Hidden,
-) -> Result<(), MendError> {
+    hidden: &mut HiddenWrites,
+) -> Result<(), RevertError> {
     for _ in 0..ATTEMPTS_MAX {
         if table.writes.is_empty() {
             break;
         }
         File::create(scratch)?;
         let applier = rehearse::open_scratch(scratch, false).map_err(io::Error::other)?;
-        let (shape, prefix) = (&table.footprint.shape, format!("quorlite_hidden_{number}"));
-        let mut replay = Replay { table, shape, preview, applier, prefix };
+        let (shape, prefix) = (&table.changes.shape, format!("quorlite_hidden_{number}"));
+        let mut replay = ScratchReplay { table, shape, preview, applier, prefix };
         replay.prepare()?;
         let mut failed = replay.run_with_entry(hidden)?;
         if failed.is_empty() {
             failed = replay.run_without_entry()?;
         }
         if failed.is_empty() {
-            replay.judge_rows(hidden)?;
-            return replay.judge_columns(hidden);
+            replay.analyze_rows(hidden)?;
+            return replay.analyze_columns(hidden);
         }
         drop(replay);
-        table.leave_out(&failed, &mut hidden.doubtful);
+        table.leave_out(&failed, &mut hidden.uncertain);
     }
-    table.writes.iter().filter(|it| it.may_hide).for_each(|it| hidden.doubtful.add_write(it));
+    table.writes.iter().filter(|it| it.may_hide).for_each(|it| hidden.uncertain.add_write(it));
     Ok(())
 }
 
-impl Replay<'_> {
-    fn prepare(&mut self) -> Result<(), MendError> {
-        let (shape, preview, table) = (self.shape, self.preview, &self.table.footprint.table);
+impl ScratchReplay<'_> {
+    fn prepare(&mut self) -> Result<(), RevertError> {
+        let (shape, preview, table) = (self.shape, self.preview, &self.table.changes.table);
         for kind in ["table", "index"] {
             for one in
                 preview.old.elements.iter().filter(|it| it.kind == kind && it.owner == *table)
@@ -119,13 +119,13 @@ impl Replay<'_> {
     }
 
     /// Also names each INSERT that meets a row which the entry has inserted.
-    fn run_with_entry(&mut self, hidden: &mut Hidden) -> Result<Vec<usize>, MendError> {
+    fn run_with_entry(&mut self, hidden: &mut HiddenWrites) -> Result<Vec<usize>, RevertError> {
         let (shape, mut tests) = (self.shape, vec!["0".to_owned()]);
         for (number, parts) in self.unique_keys()?.iter().enumerate() {
             let (mut columns, mut test) = ("other".to_owned(), "other ISNULL".to_owned());
             // An expression is left out, so more rows seem to be in the way than are.
             for KeyPart { column, collate } in parts {
-                let Some(at) = shape.place(column) else { continue };
+                let Some(at) = shape.position(column) else { continue };
                 columns += &format!(",c{at}{collate}");
                 test += &format!(" AND c{at}{collate}=+new.{column}");
             }
@@ -144,17 +144,17 @@ impl Replay<'_> {
              DROP TRIGGER quorlite_meet; DELETE FROM {name}",
             shape.values("l").join(",")
         ))?;
-        self.name("SELECT DISTINCT statement FROM quorlite_met", &mut hidden.doubtful)?;
+        self.list_statements("SELECT DISTINCT statement FROM quorlite_met", &mut hidden.uncertain)?;
         let deleted = format!("{MADE} s WHERE s.rowid NOT IN (SELECT made FROM quorlite_result)");
         if self.table.has_grown && !shape.key.is_empty() && self.has(&deleted)? {
-            let keys = self.list("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
-            hidden.deleted.insert(self.table.footprint.table.clone(), keys);
+            let keys = self.export_rows("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
+            hidden.deleted.insert(self.table.changes.table.clone(), keys);
         }
         Ok(failed)
     }
 
     /// Also notes which statements write which rows.
-    fn run_without_entry(&mut self) -> Result<Vec<usize>, MendError> {
+    fn run_without_entry(&mut self) -> Result<Vec<usize>, RevertError> {
         let trigger = |(event, row)| {
             let mut key = self.shape.key_of(&self.shape.values(row));
             if key.is_empty() {
@@ -175,7 +175,7 @@ impl Replay<'_> {
 
     /// Runs all statements on the rows of a staging table. Returns the positions of those that
     /// cannot run.
-    fn run(&mut self, stage: &str, triggers: &str) -> Result<Vec<usize>, MendError> {
+    fn run(&mut self, stage: &str, triggers: &str) -> Result<Vec<usize>, RevertError> {
         let (name, mut values) = (&self.shape.name, self.values(""));
         let mut columns = self.shape.columns.clone();
         if let Some(id) = self.shape.rowid {
@@ -214,18 +214,18 @@ impl Replay<'_> {
     }
 
     /// Names the statements that would have changed a deleted row, or deleted a changed one.
-    fn judge_rows(&mut self, hidden: &mut Hidden) -> rusqlite::Result<()> {
+    fn analyze_rows(&mut self, hidden: &mut HiddenWrites) -> rusqlite::Result<()> {
         let found = format!("SELECT 1 FROM {} l WHERE {}", self.shape.name, self.is_row_of("g."));
         let is_intact = same(&self.values("g."), &self.shape.values("l"));
         let rows = format!(
             "{GONE} g WHERE iif(g.other ISNULL, NOT EXISTS({found} AND {is_intact}),
                NOT EXISTS({found}) AND g.other IN (SELECT made FROM quorlite_result))"
         );
-        self.name(&writers_of(&rows), &mut hidden.doubtful)
+        self.list_statements(&writers_of(&rows), &mut hidden.uncertain)
     }
 
     /// Analyzes the values that the entry changed, and that still look as it left them.
-    fn judge_columns(&mut self, hidden: &mut Hidden) -> Result<(), MendError> {
+    fn analyze_columns(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
         let (shape, table) = (self.shape, self.table);
         let pairs = format!(
             "{GONE} g CROSS JOIN {MADE} s ON s.rowid=g.other
@@ -237,7 +237,7 @@ impl Replay<'_> {
         let is_repeated = same(&self.values("r."), &shape.values("l"));
         let is_rerun = !self.has(&format!("{pairs} WHERE NOT {is_repeated}"))?;
         for column in &table.set_again {
-            let Some(at) = shape.place(column) else { continue };
+            let Some(at) = shape.position(column) else { continue };
             let [old, new, real] = ["g", "s", "r"].map(|row| [format!("{row}.c{at}")]);
             let meant = [format!("l.{column}")];
             let (is_same, looks_untouched) = (same(&meant, &new), same(&real, &new));
@@ -248,27 +248,27 @@ impl Replay<'_> {
             );
             let kept = format!("{rows} AND {is_same}");
             if !is_rerun && !self.has_trigger_on(column) && self.has(&kept)? {
-                self.name(&writers_of(&kept), &mut hidden.honoured)?;
+                self.list_statements(&writers_of(&kept), &mut hidden.preserved)?;
                 let list = [shape.key_of(&self.values("g.")), new.to_vec()].concat();
-                hidden.kept.push(Kept {
-                    table: table.footprint.table.clone(),
+                hidden.kept.push(PreservedColumn {
+                    table: table.changes.table.clone(),
                     column: column.clone(),
-                    rows: self.list(&at.to_string(), &list, &kept)?,
+                    rows: self.export_rows(&at.to_string(), &list, &kept)?,
                 });
                 rows += &format!(" AND NOT {is_same}");
             }
-            self.name(&writers_of(&rows), &mut hidden.doubtful)?;
+            self.list_statements(&writers_of(&rows), &mut hidden.uncertain)?;
         }
         Ok(())
     }
 
     /// Whether a trigger may derive data from a column. The revert takes all of that data back.
     fn has_trigger_on(&self, column: &str) -> bool {
-        let (footprint, column) = (self.table.footprint, Columns::from([column.to_owned()]));
+        let (changes, column) = (self.table.changes, ColumnSet::from([column.to_owned()]));
         let mut triggers = self.preview.old.triggers().map(|trigger| trigger.element);
         triggers.any(|trigger| {
-            trigger.owner == footprint.table
-                && footprint.reads(&Vec::from_iter(lexer::solid(&trigger.sql)), &column)
+            trigger.owner == changes.table
+                && changes.reads(&Vec::from_iter(lexer::solid(&trigger.sql)), &column)
         })
     }
 
@@ -278,7 +278,7 @@ impl Replay<'_> {
                    WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
         let (mut keys, mut key) = (Vec::new(), self.shape.key.clone());
         let mut statement = self.preview.old.connection.prepare(sql)?;
-        for part in statement.query_map([&self.table.footprint.table], |row| row.try_into())? {
+        for part in statement.query_map([&self.table.changes.table], |row| row.try_into())? {
             let (place, column, collation): (i64, String, String) = part?;
             if place == 0 {
                 keys.push(std::mem::take(&mut key));
@@ -320,7 +320,7 @@ impl Replay<'_> {
     }
 
     /// Adds the statements whose numbers a query gives.
-    fn name(&mut self, query: &str, named: &mut Named) -> rusqlite::Result<()> {
+    fn list_statements(&mut self, query: &str, named: &mut StatementList) -> rusqlite::Result<()> {
         self.applier.unguarded(|scratch| {
             for number in scratch.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
                 let write = &self.table.writes[number? as usize];
@@ -333,31 +333,31 @@ impl Replay<'_> {
     }
 
     /// Copies `values` of `rows` for the script.
-    fn list(&mut self, purpose: &str, values: &[String], rows: &str) -> Result<Listed, MendError> {
+    fn export_rows(&mut self, purpose: &str, values: &[String], rows: &str) -> Result<TempTableSql, RevertError> {
         let (name, mut sql) = (format!("{}_{purpose}", self.prefix), Vec::new());
         let columns = staged("", values.len()).join(",");
         writeln!(sql, "CREATE TEMP TABLE {name}({columns},UNIQUE({columns}));")?;
         let query = format!("SELECT {} FROM {rows}", values.join(","));
-        self.applier.unguarded(|it| stage::Batch::new(&name).copy(it, &query, &mut sql))?;
-        Ok(Listed { name, sql })
+        self.applier.unguarded(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
+        Ok(TempTableSql { name, sql })
     }
 }
 
 /// Copies the rows that only this state has into a staging table.
-fn fill(stage: &str, shape: &Shape, state: &Schema, scratch: &Connection) -> rusqlite::Result<()> {
-    let mut select = state.connection.prepare(&shape.select(Taken::Own))?;
+fn fill(stage: &str, shape: &TableShape, state: &Schema, scratch: &Connection) -> rusqlite::Result<()> {
+    let mut select = state.connection.prepare(&shape.select(StagedRows::Own))?;
     let marks = vec!["?"; select.column_count()].join(",");
     let mut insert = scratch.prepare(&format!("INSERT INTO {stage} VALUES({marks})"))?;
     let (transaction, mut rows) = (scratch.unchecked_transaction()?, select.query([])?);
     while let Some(row) = rows.next()? {
         insert
-            .execute(params_from_iter(stage::values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
+            .execute(params_from_iter(staging::values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
     }
     transaction.commit()
 }
 
 /// The request that runs a statement at the time of its entry.
-fn batch_of((number, write): (usize, &Candidate)) -> Option<(Stamp, Batch)> {
+fn batch_of((number, write): (usize, &ReplayCandidate)) -> Option<(Stamp, Batch)> {
     let text = [vec![json!(write.sql)], write.parameters.clone()].concat();
     let request = json!([["UPDATE quorlite_running SET statement=?", number], text]);
     let (statements, _) = parse_statements(request.to_string().as_bytes()).ok()?;

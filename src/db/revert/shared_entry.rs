@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::error::MendError;
+use super::error::RevertError;
 use crate::command::history::{self, LEFT_OUT};
 use crate::command::{Batch, Stamp, parse_statements};
 use crate::db::check::load::immutable_uri;
@@ -30,13 +30,13 @@ const DIFFERENT: &str =
 
 /// The requests of an entry, each with its statements as the history lists them.
 #[derive(Clone, Default)]
-pub(crate) struct Shared {
+pub(crate) struct SharedEntry {
     pub(crate) requests: Vec<Vec<Value>>,
     pub(crate) stamp: Stamp,
     pub(crate) foreign_keys: bool,
 }
 
-impl Shared {
+impl SharedEntry {
     /// Writes the states before and after the request at `place` into the first two `files`. The
     /// third is for the checks.
     pub(crate) fn separate(
@@ -44,11 +44,11 @@ impl Shared {
         place: usize,
         states: [&Path; 2],
         files: &[PathBuf; 3],
-    ) -> Result<(), MendError> {
+    ) -> Result<(), RevertError> {
         // The entry has the time of its end, and the request may be of the second before.
         let time = self.stamp.unix_milliseconds;
         match self.separate_at(time, place, states, files) {
-            Err(MendError::Inseparable(DIFFERENT)) => {
+            Err(RevertError::Inseparable(DIFFERENT)) => {
                 self.separate_at(time - time % 1000 - 1, place, states, files)
             }
             done => done,
@@ -61,7 +61,7 @@ impl Shared {
         place: usize,
         [before, after]: [&Path; 2],
         [wanted, seen, spare]: &[PathBuf; 3],
-    ) -> Result<(), MendError> {
+    ) -> Result<(), RevertError> {
         let (earlier, rest) = self.requests.split_at(place);
         self.run(earlier, [before, wanted], time)?;
         self.run(&rest[..1], [wanted, seen], time)?;
@@ -79,7 +79,7 @@ impl Shared {
                 let list = table.columns.iter().map(|it| format!("{it} COLLATE BINARY {it}"));
                 let sql = test([table.name, list.collect::<Vec<_>>().join(","), key]);
                 if connection.prepare(&sql)?.exists([])? {
-                    return Err(MendError::Inseparable(DIFFERENT));
+                    return Err(RevertError::Inseparable(DIFFERENT));
                 }
             }
             Ok(connection.execute_batch("DETACH wanted; DETACH again")?)
@@ -109,7 +109,7 @@ impl Shared {
         requests: &[Vec<Value>],
         [from, to]: [&Path; 2],
         time: i64,
-    ) -> Result<(), MendError> {
+    ) -> Result<(), RevertError> {
         std::io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?)?;
         let failed = |fault: &dyn ToString| std::io::Error::other(fault.to_string());
         let mut applier =
@@ -127,7 +127,7 @@ impl Shared {
                     continue;
                 }
                 if is_cut {
-                    return Err(MendError::Inseparable(CUT));
+                    return Err(RevertError::Inseparable(CUT));
                 }
                 texts.push([vec![json!(sql)], parameters].concat());
                 counts.push(change["rows"].as_u64());
@@ -143,7 +143,7 @@ impl Shared {
                 if let StatementResult::Written { rows_affected, .. } = outcome.result
                     && count.is_some_and(|count| count != rows_affected)
                 {
-                    return Err(MendError::Inseparable(DIFFERENT));
+                    return Err(RevertError::Inseparable(DIFFERENT));
                 }
             }
         }

@@ -6,16 +6,16 @@
 
 use std::collections::BTreeSet;
 
-use super::derived::{Keeper, count_in};
-use super::error::{Obstacle, Way};
+use super::derived::{DerivedColumn, count_in};
+use super::error::{TableRestoreRefusal, IndexAdvice};
 use super::indexes::is_mirror;
-use super::tables::Restore;
+use super::restore_tables::TableRestorePlanner;
 use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
 use crate::db::schema::{Element, Formula, Table, Trigger, WriteVerb};
 
 /// What a restore does for an index.
-enum Choice {
+enum IndexRestoreAction {
     /// It is untouched, rebuilt, or restored like any table.
     Nothing,
     /// The triggers keep it right.
@@ -24,9 +24,9 @@ enum Choice {
     Copy,
 }
 
-impl Restore<'_> {
+impl TableRestorePlanner<'_> {
     /// An index that is newer than the file keeps its triggers.
-    pub(super) fn keep_newer_feeders(&mut self) {
+    pub(super) fn keep_newer_index_triggers(&mut self) {
         let is_newer_index = |name: &str| {
             self.all.old.find("table", name).is_some_and(|table| table.module.is_some())
                 && self.all.new.find("table", name).is_none()
@@ -50,39 +50,39 @@ impl Restore<'_> {
         for index in indexes.collect::<BTreeSet<_>>() {
             let sources = &self.all.old.sources_of(&index) | &self.all.new.sources_of(&index);
             match self.choose(&index, &sources) {
-                Ok(Choice::Nothing) => {}
-                Ok(Choice::Follow) => {
+                Ok(IndexRestoreAction::Nothing) => {}
+                Ok(IndexRestoreAction::Follow) => {
                     must_compare |= self.tables.remove(&index);
                     self.all.restore.followed.insert(index);
                 }
-                Ok(Choice::Copy) => {
+                Ok(IndexRestoreAction::Copy) => {
                     must_compare = true;
                     self.plan_copy(index, &sources)?;
                 }
-                Err(obstacle) => self.refuse(obstacle),
+                Err(refusal) => self.refuse(refusal),
             }
         }
         Ok(must_compare)
     }
 
-    fn choose(&self, index: &str, sources: &BTreeSet<String>) -> Result<Choice, Obstacle> {
+    fn choose(&self, index: &str, sources: &BTreeSet<String>) -> Result<IndexRestoreAction, TableRestoreRefusal> {
         let [live, file] = self.all.sides("table", index);
         let (is_named, is_whole) =
             (self.tables.contains(index), self.all.purpose != Purpose::Missing);
-        let element = if is_named { live.or(file) } else { live };
-        let element = element.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
-        let Some(rows) = element.map(Element::rows) else { return Ok(Choice::Nothing) };
+        let object = if is_named { live.or(file) } else { live };
+        let object = object.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
+        let Some(rows) = object.map(Element::rows) else { return Ok(IndexRestoreAction::Nothing) };
         // The application fills it, so only the file knows what belongs into it.
         if let RowStorage::External(content) = &rows
             && sources.is_empty()
         {
             let has_both =
                 is_named && is_whole && self.tables.contains(&content.to_ascii_lowercase());
-            return Ok(if has_both { Choice::Copy } else { Choice::Nothing });
+            return Ok(if has_both { IndexRestoreAction::Copy } else { IndexRestoreAction::Nothing });
         }
         let is_all_gone = sources.iter().all(|table| self.all.old.find("table", table).is_none());
         if is_named && (is_whole || (live.is_none() && is_all_gone)) {
-            return Ok(Choice::Copy);
+            return Ok(IndexRestoreAction::Copy);
         }
         let is_changed =
             |table: &&String| self.all.differences.iter().any(|one| self.all.owns(table, one));
@@ -90,7 +90,7 @@ impl Restore<'_> {
         let Some(&table) = changed.first() else {
             let is_blind = is_named && sources.is_empty() && rows == RowStorage::Contentless;
             let table = index.to_owned();
-            return if is_blind { Err(Obstacle::NoPairs { table }) } else { Ok(Choice::Nothing) };
+            return if is_blind { Err(TableRestoreRefusal::NoPairs { table }) } else { Ok(IndexRestoreAction::Nothing) };
         };
         // A named index may also have lost entries on its own.
         let added_to = |table: &str| self.all.counts(table).added.rows;
@@ -99,7 +99,7 @@ impl Restore<'_> {
             && !lacks_more
             && changed.iter().all(|one| self.all.can_follow(one, index))
         {
-            return Ok(Choice::Follow);
+            return Ok(IndexRestoreAction::Follow);
         }
         let with_index = |tables: &BTreeSet<String>| {
             tables.iter().cloned().chain([index.to_owned()]).collect::<Vec<_>>()
@@ -108,17 +108,17 @@ impl Restore<'_> {
         let is_addable = rows == RowStorage::Own
             && changed.iter().all(|table| self.all.old.find("table", table).is_some());
         let way = if file.is_none() {
-            Way::Drop
+            IndexAdvice::Drop
         } else if is_whole && sources.is_subset(&self.tables) {
-            return Ok(Choice::Copy);
+            return Ok(IndexRestoreAction::Copy);
         } else if is_named && is_addable {
-            return Ok(Choice::Nothing);
+            return Ok(IndexRestoreAction::Nothing);
         } else if is_whole || is_addable {
-            Way::Name(with_index(&(sources - &self.tables)))
+            IndexAdvice::Name(with_index(&(sources - &self.tables)))
         } else {
-            Way::NameWhole(with_index(sources))
+            IndexAdvice::NameWhole(with_index(sources))
         };
-        Err(Obstacle::Index { table: table.clone(), index: index.to_owned(), way })
+        Err(TableRestoreRefusal::Index { table: table.clone(), index: index.to_owned(), way })
     }
 
     /// An index from the file may hold the file's row ids, so its tables need them too.
@@ -133,8 +133,8 @@ impl Restore<'_> {
             if !self.merged.contains(&table) {
                 self.all.restore.by_rowid.insert(table);
             } else if Table::read(&self.all.new, file)?.rowid.is_some() {
-                let way = Way::Anew(table.clone());
-                self.refuse(Obstacle::Index { table, index: index.clone(), way });
+                let way = IndexAdvice::Anew(table.clone());
+                self.refuse(TableRestoreRefusal::Index { table, index: index.clone(), way });
             }
         }
         self.tables.insert(index.clone());
@@ -146,28 +146,28 @@ impl Restore<'_> {
     pub(super) fn plan_derived(&mut self) -> Result<(), DiffError> {
         let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
         let sides = [&all.old, &all.new];
-        let keepers =
-            sides.iter().flat_map(|it| it.elements.iter().flat_map(|one| Keeper::all(it, one)));
-        let (mut followed, mut obstacle) = (Vec::new(), None);
-        for keeper in
-            keepers.filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
+        let derived_columns =
+            sides.iter().flat_map(|it| it.elements.iter().flat_map(|one| DerivedColumn::all(it, one)));
+        let (mut followed, mut refusal) = (Vec::new(), None);
+        for derived in
+            derived_columns.filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
         {
-            let (source, target) = (&keeper.trigger.owner, &keeper.target);
+            let (source, target) = (&derived.trigger.owner, &derived.target);
             let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
             let restores_neither = !has_source && !has_target;
             let restores_both = has_source && has_target && is_whole;
             if restores_neither || restores_both {
                 continue;
             }
-            let column = keeper.column.clone();
+            let column = derived.column.clone();
             let columns = column.map_or_else(|| all.new.columns(target, "1"), |it| Ok(vec![it]))?;
             let (inputs, sums) =
-                (count_in(sides, source, &keeper.inputs)?, count_in(sides, target, &columns)?);
+                (count_in(sides, source, &derived.inputs)?, count_in(sides, target, &columns)?);
             let is_in_file = all.new.has(target, &columns);
             let is_stale = if has_source {
-                let was_fired = has_fired(&keeper, &inputs, is_whole);
+                let was_fired = has_fired(&derived, &inputs, is_whole);
                 if was_fired
-                    && keeper.formula != Formula::Own
+                    && derived.formula != Formula::Own
                     && source != target
                     && all.can_follow(source, target)
                 {
@@ -176,23 +176,23 @@ impl Restore<'_> {
                 }
                 let has_moved = sums.changed.rows > 0
                     || !is_in_file
-                    || !has_target && keeper.column.is_none() && sums.added.rows > 0;
+                    || !has_target && derived.column.is_none() && sums.added.rows > 0;
                 (was_fired || all.old.find("table", source).is_none()) && has_moved
             } else {
                 let overwrites = sums.added.rows > 0 || is_whole && sums.changed.rows > 0;
-                is_in_file && overwrites && keeper.column.is_some() && inputs != Counts::default()
+                is_in_file && overwrites && derived.column.is_some() && inputs != Counts::default()
             };
             // Whoever has dropped the trigger, but not its table, looks after the sums.
-            let is_kept = all.old.find("trigger", &keeper.trigger.name).is_some()
+            let is_kept = all.old.find("trigger", &derived.trigger.name).is_some()
                 || all.old.find("table", source).is_none();
             if is_stale && is_kept {
                 let table = if has_source { target } else { source }.clone();
-                obstacle.get_or_insert(Obstacle::Derived { complaint: keeper.complaint(), table });
+                refusal.get_or_insert(TableRestoreRefusal::Derived { complaint: derived.conflict_message(), table });
             }
         }
         self.all.restore.followed.extend(followed);
-        if let Some(obstacle) = obstacle {
-            self.refuse(obstacle);
+        if let Some(refusal) = refusal {
+            self.refuse(refusal);
         }
         Ok(())
     }
@@ -200,12 +200,12 @@ impl Restore<'_> {
 
 /// Whether the restore undoes a write that has fired the trigger. `inputs` counts what the restore
 /// does to the rows that the trigger reads. Unless `is_whole`, it only adds rows.
-fn has_fired(keeper: &Keeper<'_>, inputs: &Counts, is_whole: bool) -> bool {
-    match keeper.event {
+fn has_fired(derived: &DerivedColumn<'_>, inputs: &Counts, is_whole: bool) -> bool {
+    match derived.event {
         WriteVerb::Delete => inputs.added.rows > 0,
         // A table that mirrors whole rows is known only by its INSERT trigger.
-        WriteVerb::Insert if keeper.column.is_none() => {
-            keeper.formula != Formula::Given
+        WriteVerb::Insert if derived.column.is_none() => {
+            derived.formula != Formula::Given
                 && (inputs.added.rows > 0 || is_whole && *inputs != Counts::default())
         }
         WriteVerb::Insert => is_whole && inputs.removed.rows > 0,

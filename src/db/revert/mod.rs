@@ -37,24 +37,24 @@
 mod derived;
 mod entry;
 mod error;
-mod feeds;
+mod restore_derived;
 mod guards;
 mod hidden;
 mod indexes;
-mod keys;
-mod later;
+mod key_reuse;
+mod later_writes;
 mod merge;
 mod plan;
 mod restore_rows;
 mod rows;
 mod script;
-mod separate;
-mod stage;
-mod tables;
+mod shared_entry;
+mod staging;
+mod restore_tables;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use error::{MendError, list_statements};
-pub(crate) use plan::Plan;
-pub(crate) use script::Choices;
-pub(crate) use separate::Shared;
+pub(crate) use error::{RevertError, list_statements};
+pub(crate) use plan::RevertPlan;
+pub(crate) use script::RevertOptions;
+pub(crate) use shared_entry::SharedEntry;

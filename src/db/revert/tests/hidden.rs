@@ -6,8 +6,8 @@ use std::fs;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
-use super::super::{Choices, MendError, Plan};
-use super::Story;
+use super::super::{RevertOptions, RevertError, RevertPlan};
+use super::RevertScenario;
 use crate::db::write::redact;
 
 const START: &str = "
@@ -74,8 +74,8 @@ const NAMED: &[(&str, &str)] = &[
 ];
 
 /// Runs statements on the live file, and lists them as the history would.
-fn play(story: &Story, later: &str) -> Vec<Value> {
-    let live = Connection::open(story.file("live")).unwrap();
+fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
+    let live = Connection::open(scenario.file("live")).unwrap();
     let play = |(sql, entry): (&str, u64)| {
         let total = live.total_changes();
         live.prepare(sql).unwrap().query_map([], |_| Ok(())).unwrap().for_each(Result::unwrap);
@@ -85,64 +85,64 @@ fn play(story: &Story, later: &str) -> Vec<Value> {
     later.split("; ").zip(8..).map(play).collect()
 }
 
-fn plan(story: &Story, choices: Choices) -> Plan {
-    Plan::of_entry((7, None), [&story.file("before"), &story.file("after")], choices).unwrap()
+fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertPlan {
+    RevertPlan::of_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options).unwrap()
 }
 
-fn holds(plan: &mut Plan, story: &Story, history: &[Value]) -> bool {
-    let read = plan.read_later(&story.file("replay"), |note| -> Result<(), MendError> {
+fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) -> bool {
+    let read = plan.read_later(&scenario.file("replay"), |note| -> Result<(), RevertError> {
         history.iter().rev().for_each(note);
         Ok(())
     });
     read.unwrap().unwrap()
 }
 
-fn revert(story: &Story, history: &[Value], choices: Choices) -> Result<String, MendError> {
-    let mut plan = plan(story, choices);
-    holds(&mut plan, story, history);
-    fs::copy(story.file("live"), story.file("copy")).unwrap();
-    plan.rehearse(&story.file("copy"), &story.file("script"))?;
-    Ok(rows(story, "copy"))
+fn revert(scenario: &RevertScenario, history: &[Value], options: RevertOptions) -> Result<String, RevertError> {
+    let mut plan = plan(scenario, options);
+    holds(&mut plan, scenario, history);
+    fs::copy(scenario.file("live"), scenario.file("copy")).unwrap();
+    plan.dry_run(&scenario.file("copy"), &scenario.file("script"))?;
+    Ok(rows(scenario, "copy"))
 }
 
-fn rows(story: &Story, file: &str) -> String {
+fn rows(scenario: &RevertScenario, file: &str) -> String {
     let sql =
         "SELECT group_concat(row ORDER BY row) FROM (SELECT json_array(id, name, a, b) row FROM t
         UNION ALL SELECT json_array(id, a) FROM loose UNION ALL SELECT json_array(k, v) FROM w)";
-    Connection::open(story.file(file)).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
+    Connection::open(scenario.file(file)).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
 }
 
 #[test]
 fn a_value_that_was_set_again_stays() {
     for (mistake, later) in EXACT {
-        let story = Story::of(START, mistake, "");
-        story.branch("before", "expected", &later.replace("RETURNING *", ""));
-        let found = revert(&story, &play(&story, later), Choices::default());
-        assert_eq!(found.map_err(|it| it.to_string()), Ok(rows(&story, "expected")), "{later}");
+        let scenario = RevertScenario::of(START, mistake, "");
+        scenario.branch("before", "expected", &later.replace("RETURNING *", ""));
+        let found = revert(&scenario, &play(&scenario, later), RevertOptions::default());
+        assert_eq!(found.map_err(|it| it.to_string()), Ok(rows(&scenario, "expected")), "{later}");
     }
 }
 
 #[test]
 fn a_statement_whose_effect_is_not_certain_is_named() {
     for (mistake, later) in NAMED {
-        let story = Story::of(START, mistake, "");
-        let history = play(&story, later);
-        let (last, found) = (history.last().unwrap(), revert(&story, &history, Choices::default()));
+        let scenario = RevertScenario::of(START, mistake, "");
+        let history = play(&scenario, later);
+        let (last, found) = (history.last().unwrap(), revert(&scenario, &history, RevertOptions::default()));
         let line = format!("entry {}: {}", last["entry"], last["sql"].as_str().unwrap());
         assert!(
-            matches!(&found, Err(MendError::Hidden(all)) if *all == [line]),
+            matches!(&found, Err(RevertError::Hidden(all)) if *all == [line]),
             "{later}: {found:?}"
         );
-        revert(&story, &history, Choices { skip_statements: true, ..Choices::default() }).unwrap();
+        revert(&scenario, &history, RevertOptions { skip_statements: true, ..RevertOptions::default() }).unwrap();
     }
 }
 
 #[test]
 fn a_row_that_was_deleted_and_inserted_again_is_named() {
     for (mistake, row) in [(ZERO, "2, 'bob', 0, 1"), (INSERT, "5, 'ed', 5, 5")] {
-        let story = Story::of(START, mistake, "");
+        let scenario = RevertScenario::of(START, mistake, "");
         let later = format!("DELETE FROM t WHERE id = {row:.1}; INSERT INTO t VALUES({row})");
-        let said = revert(&story, &play(&story, &later), Choices::default()).unwrap_err();
+        let said = revert(&scenario, &play(&scenario, &later), RevertOptions::default()).unwrap_err();
         assert!(said.to_string().contains("deleted and inserted again"), "{said}");
     }
 }
@@ -151,17 +151,17 @@ fn a_row_that_was_deleted_and_inserted_again_is_named() {
 fn a_value_does_not_stay_without_what_a_trigger_has_made_of_it() {
     let sum =
         "CREATE TRIGGER s AFTER UPDATE ON t BEGIN UPDATE p SET v = v + 9 * (new.a - old.a); END";
-    let story = Story::of(&format!("{START}{sum}"), ZERO, "");
-    let found = revert(&story, &play(&story, MEANT), Choices::default());
-    assert!(matches!(found, Err(MendError::Hidden(_))), "{found:?}");
+    let scenario = RevertScenario::of(&format!("{START}{sum}"), ZERO, "");
+    let found = revert(&scenario, &play(&scenario, MEANT), RevertOptions::default());
+    assert!(matches!(found, Err(RevertError::Hidden(_))), "{found:?}");
 }
 
 #[test]
 fn a_statement_runs_again_at_its_own_time() {
-    let story = Story::of(START, "UPDATE t SET a = '1970-01-02'", "");
+    let scenario = RevertScenario::of(START, "UPDATE t SET a = '1970-01-02'", "");
     let meant = json!({ "sql": "UPDATE t SET a = date() WHERE id = 2", "unix_ms": 90_000_000 });
-    let found = revert(&story, &[meant], Choices::default()).unwrap();
-    assert_eq!(found, rows(&story, "before").replace("\"bob\",2", "\"bob\",\"1970-01-02\""));
+    let found = revert(&scenario, &[meant], RevertOptions::default()).unwrap();
+    assert_eq!(found, rows(&scenario, "before").replace("\"bob\",2", "\"bob\",\"1970-01-02\""));
 }
 
 #[test]
@@ -169,8 +169,8 @@ fn a_hidden_write_after_the_rehearsal_outdates_the_script() {
     for (later, expected) in
         [(MEANT, false), ("DELETE FROM t WHERE a = 2", false), ("UPDATE t SET b = 0", true)]
     {
-        let story = Story::of(START, ZERO, "");
-        let mut plan = plan(&story, Choices::default());
-        assert_eq!(holds(&mut plan, &story, &play(&story, later)), expected, "{later}");
+        let scenario = RevertScenario::of(START, ZERO, "");
+        let mut plan = plan(&scenario, RevertOptions::default());
+        assert_eq!(holds(&mut plan, &scenario, &play(&scenario, later)), expected, "{later}");
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::hidden::{Footprint, Hidden};
+use super::hidden::{TableChanges, HiddenWrites};
 use crate::command::history;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{Element, Formula, Schema, Step, WriteVerb, name_of};
@@ -21,27 +21,27 @@ pub(super) const COMMENT: &str = "/* revert of entry ";
 pub(super) const RESTORE_COMMENT: &str = "/* restore of tables */";
 
 /// The entry that is reverted.
-pub(super) struct Entry {
+pub(super) struct RevertedEntry {
     pub(super) number: u64,
     /// `None` for all its requests.
     pub(super) request: Option<usize>,
-    pub(super) later: Later,
-    pub(super) footprints: Vec<Footprint>,
-    pub(super) hidden: Hidden,
-    pub(super) assumed: RefCell<Vec<Assumed>>,
+    pub(super) later: LaterWrites,
+    pub(super) table_changes: Vec<TableChanges>,
+    pub(super) hidden: HiddenWrites,
+    pub(super) assumed: RefCell<Vec<Assumption>>,
 }
 
 /// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
-pub(super) enum Assumed {
+pub(super) enum Assumption {
     Sum { table: String, column: String, key: Vec<String> },
-    Keys { table: Element, key: Vec<String>, reuse: Reuse },
+    Keys { table: Element, key: Vec<String>, reuse: KeyReuse },
 }
 
 /// The statements since an entry. All names are in lower case.
 #[derive(Default)]
-pub(super) struct Later {
+pub(super) struct LaterWrites {
     /// The statements that took a name away, the newest first.
-    alters: Vec<Alter>,
+    alters: Vec<AlterTable>,
     /// The later entries that were taken back, so that their statements do not count.
     reverted: BTreeSet<u64>,
     /// The triggers that were dropped.
@@ -52,12 +52,12 @@ pub(super) struct Later {
     has_revert: bool,
     /// Whether the entry itself is taken back.
     pub(super) is_reverted: bool,
-    writes: BTreeMap<String, Writes>,
+    writes: BTreeMap<String, TableWrites>,
 }
 
 /// What statements have done to one table.
 #[derive(Clone, Default)]
-struct Writes {
+struct TableWrites {
     removes: bool,
     adds: bool,
     /// The quoted columns to which an INSERT has given values. An empty name stands for all.
@@ -70,7 +70,7 @@ struct Writes {
 
 /// Which keys of a table may belong to other rows now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reuse {
+pub(super) enum KeyReuse {
     None,
     /// SQLite has chosen the new keys, so a higher one that is unchanged rules out reuse below it.
     Highest,
@@ -78,7 +78,7 @@ pub(super) enum Reuse {
 }
 
 /// An ALTER TABLE that takes a name away.
-pub(super) struct Alter {
+pub(super) struct AlterTable {
     pub(super) table: String,
     /// `None` if the table itself is renamed.
     pub(super) column: Option<String>,
@@ -86,7 +86,7 @@ pub(super) struct Alter {
     pub(super) to: Option<String>,
 }
 
-impl Alter {
+impl AlterTable {
     pub(super) fn parse(tokens: &[Token<'_>]) -> Option<Self> {
         let (table, verb, rest) = match tokens {
             [alter, ..] if !alter.is_word("alter") => return None,
@@ -106,7 +106,7 @@ impl Alter {
     }
 }
 
-impl Writes {
+impl TableWrites {
     /// Whether an INSERT may have given a value to one of these columns.
     fn gives(&self, mut columns: impl Iterator<Item = String>) -> bool {
         self.given.contains("") || columns.any(|column| self.given.contains(&column))
@@ -126,7 +126,7 @@ impl Writes {
     }
 }
 
-impl Later {
+impl LaterWrites {
     /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
     /// come first.
     pub(super) fn note(&mut self, (own, request): (u64, Option<usize>), change: &Value) {
@@ -168,7 +168,7 @@ impl Later {
         let mut replaced = Vec::new();
         if let Some(step) = Step::of(tokens) {
             self.writes.entry(step.target.clone()).or_default().note(&step);
-        } else if let Some(alter) = Alter::parse(tokens) {
+        } else if let Some(alter) = AlterTable::parse(tokens) {
             replaced.extend(alter.to.iter().flat_map(|to| [to.clone(), alter.table.clone()]));
             self.alters.push(alter);
         } else if let [drop, kind, .., name] = tokens
@@ -206,24 +206,24 @@ impl Later {
         (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
     }
 
-    pub(super) fn bears_out(&self, assumed: &Assumed, seen: &Schema) -> bool {
+    pub(super) fn confirms(&self, assumed: &Assumption, seen: &Schema) -> bool {
         match assumed {
-            Assumed::Sum { table, column, key } => {
+            Assumption::Sum { table, column, key } => {
                 let (formulas, is_whole) = self.formulas(table, column, key);
                 is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
             }
-            Assumed::Keys { table, key, reuse } => self.reuse(table, key, &[seen]) <= *reuse,
+            Assumption::Keys { table, key, reuse } => self.reuse(table, key, &[seen]) <= *reuse,
         }
     }
 
     /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
-    pub(super) fn reuse(&self, table: &Element, key: &[String], schemas: &[&Schema]) -> Reuse {
+    pub(super) fn reuse(&self, table: &Element, key: &[String], schemas: &[&Schema]) -> KeyReuse {
         let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
         let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
         triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));
         let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
         let key = key.iter().chain(&aliases).map(|column| column.to_ascii_lowercase());
-        let is_removing = |it: &Writes| it.removes || it.is_replaced;
+        let is_removing = |it: &TableWrites| it.removes || it.is_replaced;
         let cascades = table.has_word("cascade")
             && (self.writes.values().any(is_removing)
                 || triggers
@@ -236,18 +236,18 @@ impl Later {
             || table.has_word("replace")
             || key.clone().any(|column| writes.sets.contains_key(&column))
         {
-            Reuse::Any
+            KeyReuse::Any
         } else if !writes.adds || !(writes.removes || cascades) {
-            Reuse::None
+            KeyReuse::None
         } else if writes.gives(key) {
-            Reuse::Any
+            KeyReuse::Any
         } else {
-            Reuse::Highest
+            KeyReuse::Highest
         }
     }
 
     /// Says which name of the live table `now` has passed to another table or column.
-    pub(super) fn passed_name(
+    pub(super) fn reused_name(
         &self,
         now: &Element,
         [seen, live]: [&Schema; 2],

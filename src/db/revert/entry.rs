@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::error::{Conflict, LISTED_MAX, MendError};
-use super::hidden::{Candidates, Footprint, Hidden};
-use super::later::{Entry, Later};
-use super::plan::Plan;
-use super::script::{Choices, Script};
-use super::stage::Shape;
+use super::error::{RevertConflict, LISTED_MAX, RevertError};
+use super::hidden::{ReplayCandidates, TableChanges, HiddenWrites};
+use super::later_writes::{RevertedEntry, LaterWrites};
+use super::plan::RevertPlan;
+use super::script::{RevertOptions, RevertScript};
+use super::staging::TableShape;
 use crate::db::check::load::immutable_uri;
 use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Difference};
@@ -29,23 +29,23 @@ const RENAME_BACK: &str = "If a table or a column was renamed since, rename it b
 const RENAMED: &str = "If the entry renamed a table or a column, rename it back with ALTER TABLE, \
     which keeps the later writes. If not, revert the later entries first";
 
-const PASSED: &str = "Move the newer table or column aside, rename the old one back, and revert. \
+const NAME_REUSED: &str = "Move the newer table or column aside, rename the old one back, and revert. \
     If the old values belong under these names as they are, give --same-columns to quorlite \
     revert. Or else copy the rows with quorlite query --before";
 
-impl Plan {
+impl RevertPlan {
     /// Compares the states before and after an entry, or one of its requests. The files must not
     /// change while the plan exists.
     pub(crate) fn of_entry(
         (number, request): (u64, Option<usize>),
         [before, after]: [&Path; 2],
-        choices: Choices,
-    ) -> Result<Self, MendError> {
+        options: RevertOptions,
+    ) -> Result<Self, RevertError> {
         let preview = Comparison::exact([after, before], &[])?;
         for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
             schema.connection.execute("ATTACH ?1 AS other", [immutable_uri(other)])?;
         }
-        let mut plan = Self { preview, choices, entry: None };
+        let mut plan = Self { preview, options, entry: None };
         for mut difference in std::mem::take(&mut plan.preview.differences) {
             // An id that was handed out must never be used again.
             difference.counter.new = difference.counter.new.max(difference.counter.old);
@@ -54,14 +54,14 @@ impl Plan {
             }
         }
         if plan.preview.is_empty() {
-            return Err(MendError::Nothing);
+            return Err(RevertError::Nothing);
         }
-        plan.entry = Some(Entry {
+        plan.entry = Some(RevertedEntry {
             number,
             request,
-            later: Later::default(),
-            footprints: Footprint::all(&plan.preview)?,
-            hidden: Hidden::default(),
+            later: LaterWrites::default(),
+            table_changes: TableChanges::all(&plan.preview)?,
+            hidden: HiddenWrites::default(),
             assumed: RefCell::default(),
         });
         Ok(plan)
@@ -74,61 +74,61 @@ impl Plan {
         &mut self,
         scratch: &Path,
         read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
-    ) -> Result<Result<bool, MendError>, E> {
-        let Some(Entry { number, request, later, footprints, hidden, assumed }) = &mut self.entry
+    ) -> Result<Result<bool, RevertError>, E> {
+        let Some(RevertedEntry { number, request, later, table_changes, hidden, assumed }) = &mut self.entry
         else {
             return Ok(Ok(true));
         };
-        *later = Later::default();
+        *later = LaterWrites::default();
         later.is_whole = true;
-        let mut candidates = Candidates::new(&self.preview, footprints);
+        let mut candidates = ReplayCandidates::new(&self.preview, table_changes);
         read(&mut |change| {
             later.note((*number, *request), change);
             candidates.note(change, later);
         })?;
-        Ok(Hidden::find(candidates, &self.preview, scratch).map(|mut found| {
-            if self.choices.reset_columns {
+        Ok(HiddenWrites::find(candidates, &self.preview, scratch).map(|mut found| {
+            if self.options.reset_columns {
                 found.keep_nothing();
             }
             let earlier = std::mem::replace(hidden, found);
             !later.is_reverted
                 && hidden.keeps_the_same(&earlier)
-                && (hidden.doubtful.is_empty() || self.choices.skip_statements)
-                && assumed.borrow().iter().all(|it| later.bears_out(it, &self.preview.old))
+                && (hidden.uncertain.is_empty() || self.options.skip_statements)
+                && assumed.borrow().iter().all(|it| later.confirms(it, &self.preview.old))
         }))
     }
 
     /// The later statements that set values of the entry again. Those values stay.
     pub(crate) fn kept_statements(&self) -> Vec<String> {
-        self.entry.iter().flat_map(|entry| entry.hidden.honoured.lines()).collect()
+        self.entry.iter().flat_map(|entry| entry.hidden.preserved.lines()).collect()
     }
 
     /// The later statements whose effect the revert may undo.
-    pub(crate) fn doubtful_statements(&self) -> Vec<String> {
-        self.entry.iter().flat_map(|entry| entry.hidden.doubtful.lines()).collect()
+    pub(crate) fn uncertain_statements(&self) -> Vec<String> {
+        self.entry.iter().flat_map(|entry| entry.hidden.uncertain.lines()).collect()
     }
 
-    pub(super) fn check_hidden(&self) -> Result<(), MendError> {
-        let doubtful = self.doubtful_statements();
-        if doubtful.is_empty() || self.choices.skip_statements {
+    pub(super) fn check_hidden(&self) -> Result<(), RevertError> {
+        let uncertain = self.uncertain_statements();
+        if uncertain.is_empty() || self.options.skip_statements {
             return Ok(());
         }
-        Err(MendError::Hidden(doubtful))
+        Err(RevertError::Hidden(uncertain))
     }
 
     /// How the history shows the beginning of the script.
     pub(crate) fn comment(&self) -> String {
-        Script::comment(self.entry.as_ref(), &self.choices)
+        RevertScript::comment(self.entry.as_ref(), &self.options)
     }
 
     /// Whether a statement may have changed data although it failed or counted no row.
     pub(crate) fn may_hide_changes(&self) -> bool {
-        let hides = |element: &Element| element.kind == "trigger" || element.has_word("fail");
+        let hides = |object: &Element| object.kind == "trigger" || object.has_word("fail");
         self.preview.new.elements.iter().chain(&self.preview.old.elements).any(hides)
     }
 
     /// Whether more differs than row ids, which VACUUM moves. Fails if SQL cannot take it back.
-    fn is_real(&self, difference: &Difference) -> Result<bool, MendError> {
+    fn is_real(&self, difference: &Difference) -> Result<bool, RevertError> {
         let Difference { kind, name, counter, .. } = difference;
         let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
         let lower = name.to_ascii_lowercase();
@@ -140,13 +140,13 @@ impl Plan {
         if sides.iter().flatten().any(is_opaque)
             || (kind == "table" && self.preview.old.elements.iter().any(is_shadow))
         {
-            return Err(MendError::Opaque(name.clone()));
+            return Err(RevertError::Opaque(name.clone()));
         }
         let ([Some(before), Some(after)], Change::Changed) = (sides, difference.change()) else {
             return Ok(true);
         };
         let (mut before, mut after) =
-            (Shape::read(&self.preview.new, before)?, Shape::read(&self.preview.old, after)?);
+            (TableShape::read(&self.preview.new, before)?, TableShape::read(&self.preview.old, after)?);
         if before.key.is_empty() || after.key.is_empty() {
             (before.key, after.key) = (Vec::new(), Vec::new());
         }
@@ -156,9 +156,9 @@ impl Plan {
     }
 }
 
-impl Script<'_> {
+impl RevertScript<'_> {
     /// The advice for conflicts that the script finds.
-    pub(super) fn way_out(&self) -> rusqlite::Result<&'static str> {
+    pub(super) fn advice(&self) -> rusqlite::Result<&'static str> {
         Ok(match self.entry {
             None => RESTORE,
             Some(_) if self.may_rename()? => RENAMED,
@@ -179,11 +179,11 @@ impl Script<'_> {
         Ok(has(Change::Added) && has(Change::Removed))
     }
 
-    pub(super) fn check_schema(&self) -> Result<(), MendError> {
+    pub(super) fn check_schema(&self) -> Result<(), RevertError> {
         let Some(entry) = self.entry else { return Ok(()) };
         let (mut first, mut way) = (Vec::new(), None);
         let mut note = |name: &str, why: String| {
-            first.push(Conflict { name: name.to_owned(), row: None, why });
+            first.push(RevertConflict { name: name.to_owned(), row: None, why });
         };
         for difference in &self.preview.differences {
             let Difference { kind, name, old_sql, new_sql, .. } = difference;
@@ -192,10 +192,10 @@ impl Script<'_> {
             if kind == "table"
                 && is_kept
                 && let Some(now) = now
-                && let Some(why) = self.doubt(now, entry)?
+                && let Some(why) = self.find_reused_name(now, entry)?
             {
                 note(name, why);
-                way = Some(PASSED.to_owned());
+                way = Some(NAME_REUSED.to_owned());
                 continue;
             }
             let why = match (old_sql, now) {
@@ -233,19 +233,19 @@ impl Script<'_> {
         let count = first.len() as u64;
         first.truncate(LISTED_MAX);
         let way = way.unwrap_or_else(|| REVERT.to_owned());
-        if count == 0 { Ok(()) } else { Err(MendError::Conflicts { count, first, way }) }
+        if count == 0 { Ok(()) } else { Err(RevertError::Conflicts { count, first, way }) }
     }
 
     /// Says why the old values of a changed table may not belong under their names.
-    fn doubt(&self, now: &Element, entry: &Entry) -> Result<Option<String>, MendError> {
-        if self.choices.same_columns {
+    fn find_reused_name(&self, now: &Element, entry: &RevertedEntry) -> Result<Option<String>, RevertError> {
+        if self.options.same_columns {
             return Ok(None);
         }
         let after = self.seen;
         let Some(then) = after.find("table", &now.name) else {
             return Ok(None);
         };
-        let passed = entry.later.passed_name(now, [after, self.live])?;
+        let passed = entry.later.reused_name(now, [after, self.live])?;
         if passed.is_some() || then.sql == now.sql || !self.fits(now)? {
             return Ok(passed);
         }
@@ -269,7 +269,7 @@ impl Script<'_> {
 
     /// Whether the old rows fit a table that was altered since. Columns may have been added or
     /// dropped, but not both, because that cannot be told from a new name.
-    fn fits(&self, now: &Element) -> Result<bool, MendError> {
+    fn fits(&self, now: &Element) -> Result<bool, RevertError> {
         let columns = |schema: &Schema| -> rusqlite::Result<Vec<(String, bool)>> {
             let sql = "SELECT json_array(lower(name), upper(type), pk), pk > 0
                        FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";

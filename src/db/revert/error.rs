@@ -23,10 +23,10 @@ const LACKS: [&str; 5] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum MendError {
+pub(crate) enum RevertError {
     /// Later writes are in the way. `first` lists some of the `count`, and `way` is the advice.
     #[error("later writes conflict with it:\n{}{way}", list(.first, *.count))]
-    Conflicts { count: u64, first: Vec<Conflict>, way: String },
+    Conflicts { count: u64, first: Vec<RevertConflict>, way: String },
     /// These later statements may have an effect that no state shows.
     #[error(
         "later statements may have been meant for its rows, and the revert would not keep their \
@@ -60,7 +60,7 @@ pub(crate) enum MendError {
 
 /// A row, or an element of the schema, that a later write has put in the way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Conflict {
+pub(crate) struct RevertConflict {
     /// The name of a table, index, view, trigger or pragma.
     pub(crate) name: String,
     /// The row's key, or its values if it has no key.
@@ -68,7 +68,7 @@ pub(crate) struct Conflict {
     pub(crate) why: String,
 }
 
-impl MendError {
+impl RevertError {
     /// Interprets the error of a script whose dry run has passed.
     pub(crate) fn since_preview(message: &str) -> Self {
         Self::of_script(message, "The database has changed since the preview, so try again")
@@ -79,7 +79,7 @@ impl MendError {
         let message = message.rsplit_once(" (statement ").map_or(message, |(why, _)| why);
         let conflict = |one: &Value| {
             let text = |at: usize| one[at].as_str().map(str::to_owned);
-            Some(Conflict { name: text(0)?, row: text(1), why: text(2)? })
+            Some(RevertConflict { name: text(0)?, row: text(1), why: text(2)? })
         };
         let conflicts = || {
             let (count, list) = message.strip_prefix(CONFLICTS)?.split_once(' ')?;
@@ -96,15 +96,15 @@ impl MendError {
     }
 }
 
-impl<E: Into<DiffError>> From<E> for MendError {
+impl<E: Into<DiffError>> From<E> for RevertError {
     fn from(error: E) -> Self {
         Self::File(error.into())
     }
 }
 
 /// One line for each of the `first` conflicts, and one for the rest.
-fn list(first: &[Conflict], count: u64) -> String {
-    let line = |Conflict { name, row, why }: &Conflict| match row {
+fn list(first: &[RevertConflict], count: u64) -> String {
+    let line = |RevertConflict { name, row, why }: &RevertConflict| match row {
         Some(row) => format!("  {name}, row {row}: {why}\n"),
         None => format!("  {name}: {why}\n"),
     };
@@ -134,7 +134,7 @@ fn explain(why: &str) -> String {
 
 /// Why a restore of tables is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(super) enum TableRestoreRefusal {
     /// A row differs under a key that SQLite may have given out again.
     #[error(
         "row {key} of {table} differs from the file's; if it is the same row, add \
@@ -178,7 +178,7 @@ pub(super) enum Obstacle {
     Renamed { table: String, old: String, new: String },
     /// The triggers of a table cannot keep an index right.
     #[error("the triggers of {table} cannot keep the index {index} right; {way}")]
-    Index { table: String, index: String, way: Way },
+    Index { table: String, index: String, way: IndexAdvice },
     /// A trigger derives data from a table, and `table` must come from the file too.
     #[error(
         "{complaint}. Or restore all of {table} with it, or take back one statement \
@@ -189,7 +189,7 @@ pub(super) enum Obstacle {
 
 /// What the user can do about an index that the restore would leave wrong.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Way {
+pub(super) enum IndexAdvice {
     /// It comes from the file, with these tables.
     #[error("add --table {}", .0.join(" --table "))]
     Name(Vec<String>),

@@ -5,14 +5,14 @@
 
 use std::io;
 
-use super::derived::Rule;
-use super::rows::{Work, exists, is_same};
-use super::stage::{Stage, same, staged};
+use super::derived::MergeRule;
+use super::rows::{TableScript, exists, is_same};
+use super::staging::{StagingTable, same, staged};
 use crate::db::export::dump::literal::literal_of;
 use crate::db::diff::DiffError;
 use crate::db::schema::Formula;
 
-const DOUBTFUL: &str = "it has been changed, or is a new row with a reused key; if it is the same \
+const UNCERTAIN: &str = "it has been changed, or is a new row with a reused key; if it is the same \
     row, give --same-rows";
 
 const COMPUTED: &str = "a later statement has computed it from the value that the entry left; if \
@@ -25,7 +25,7 @@ const HIDDEN: &str = "the entry left NULL or a huge number, which hides what lat
 const PRECISE_MAX: f64 = 1e7;
 
 /// A column of the rows after the entry, with its three values.
-struct Column<'c> {
+struct MergeColumn<'c> {
     name: &'c String,
     /// `None` if the entry has added the column.
     old: Option<String>,
@@ -34,20 +34,20 @@ struct Column<'c> {
 }
 
 /// The rows that both staging tables have, and that are no longer as the entry left them.
-struct Pairs<'p> {
+struct MergeRows<'p> {
     name: String,
     /// The rest of a query for `s` and `g`, and one that also has `l`.
     rows: String,
     live: String,
     /// Like `rows`, but also with the rows that have not changed since the entry.
     all: String,
-    columns: Vec<Column<'p>>,
-    made: &'p Stage,
+    columns: Vec<MergeColumn<'p>>,
+    made: &'p StagingTable,
     /// Why a row cannot be left as it is, or NULL.
-    bond: String,
+    blocker: String,
 }
 
-impl Column<'_> {
+impl MergeColumn<'_> {
     fn differs(&self, other: &String) -> String {
         format!("NOT {}", same(std::slice::from_ref(&self.new), std::slice::from_ref(other)))
     }
@@ -62,18 +62,18 @@ impl Column<'_> {
     }
 }
 
-impl<'p> Pairs<'p> {
+impl<'p> MergeRows<'p> {
     /// Tests that one of the columns that pass `filter` passes `test`.
-    fn any(&self, filter: impl Fn(&Column<'_>) -> bool, test: fn(&Column<'p>) -> String) -> String {
+    fn any(&self, filter: impl Fn(&MergeColumn<'_>) -> bool, test: fn(&MergeColumn<'p>) -> String) -> String {
         let tests = self.columns.iter().filter(|column| filter(column)).map(test);
         format!("({})", tests.chain(["0".to_owned()]).collect::<Vec<_>>().join(" OR "))
     }
 }
 
-impl Work<'_> {
+impl TableScript<'_> {
     /// The staging tables have one key. If the entry has redefined the table, their other columns
     /// differ.
-    pub(super) fn merge(&mut self, made: &Stage, gone: &Stage) -> Result<(), DiffError> {
+    pub(super) fn merge(&mut self, made: &StagingTable, gone: &StagingTable) -> Result<(), DiffError> {
         let (script, indexes) = (self.script, self.script.indexes_around(self.table));
         // An index merges like its table only if it copies the columns one by one.
         if !indexes.iter().all(|index| script.is_fed_plainly(index)) {
@@ -83,32 +83,32 @@ impl Work<'_> {
             (self.pair(made, gone)?, script.preview.replaces("table", self.table));
         let deleted = format!("{} WHERE NOT {}", pairs.rows, exists(made, "1"));
         // The entry has changed only the definition of such a row.
-        let is_intact = format!("NOT {}", pairs.any(|it| it.old.is_some(), Column::was_changed));
+        let is_intact = format!("NOT {}", pairs.any(|it| it.old.is_some(), MergeColumn::was_changed));
         self.skip(&pairs, &format!("{deleted} AND {is_intact}"))?;
         let lost = format!("{deleted} AND NOT {is_intact}");
         self.conflict(&pairs, "it has been deleted", &lost, true)?;
         // A row that stays in the table must stay in the index too, which may see no conflict.
         let can_skip = indexes.is_empty() && !is_anew;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
-        if !script.choices.trusts(self.table) && !is_index {
+        if !script.options.trusts(self.table) && !is_index {
             let may_be_new = self.may_be_new(made, false)?;
-            let doubtful = format!("{} WHERE NOT {} AND {may_be_new}", pairs.live, is_same(made));
-            self.conflict(&pairs, DOUBTFUL, &doubtful, can_skip)?;
+            let uncertain = format!("{} WHERE NOT {} AND {may_be_new}", pairs.live, is_same(made));
+            self.conflict(&pairs, UNCERTAIN, &uncertain, can_skip)?;
         }
         let readers =
-            script.keepers.iter().filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
-        for keeper in readers.filter(|it| it.formula > Formula::Copy) {
-            let reads = |column: &Column<'_>| keeper.inputs.contains(column.name);
+            script.derived_columns.iter().filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
+        for derived in readers.filter(|it| it.formula > Formula::Copy) {
+            let reads = |column: &MergeColumn<'_>| derived.inputs.contains(column.name);
             let both =
-                [pairs.any(reads, Column::was_changed), pairs.any(reads, |it| it.differs(&it.now))];
-            let why = format!("it has been changed again, and {}", keeper.complaint());
+                [pairs.any(reads, MergeColumn::was_changed), pairs.any(reads, |it| it.differs(&it.now))];
+            let why = format!("it has been changed again, and {}", derived.conflict_message());
             let rows = format!("{} WHERE {}", pairs.live, both.join(" AND "));
             self.conflict(&pairs, &why, &rows, false)?;
         }
         let mut merged = staged("g.", gone.shape.columns.len());
         for column in &pairs.columns {
             let value = self.merge_column(&pairs, column, can_skip)?;
-            if let Some(at) = gone.shape.place(column.name) {
+            if let Some(at) = gone.shape.position(column.name) {
                 merged[at] = value;
             }
         }
@@ -133,37 +133,37 @@ impl Work<'_> {
     /// Records the conflicts of a column, and returns its merged value.
     fn merge_column(
         &mut self,
-        pairs: &Pairs<'_>,
-        column: &Column<'_>,
+        pairs: &MergeRows<'_>,
+        column: &MergeColumn<'_>,
         can_skip: bool,
     ) -> io::Result<String> {
-        let (Column { name, new, now, .. }, mut twice) = (column, column.is_changed_twice());
+        let (MergeColumn { name, new, now, .. }, mut twice) = (column, column.is_changed_twice());
         let old = column.old.as_deref().unwrap_or("NULL");
         let mut value = format!("iif({},{now},{old})", column.differs(now));
-        let (advice, can_skip) = match self.script.rule(self.table, name) {
+        let (advice, can_skip) = match self.script.merge_rule(self.table, name) {
             _ if column.old.is_none() => ("that column would go".to_owned(), false),
-            Rule::Stamp => return Ok(now.clone()),
-            Rule::Latest => return Ok(value),
-            Rule::Ask { .. } if self.script.choices.keep_columns => return Ok(value),
-            Rule::Ask { is_computed: true } => {
-                (COMPUTED.to_owned(), can_skip && self.script.choices.skip_rows)
+            MergeRule::Timestamp => return Ok(now.clone()),
+            MergeRule::Latest => return Ok(value),
+            MergeRule::Ask { .. } if self.script.options.keep_columns => return Ok(value),
+            MergeRule::Ask { is_computed: true } => {
+                (COMPUTED.to_owned(), can_skip && self.script.options.skip_rows)
             }
-            Rule::Ask { .. } => ("--keep-columns keeps that change".to_owned(), can_skip),
-            Rule::Refuse(advice) => (advice, false),
-            Rule::Add => {
+            MergeRule::Ask { .. } => ("--keep-columns keeps that change".to_owned(), can_skip),
+            MergeRule::Refuse(advice) => (advice, false),
+            MergeRule::Add => {
                 value = format!("iif({twice},{old}+({now}-{new}),{value})");
                 let is_number =
                     [old, new, now].map(|it| format!("typeof({it}) IN ('integer','real')"));
                 let is_rounded =
                     format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({value})");
                 twice += &format!(" AND NOT ({} AND NOT ({is_rounded}))", is_number.join(" AND "));
-                let keeper = self.script.keepers.iter().find(|it| it.keeps(self.table, name));
-                if keeper.is_none() && !self.script.choices.keep_columns {
+                let derived = self.script.derived_columns.iter().find(|it| it.maintains(self.table, name));
+                if derived.is_none() && !self.script.options.keep_columns {
                     let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
                     let rows = format!("{} WHERE {} AND {hides}", pairs.all, column.was_changed());
                     self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)?;
                 }
-                let way = keeper.map(|it| format!(", and {}", it.complaint())).unwrap_or_default();
+                let way = derived.map(|it| format!(", and {}", it.conflict_message())).unwrap_or_default();
                 (format!("nothing shows what was added to the wrong value{way}"), false)
             }
         };
@@ -172,15 +172,15 @@ impl Work<'_> {
         Ok(value)
     }
 
-    fn pair<'p>(&mut self, made: &'p Stage, gone: &Stage) -> Result<Pairs<'p>, DiffError> {
+    fn pair<'p>(&mut self, made: &'p StagingTable, gone: &StagingTable) -> Result<MergeRows<'p>, DiffError> {
         let (shape, name, new) = (&made.shape, format!("{}_pairs", self.prefix), made.values());
-        let key = |stage: &Stage, alias: &str| {
+        let key = |stage: &StagingTable, alias: &str| {
             let values = stage.shape.key_of(&staged(alias, stage.shape.columns.len()));
             let parts = values.iter().zip(&shape.key).map(|(it, part)| it.clone() + &part.collate);
             parts.collect::<Vec<_>>().join(",")
         };
         // A write to a newer column has set the time too, even within the second of the entry.
-        let mut stamps = self.script.keepers.iter().filter(|it| it.stamps());
+        let mut stamps = self.script.derived_columns.iter().filter(|it| it.is_update_timestamp());
         let has_stamp = stamps.any(|it| it.target.eq_ignore_ascii_case(self.table));
         let is_touched = if has_stamp { self.has_values_outside(shape)? } else { "0".to_owned() };
         let (own, its, theirs) = (key(gone, ""), key(gone, "g."), key(made, "s."));
@@ -199,23 +199,23 @@ impl Work<'_> {
         );
         let live = format!("{rows} CROSS JOIN main.{} l ON {}", shape.name, shape.has_key(&new));
         let column = |(name, new): (&'p String, String)| {
-            let old = gone.shape.place(name).map(|at| format!("g.c{at}"));
-            Column { name, old, new, now: format!("l.{name}") }
+            let old = gone.shape.position(name).map(|at| format!("g.c{at}"));
+            MergeColumn { name, old, new, now: format!("l.{name}") }
         };
         let columns = shape.columns.iter().zip(new).map(column).collect();
         let all = format!("{} s CROSS JOIN {} g ON ({its})=({theirs})", made.name, gone.name);
-        let mut pairs = Pairs { name, rows, live, all, columns, made, bond: "NULL".to_owned() };
-        for keeper in self.script.keepers.iter().filter(|it| it.formula != Formula::Clock) {
-            let is_read = keeper.trigger.owner.eq_ignore_ascii_case(self.table);
-            let is_bound = |it: &Column<'_>| {
-                !keeper.stays_in_row()
-                    && (keeper.keeps(self.table, it.name)
-                        || is_read && keeper.inputs.contains(it.name))
+        let mut pairs = MergeRows { name, rows, live, all, columns, made, blocker: "NULL".to_owned() };
+        for derived in self.script.derived_columns.iter().filter(|it| it.formula != Formula::Clock) {
+            let is_read = derived.trigger.owner.eq_ignore_ascii_case(self.table);
+            let is_bound = |it: &MergeColumn<'_>| {
+                !derived.stays_in_row()
+                    && (derived.maintains(self.table, it.name)
+                        || is_read && derived.inputs.contains(it.name))
             };
             if pairs.columns.iter().any(is_bound) {
-                let why = literal_of(format!("; {}", keeper.complaint()).as_str());
-                let was_changed = pairs.any(is_bound, Column::was_changed);
-                pairs.bond = format!("iif({was_changed},{why},{})", pairs.bond);
+                let why = literal_of(format!("; {}", derived.conflict_message()).as_str());
+                let was_changed = pairs.any(is_bound, MergeColumn::was_changed);
+                pairs.blocker = format!("iif({was_changed},{why},{})", pairs.blocker);
             }
         }
         Ok(pairs)
@@ -224,23 +224,23 @@ impl Work<'_> {
     /// Records a conflict for each of `rows`, unless the user has chosen to leave such a row.
     fn conflict(
         &mut self,
-        pairs: &Pairs<'_>,
+        pairs: &MergeRows<'_>,
         why: &str,
         rows: &str,
         can_skip: bool,
     ) -> io::Result<()> {
-        let (mut why, mut rows, bond) = (literal_of(why), rows.to_owned(), &pairs.bond);
+        let (mut why, mut rows, blocker) = (literal_of(why), rows.to_owned(), &pairs.blocker);
         if can_skip {
-            why += &format!("||coalesce({bond},'; --skip-rows leaves the row as it is')");
+            why += &format!("||coalesce({blocker},'; --skip-rows leaves the row as it is')");
         }
-        if can_skip && self.script.choices.skip_rows {
-            self.skip(pairs, &format!("{rows} AND {bond} IS NULL"))?;
-            rows += &format!(" AND {bond} IS NOT NULL");
+        if can_skip && self.script.options.skip_rows {
+            self.skip(pairs, &format!("{rows} AND {blocker} IS NULL"))?;
+            rows += &format!(" AND {blocker} IS NOT NULL");
         }
         self.record(&pairs.made.shape.label(&pairs.made.values()), &why, &rows)
     }
 
-    fn skip(&mut self, pairs: &Pairs<'_>, rows: &str) -> io::Result<()> {
+    fn skip(&mut self, pairs: &MergeRows<'_>, rows: &str) -> io::Result<()> {
         let name = &pairs.name;
         writeln!(self.out, "UPDATE {name} SET skips=1 WHERE made IN (SELECT made FROM {rows});")
     }

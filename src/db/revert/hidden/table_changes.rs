@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::stage::{Shape, same};
+use super::super::staging::{TableShape, same};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
@@ -10,23 +10,23 @@ use crate::db::schema::{Element, Formula, Step, WriteVerb, name_of};
 use crate::db::sql::lexer::Token;
 
 /// Quoted names of columns, in lower case.
-pub(super) type Columns = BTreeSet<String>;
+pub(super) type ColumnSet = BTreeSet<String>;
 
 /// The changes of an entry to a table that exists before and after it.
-pub(in crate::db::mend) struct Footprint {
+pub(in crate::db::revert) struct TableChanges {
     /// In lower case.
     pub(super) table: String,
     /// The columns and the key that both states have.
-    pub(super) shape: Shape,
+    pub(super) shape: TableShape,
     /// The columns that differ in a row of both states.
-    pub(super) changed: Columns,
+    pub(super) changed: ColumnSet,
     /// Without a key, a changed row counts as deleted and inserted.
     has_deleted: bool,
     has_inserted: bool,
     /// These may follow from any other column.
-    pub(super) generated: Columns,
+    pub(super) generated: ColumnSet,
     /// The columns of its primary key and its foreign keys.
-    pub(super) keys: Columns,
+    pub(super) keys: ColumnSet,
     /// Whether its definition has an ON CONFLICT clause.
     resolves_conflicts: bool,
     /// Whether a scratch table can stand for it in both states.
@@ -35,14 +35,14 @@ pub(in crate::db::mend) struct Footprint {
 
 /// Whether a statement has found a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Matched {
+pub(super) enum RowsMatched {
     None,
     Perhaps,
 }
 
-impl Footprint {
+impl TableChanges {
     /// Each state of the `preview` must have the other attached.
-    pub(in crate::db::mend) fn all(preview: &Comparison) -> rusqlite::Result<Vec<Self>> {
+    pub(in crate::db::revert) fn all(preview: &Comparison) -> rusqlite::Result<Vec<Self>> {
         let mut all = Vec::new();
         for table in preview.tables() {
             if let [Some(after), Some(before)] = preview.sides("table", &table.name)
@@ -60,12 +60,12 @@ impl Footprint {
         change: Change,
     ) -> rusqlite::Result<Option<Self>> {
         let (wanted, seen) = (&preview.new, &preview.old);
-        let (old, mut shape) = (Shape::read(wanted, before)?, Shape::read(seen, after)?);
+        let (old, mut shape) = (TableShape::read(wanted, before)?, TableShape::read(seen, after)?);
         if !old.key.iter().map(|it| &it.column).eq(shape.key.iter().map(|it| &it.column)) {
             shape.key.clear();
         }
         shape.rowid.take_if(|id| old.rowid != Some(*id));
-        shape.columns.retain(|column| old.place(column).is_some());
+        shape.columns.retain(|column| old.position(column).is_some());
         if shape.columns.is_empty() {
             return Ok(None);
         }
@@ -75,7 +75,7 @@ impl Footprint {
         let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
         let mut own = Self {
             table: after.owner.clone(),
-            changed: Columns::new(),
+            changed: ColumnSet::new(),
             has_deleted: false,
             has_inserted: false,
             generated: lower(seen.columns(&after.name, "hidden > 1")?),
@@ -127,7 +127,7 @@ impl Footprint {
     }
 
     /// The columns that a statement may write in a row that exists.
-    pub(super) fn written(&self, step: &Step<'_>) -> Columns {
+    pub(super) fn written(&self, step: &Step<'_>) -> ColumnSet {
         if self.replaces(step) {
             return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
         }
@@ -135,7 +135,7 @@ impl Footprint {
     }
 
     /// Those of them that the entry changed. A sum is left out, because what was added shows.
-    pub(super) fn set_again(&self, step: &Step<'_>) -> Columns {
+    pub(super) fn set_again(&self, step: &Step<'_>) -> ColumnSet {
         let mut set = &self.written(step) & &self.changed;
         for one in step.assignments().iter().filter(|it| it.formula() == Formula::Sum) {
             set.remove(&quote_name(&one.column));
@@ -144,13 +144,13 @@ impl Footprint {
     }
 
     /// Whether these tokens may read one of the `columns`.
-    pub(super) fn reads(&self, tokens: &[Token<'_>], columns: &Columns) -> bool {
+    pub(super) fn reads(&self, tokens: &[Token<'_>], columns: &ColumnSet) -> bool {
         let is_read = |name: String| columns.contains(&name) || self.generated.contains(&name);
         !columns.is_empty() && names(tokens).any(is_read)
     }
 
     /// Whether the statement may have had an effect on the entry's rows that the entry hides.
-    pub(super) fn may_hide(&self, step: &Step<'_>, matched: Matched) -> bool {
+    pub(super) fn may_hide(&self, step: &Step<'_>, matched: RowsMatched) -> bool {
         let sets_again = !self.set_again(step).is_empty();
         let is_misled = |filter: &[Token<'_>]| {
             self.reads(filter, &self.changed) || !self.changed.is_empty() && has_query(filter)
@@ -158,19 +158,19 @@ impl Footprint {
         match (step.verb, matched) {
             (WriteVerb::Insert, _) => !self.only_adds(step) && (self.has_inserted || sets_again),
             (WriteVerb::Delete, _) => self.has_deleted || is_misled(&step.rest),
-            (_, Matched::None) => {
+            (_, RowsMatched::None) => {
                 let was_misled = step.assignments().iter().any(|one| is_misled(one.filter));
                 self.has_deleted || sets_again && was_misled
             }
             // New keys move a row and its children out of the way of those that come back.
-            (_, Matched::Perhaps) => {
+            (_, RowsMatched::Perhaps) => {
                 sets_again || self.has_deleted && !self.written(step).is_subset(&self.keys)
             }
         }
     }
 }
 
-/// The tokens that may name a column, as [`Columns`] has them.
+/// The tokens that may name a column, as [`ColumnSet`] has them.
 pub(super) fn names(tokens: &[Token<'_>]) -> impl Iterator<Item = String> {
     let unquoted = tokens.iter().filter(|token| !token.text.starts_with('\''));
     unquoted.filter_map(name_of).map(|name| quote_name(&name))

@@ -12,20 +12,20 @@ use std::path::Path;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::error::MendError;
-use super::script::Script;
-use super::stage::{Shape, copy_rows, listed};
+use super::error::RevertError;
+use super::script::RevertScript;
+use super::staging::{TableShape, copy_rows, listed};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Counts, DiffError, Tally};
 use crate::db::run::{extensions, fault};
 use crate::db::schema::{Element, Schema, Trigger, quoted_names};
 
 /// Finds a table in one version of the schema.
-type Finder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s Schema, &'s Element)>;
+type TableFinder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s Schema, &'s Element)>;
 
-impl Script<'_> {
+impl RevertScript<'_> {
     /// Records the rows that lack a parent already.
-    pub(super) fn excuse_orphans(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+    pub(super) fn record_existing_orphans(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let (before, live) = (self.wanted, self.live);
         writeln!(
             out,
@@ -74,21 +74,21 @@ impl Script<'_> {
         &self,
         schema: &Schema,
         child: &Element,
-        find: Finder<'_, '_>,
+        find: TableFinder<'_, '_>,
     ) -> Result<Vec<String>, DiffError> {
         if child.kind != "table" || !child.has_word("references") {
             return Ok(Vec::new());
         }
-        let (shape, mut queries) = (Shape::read(schema, child)?, Vec::new());
-        for link in schema.links(&child.name)? {
-            let parent = &link.parent.to_ascii_lowercase();
-            if !self.may(&child.name, |it| &it.added) && !self.may(parent, |it| &it.removed) {
+        let (shape, mut queries) = (TableShape::read(schema, child)?, Vec::new());
+        for foreign_key in schema.links(&child.name)? {
+            let parent = &foreign_key.parent.to_ascii_lowercase();
+            if !self.changes_rows(&child.name, |it| &it.added) && !self.changes_rows(parent, |it| &it.removed) {
                 continue;
             }
-            let from: Vec<String> = link.from.iter().map(|it| format!("s.{it}")).collect();
+            let from: Vec<String> = foreign_key.from.iter().map(|it| format!("s.{it}")).collect();
             let mut tests: Vec<String> =
                 from.iter().map(|it| format!("{it} IS NOT NULL")).collect();
-            if let Some(to) = find(parent).map(|(it, _)| it.key_of(&link)).transpose()?.flatten() {
+            if let Some(to) = find(parent).map(|(it, _)| it.key_of(&foreign_key)).transpose()?.flatten() {
                 // The parent's affinity and collation decide (SQLite: foreignkeys.html).
                 let pairs = to.iter().zip(&from).map(|(to, from)| format!("l.{to}=+{from}"));
                 let (pairs, parent) = (pairs.collect::<Vec<_>>().join(" AND "), quote_name(parent));
@@ -112,7 +112,7 @@ impl Script<'_> {
     }
 
     /// Whether the revert changes rows of the table, or has some in the given tally.
-    fn may(&self, table: &str, tally: fn(&Counts) -> &Tally) -> bool {
+    fn changes_rows(&self, table: &str, tally: fn(&Counts) -> &Tally) -> bool {
         self.preview.find("table", table).is_some_and(|table| {
             table.change() != Change::Changed
                 || table.rows.iter().any(|rows| rows.changed.rows + tally(rows).rows > 0)
@@ -120,14 +120,14 @@ impl Script<'_> {
     }
 
     /// Lists the uses of views and triggers, without those that fail already.
-    pub(super) fn uses(&self) -> Uses {
-        let mut all = Uses::of(self.result().map(|(_, element)| element));
+    pub(super) fn compile_checks(&self) -> CompileChecks {
+        let mut all = CompileChecks::of(self.result().map(|(_, object)| object));
         let is_back = |owner: &str| {
             self.entry.is_some()
                 || self.preview.differences.iter().any(|it| self.preview.owns(owner, it))
         };
         for (schema, is_live) in [(self.live, true), (self.wanted, false)] {
-            for used in Uses::of(schema.elements.iter()).0.into_keys() {
+            for used in CompileChecks::of(schema.elements.iter()).0.into_keys() {
                 if (is_live || is_back(&used.0)) && compile(&schema.connection, &used).is_err() {
                     all.0.remove(&used);
                 }
@@ -138,39 +138,39 @@ impl Script<'_> {
 }
 
 /// A table or view in lower case, and the kind of statement.
-type Use = (String, &'static str);
+type CompileCheck = (String, &'static str);
 
 /// What must compile afterwards, with the names of the views and triggers that it runs.
-pub(super) struct Uses(BTreeMap<Use, Vec<String>>);
+pub(super) struct CompileChecks(BTreeMap<CompileCheck, Vec<String>>);
 
-impl Uses {
+impl CompileChecks {
     fn of<'e>(elements: impl Iterator<Item = &'e Element>) -> Self {
-        let mut uses = BTreeMap::<Use, Vec<String>>::new();
-        for element in elements {
-            let verb = match Trigger::of(element) {
+        let mut compile_checks = BTreeMap::<CompileCheck, Vec<String>>::new();
+        for object in elements {
+            let verb = match Trigger::of(object) {
                 Some(trigger) => trigger.event.keyword(),
-                None if element.kind == "view" => "SELECT",
+                None if object.kind == "view" => "SELECT",
                 None => continue,
             };
-            let name = format!("{} {}", element.kind, element.name);
-            uses.entry((element.owner.clone(), verb)).or_default().push(name);
+            let name = format!("{} {}", object.kind, object.name);
+            compile_checks.entry((object.owner.clone(), verb)).or_default().push(name);
         }
-        Self(uses)
+        Self(compile_checks)
     }
 
     /// Compiles each use in the scratch copy on which the script has run.
-    pub(super) fn check(&self, copy: &Path) -> Result<(), MendError> {
+    pub(super) fn check(&self, copy: &Path) -> Result<(), RevertError> {
         let connection = Connection::open(copy)?;
         extensions::add_to(&connection)?;
         self.0.iter().try_for_each(|(used, names)| {
             let failed =
                 |why| format!("{} would fail: {}", names.join(" or "), fault::message(&why));
-            compile(&connection, used).map_err(|why| MendError::Failed(failed(why)))
+            compile(&connection, used).map_err(|why| RevertError::Failed(failed(why)))
         })
     }
 }
 
-fn compile(connection: &Connection, (owner, verb): &Use) -> rusqlite::Result<()> {
+fn compile(connection: &Connection, (owner, verb): &CompileCheck) -> rusqlite::Result<()> {
     // Foreign keys would draw in the triggers of other tables.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
     let table = quote_name(owner);

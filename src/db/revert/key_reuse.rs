@@ -9,33 +9,33 @@ use std::io::Write;
 use rusqlite::Statement;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
-use super::later::{Assumed, Reuse};
-use super::rows::{Work, exists, is_same};
-use super::script::Script;
-use super::stage::{Batch, Shape, Stage, copy_rows, listed, staged, values};
+use super::later_writes::{Assumption, KeyReuse};
+use super::rows::{TableScript, exists, is_same};
+use super::script::RevertScript;
+use super::staging::{InsertBatch, TableShape, StagingTable, copy_rows, listed, staged, values};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{DiffError, Purpose, rows};
 use crate::db::schema::{KeyPart, Link, Migration, Schema};
 
 /// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
 /// lower key was reused.
-const WITNESSES_MAX: usize = 100;
+const HIGHEST_ROWS_MAX: usize = 100;
 
 const CHANGED: &str = "has changed, or is a new row with a reused key";
 
 const RETURNS: &str = "comes back, and that row may belong to a newer one with its key";
 const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
 
-impl Work<'_> {
+impl TableScript<'_> {
     /// Tests that `l` may be another row than `s`, which has its key in `stage`. An unchanged row
     /// with a higher key rules that out. For a parent, it does so only if the history shows that
     /// SQLite has chosen the keys.
     pub(super) fn may_be_new(
         &mut self,
-        stage: &Stage,
+        stage: &StagingTable,
         is_parent: bool,
     ) -> Result<String, DiffError> {
-        let (Script { seen, live, entry, .. }, shape) = (self.script, &stage.shape);
+        let (RevertScript { seen, live, entry, .. }, shape) = (self.script, &stage.shape);
         let (Some(entry), Some(then), Some(_)) =
             (entry, seen.table(self.table)?, live.find("table", self.table))
         else {
@@ -54,16 +54,16 @@ impl Work<'_> {
         }
         let (reuse, list) =
             (entry.later.reuse(tables[1], &key, &[seen, live]), shape.values("s").join(","));
-        if reuse == Reuse::None || is_parent && is_id && reuse == Reuse::Highest {
+        if reuse == KeyReuse::None || is_parent && is_id && reuse == KeyReuse::Highest {
             let (table, key) = (tables[1].clone(), key.clone());
-            entry.assumed.borrow_mut().push(Assumed::Keys { table, key, reuse });
+            entry.assumed.borrow_mut().push(Assumption::Keys { table, key, reuse });
         }
-        let mut test = if reuse == Reuse::None { "0" } else { "1" }.to_owned();
-        if is_id && (reuse == Reuse::Highest || reuse == Reuse::Any && !is_parent) {
-            let highest = Stage::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
+        let mut test = if reuse == KeyReuse::None { "0" } else { "1" }.to_owned();
+        if is_id && (reuse == KeyReuse::Highest || reuse == KeyReuse::Any && !is_parent) {
+            let highest = StagingTable::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
             let (table, id) = (&shape.name, &key[0]);
             let query = format!(
-                "SELECT NULL,1,1,0,{list} FROM main.{table} s ORDER BY s.{id} DESC LIMIT {WITNESSES_MAX}"
+                "SELECT NULL,1,1,0,{list} FROM main.{table} s ORDER BY s.{id} DESC LIMIT {HIGHEST_ROWS_MAX}"
             );
             copy_rows(seen, &query, &highest.name, self.out)?;
             let (id, stays) =
@@ -78,18 +78,18 @@ impl Work<'_> {
     }
 }
 
-impl Script<'_> {
+impl RevertScript<'_> {
     /// The parents stay. Each that gets a child back must be the row that the child had.
     pub(super) fn refuse_new_parents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        for (number, (child, link)) in self.links()?.iter().enumerate() {
+        for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
             if self.preview.find("table", child).is_some()
-                && self.wanted.has(child, &link.from)
-                && self.live.has(&link.parent, &link.to)
-                && !self.is_restored(&link.parent)
+                && self.wanted.has(child, &foreign_key.from)
+                && self.live.has(&foreign_key.parent, &foreign_key.to)
+                && !self.is_restored(&foreign_key.parent)
             {
                 let prefix = format!("quorlite_parents_{number}");
-                let mut work = Work { script: self, table: &link.parent, prefix, out };
-                self.guard_returning(child, link, &mut work)?;
+                let mut work = TableScript { script: self, table: &foreign_key.parent, prefix, out };
+                self.guard_restored_children(child, foreign_key, &mut work)?;
             }
         }
         Ok(())
@@ -98,13 +98,13 @@ impl Script<'_> {
     /// The children stay. Each whose parent comes back must be as it was. The tables must have been
     /// written by then.
     pub(super) fn refuse_new_children(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        for (number, (child, link)) in self.links()?.iter().enumerate() {
-            let counts = self.preview.counts(&link.parent);
-            let is_overwritten = self.is_restored(&link.parent);
+        for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
+            let counts = self.preview.counts(&foreign_key.parent);
+            let is_overwritten = self.is_restored(&foreign_key.parent);
             if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
                 && !self.is_restored(child)
             {
-                self.guard_staying(child, link, &format!("quorlite_children_{number}"), out)?;
+                self.guard_live_children(child, foreign_key, &format!("quorlite_children_{number}"), out)?;
             }
         }
         Ok(())
@@ -119,15 +119,15 @@ impl Script<'_> {
 
     /// The foreign keys of the result with their child tables. It leaves out the parents that
     /// `--same-rows` covers.
-    fn links(&self) -> Result<Vec<(&str, Link)>, DiffError> {
+    fn foreign_keys(&self) -> Result<Vec<(&str, Link)>, DiffError> {
         let mut links = Vec::new();
         for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
-            for link in schema.links(&child.name)? {
-                if let Some((schema, _)) = self.resulting("table", &link.parent)
-                    && !self.choices.trusts(&link.parent)
-                    && let Some(to) = schema.key_of(&link)?
+            for foreign_key in schema.links(&child.name)? {
+                if let Some((schema, _)) = self.resulting("table", &foreign_key.parent)
+                    && !self.options.trusts(&foreign_key.parent)
+                    && let Some(to) = schema.key_of(&foreign_key)?
                 {
-                    links.push((child.name.as_str(), Link { to, ..link }));
+                    links.push((child.name.as_str(), Link { to, ..foreign_key }));
                 }
             }
         }
@@ -138,50 +138,50 @@ impl Script<'_> {
     /// with one key apart.
     fn comparable(
         [then, now]: [&Schema; 2],
-        link: &Link,
+        foreign_key: &Link,
     ) -> Result<Option<Vec<String>>, DiffError> {
-        let parent = &link.parent;
+        let parent = &foreign_key.parent;
         let (Some(old), Some(new)) = (then.table(parent)?, now.table(parent)?) else {
             return Ok(None);
         };
         let sides =
             [then, now].map(|side| (side, side.find("table", parent).expect("it was read")));
-        let is_clear = [then, now].iter().all(|side| side.has(parent, &link.to))
+        let is_clear = [then, now].iter().all(|side| side.has(parent, &foreign_key.to))
             && !Migration::read(sides)?.hides_rows();
-        Ok(is_clear.then(|| [link.to.clone(), old.shared_with(&new)].concat()))
+        Ok(is_clear.then(|| [foreign_key.to.clone(), old.shared_with(&new)].concat()))
     }
 
-    fn guard_returning(
+    fn guard_restored_children(
         &self,
         child: &str,
-        link: &Link,
-        work: &mut Work<'_>,
+        foreign_key: &Link,
+        work: &mut TableScript<'_>,
     ) -> Result<(), DiffError> {
         let (old, Some(mut new)) = self.preview.pair(child)? else { return Ok(()) };
-        let old = if self.seen.has(child, &link.from) { old } else { None };
+        let old = if self.seen.has(child, &foreign_key.from) { old } else { None };
         // A row of a file may be another one than the live row with its key.
         match self.preview.purpose {
             Purpose::Restore => {}
-            Purpose::Exact => new.columns.clone_from(&link.from),
+            Purpose::Exact => new.columns.clone_from(&foreign_key.from),
             Purpose::Missing => new.columns.clear(),
         }
         let then = if self.entry.is_some() { self.seen } else { self.wanted };
-        let columns = Self::comparable([then, self.live], link)?;
-        let shape = |columns: &[String]| Shape {
-            name: quote_name(&link.parent),
+        let columns = Self::comparable([then, self.live], foreign_key)?;
+        let shape = |columns: &[String]| TableShape {
+            name: quote_name(&foreign_key.parent),
             columns: columns.to_vec(),
-            key: link.to.iter().map(|column| KeyPart::plain(column)).collect(),
+            key: foreign_key.to.iter().map(|column| KeyPart::plain(column)).collect(),
             rowid: None,
         };
-        let unknown = work.stage("unknown", &shape(&link.to))?;
-        let known = work.stage("known", &shape(columns.as_ref().unwrap_or(&link.to)))?;
+        let unknown = work.stage("unknown", &shape(&foreign_key.to))?;
+        let known = work.stage("known", &shape(columns.as_ref().unwrap_or(&foreign_key.to)))?;
         let may_be_new = work.may_be_new(&known, true)?;
         if may_be_new == "0" && columns.is_some() {
             return Ok(());
         }
-        let mut lookup = columns.map(|columns| lookup(then, link, &columns)).transpose()?;
+        let mut lookup = columns.map(|columns| lookup(then, foreign_key, &columns)).transpose()?;
         let (mut batches, mut last) = ([unknown.batch(), known.batch()], Vec::new());
-        rows::visit(&new, old.as_ref(), &link.from, |key, _| {
+        rows::visit(&new, old.as_ref(), &foreign_key.from, |key, _| {
             let text: Vec<String> = key.iter().map(|value| literal_of(*value)).collect();
             if key.contains(&ValueRef::Null) || std::mem::replace(&mut last, text) == last {
                 return Ok(());
@@ -194,18 +194,18 @@ impl Script<'_> {
         })?;
         batches.into_iter().try_for_each(|batch| batch.finish(work.out))?;
         let differs = exists(&known, &format!("NOT {} AND {may_be_new}", is_same(&known)));
-        work.refuse_staged(&known, &complaint(child, CHANGED), &differs)?;
-        Ok(work.refuse_staged(&unknown, &complaint(child, UNKNOWN), &exists(&unknown, "1"))?)
+        work.refuse_staged(&known, &conflict_message(child, CHANGED), &differs)?;
+        Ok(work.refuse_staged(&unknown, &conflict_message(child, UNKNOWN), &exists(&unknown, "1"))?)
     }
 
-    fn guard_staying(
+    fn guard_live_children(
         &self,
         child: &str,
-        link: &Link,
+        foreign_key: &Link,
         name: &str,
         out: &mut dyn Write,
     ) -> Result<(), DiffError> {
-        let (Link { from, parent, to }, (wanted, seen)) = (link, (self.wanted, self.seen));
+        let (Link { from, parent, to }, (wanted, seen)) = (foreign_key, (self.wanted, self.seen));
         let overwrites = self.preview.purpose == Purpose::Restore;
         let has_keys = seen.has(parent, to);
         if !wanted.has(parent, to)
@@ -213,24 +213,24 @@ impl Script<'_> {
         {
             return Ok(());
         }
-        let comparable = Self::comparable([wanted, seen], link)?;
+        let comparable = Self::comparable([wanted, seen], foreign_key)?;
         let is_blind = overwrites && comparable.is_none() && seen.find("table", parent).is_some();
         let compared = match comparable {
             Some(columns) if overwrites => columns,
             Some(_) | None => to.clone(),
         };
         let mut lookup =
-            (has_keys && !is_blind).then(|| lookup(seen, link, &compared)).transpose()?;
-        let shared = self.child_columns(child, link)?;
+            (has_keys && !is_blind).then(|| lookup(seen, foreign_key, &compared)).transpose()?;
+        let shared = self.child_columns(child, foreign_key)?;
         let table = quote_name(child);
-        let query = self.select_parents_with_children(child, link, &compared, &shared);
+        let query = self.select_parents_with_children(child, foreign_key, &compared, &shared);
         let (names, key) = (staged("", shared.len()), staged("", to.len()));
         let (all, key) = (names.join(","), key.join(","));
         writeln!(
             out,
             "CREATE TEMP TABLE {name}({all}); CREATE TEMP TABLE {name}_keys({key},UNIQUE({key}));"
         )?;
-        let mut batches = [Batch::new(&format!("{name}_keys")), Batch::new(name)];
+        let mut batches = [InsertBatch::new(&format!("{name}_keys")), InsertBatch::new(name)];
         let mut statement = wanted.connection.prepare(&query)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
@@ -257,30 +257,30 @@ impl Script<'_> {
             qualified("c", from),
             literal_of(parent.as_str()),
             listed(&names[..to.len()]),
-            literal_of(complaint(child, why).as_str())
+            literal_of(conflict_message(child, why).as_str())
         )?)
     }
 
     /// The columns of the foreign key, then those that the result and the wanted state share.
-    fn child_columns(&self, child: &str, link: &Link) -> rusqlite::Result<Vec<String>> {
+    fn child_columns(&self, child: &str, foreign_key: &Link) -> rusqlite::Result<Vec<String>> {
         let (schema, _) = self.resulting("table", child).expect("the link is of one");
         let mut shared = schema.columns(child, "hidden = 0")?;
         shared.retain(|column| self.wanted.has(child, std::slice::from_ref(column)));
-        Ok([link.from.clone(), shared].concat())
+        Ok([foreign_key.from.clone(), shared].concat())
     }
 
     /// The query for the parents in the wanted state, joined with their children if it has those.
     fn select_parents_with_children(
         &self,
         child: &str,
-        link: &Link,
+        foreign_key: &Link,
         parent_columns: &[String],
         child_columns: &[String],
     ) -> String {
         let mut list = qualified("p", parent_columns);
-        let mut tables = format!("main.{} p", quote_name(&link.parent));
-        if self.wanted.has(child, &link.from) {
-            let (to, from) = (qualified("p", &link.to), qualified("c", &link.from));
+        let mut tables = format!("main.{} p", quote_name(&foreign_key.parent));
+        if self.wanted.has(child, &foreign_key.from) {
+            let (to, from) = (qualified("p", &foreign_key.to), qualified("c", &foreign_key.from));
             list += &format!(",{}", qualified("c", child_columns));
             tables += &format!(" LEFT JOIN main.{} c ON ({to})=({from})", quote_name(child));
         }
@@ -292,7 +292,7 @@ fn qualified(alias: &str, columns: &[String]) -> String {
     columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
 }
 
-fn complaint(child: &str, why: &str) -> String {
+fn conflict_message(child: &str, why: &str) -> String {
     format!(
         "a row of {child} may get the wrong parent, because this one {why}; if no key was reused, \
          give --same-rows"
@@ -302,12 +302,12 @@ fn complaint(child: &str, why: &str) -> String {
 /// Prepares the query for these columns of the parent that has a key.
 fn lookup<'s>(
     schema: &'s Schema,
-    link: &Link,
+    foreign_key: &Link,
     columns: &[String],
 ) -> rusqlite::Result<Statement<'s>> {
     let (list, to, marks) =
-        (columns.join(","), link.to.join(","), vec!["?"; link.to.len()].join(","));
-    let parent = quote_name(&link.parent);
+        (columns.join(","), foreign_key.to.join(","), vec!["?"; foreign_key.to.len()].join(","));
+    let parent = quote_name(&foreign_key.parent);
     schema.connection.prepare(&format!("SELECT {list} FROM main.{parent} WHERE ({to})=({marks})"))
 }
 

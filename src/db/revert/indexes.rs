@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use super::script::{Script, refuse};
-use super::stage::differ;
+use super::script::{RevertScript, refuse};
+use super::staging::differ;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::DiffError;
@@ -23,7 +23,7 @@ const LOST: &str = "the index did not hold every row as it is, so it cannot be r
 
 /// What the script does for an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum IndexAction {
     /// It is untouched, or taken back like any table.
     Nothing,
     Rebuild,
@@ -35,16 +35,16 @@ pub(super) enum Choice {
     Refuse(&'static str),
 }
 
-impl<'p> Script<'p> {
+impl<'p> RevertScript<'p> {
     /// Records a conflict for each index that would be wrong. The tables must still be unchanged.
     pub(super) fn check_indexes(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (index, choice)) in self.indexes.iter().enumerate() {
             let prefix = format!("quorlite_index_{number}");
             match choice {
-                Choice::Nothing if self.entry.is_some() => {
+                IndexAction::Nothing if self.entry.is_some() => {
                     self.refuse_missed_writes(index, &prefix, out)?;
                 }
-                Choice::TestAndRebuild => {
+                IndexAction::TestAndRebuild => {
                     let name = quote_name(&index.name);
                     let module = if index.is_of_module("fts5") {
                         format!("fts5vocab(main,{name},col)")
@@ -59,8 +59,8 @@ impl<'p> Script<'p> {
                     rebuild(index, out)?;
                     writeln!(out, "CREATE TEMP TABLE {prefix} AS SELECT {};", differs(&prefix))?;
                 }
-                Choice::Refuse(why) => refuse(&index.name, why, "1", out)?,
-                Choice::Nothing | Choice::Rebuild | Choice::Follow => {}
+                IndexAction::Refuse(why) => refuse(&index.name, why, "1", out)?,
+                IndexAction::Nothing | IndexAction::Rebuild | IndexAction::Follow => {}
             }
         }
         Ok(())
@@ -68,10 +68,10 @@ impl<'p> Script<'p> {
 
     pub(super) fn rebuild_indexes(&self, out: &mut dyn Write) -> io::Result<()> {
         for (number, (index, choice)) in self.indexes.iter().enumerate() {
-            if matches!(choice, Choice::Rebuild | Choice::TestAndRebuild) {
+            if matches!(choice, IndexAction::Rebuild | IndexAction::TestAndRebuild) {
                 rebuild(index, out)?;
             }
-            if *choice == Choice::TestAndRebuild {
+            if *choice == IndexAction::TestAndRebuild {
                 let prefix = format!("quorlite_index_{number}");
                 let test = format!("(SELECT * FROM {prefix}) AND ({})", differs(&prefix));
                 refuse(&index.name, NO_MIRROR, &test, out)?;
@@ -81,37 +81,37 @@ impl<'p> Script<'p> {
         Ok(())
     }
 
-    pub(super) fn find_followers(&self) -> Vec<(&'p Element, String)> {
-        let indexes = self.indexes.iter().filter(|(_, choice)| *choice == Choice::Follow);
+    pub(super) fn find_running_triggers(&self) -> Vec<(&'p Element, String)> {
+        let indexes = self.indexes.iter().filter(|(_, choice)| *choice == IndexAction::Follow);
         let mut followed = self.preview.restore.followed.clone();
         followed.extend(indexes.map(|(index, _)| index.owner.clone()));
-        let follower = |trigger: Trigger<'p>| {
-            let (element, owner) = (trigger.element, &trigger.element.owner);
+        let running = |trigger: Trigger<'p>| {
+            let (object, owner) = (trigger.element, &trigger.element.owner);
             let runs = |step: &Step<'_>| step.target != *owner && followed.contains(&step.target);
             let stays =
                 self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
-            (stays && trigger.steps.iter().any(runs)).then(|| (element, trigger.reduced(runs)))
+            (stays && trigger.steps.iter().any(runs)).then(|| (object, trigger.reduced(runs)))
         };
-        self.live.triggers().filter_map(follower).collect()
+        self.live.triggers().filter_map(running).collect()
     }
 
-    pub(super) fn choose(&self, element: &Element) -> Choice {
-        let (plan, index) = (self.preview, element.owner.as_str());
-        let RowStorage::External(content) = element.rows() else { return Choice::Nothing };
-        if plan.is_opaque(element) {
-            return Choice::Nothing;
+    pub(super) fn index_action(&self, object: &Element) -> IndexAction {
+        let (plan, index) = (self.preview, object.owner.as_str());
+        let RowStorage::External(content) = object.rows() else { return IndexAction::Nothing };
+        if plan.is_opaque(object) {
+            return IndexAction::Nothing;
         }
-        let Some((_, source)) = self.relation(&content) else { return Choice::Nothing };
+        let Some((_, source)) = self.relation(&content) else { return IndexAction::Nothing };
         if plan.restore.followed.contains(index) {
-            return Choice::Follow;
+            return IndexAction::Follow;
         }
         let (is_back, is_plain) = (plan.replaces("table", index), self.is_fed_plainly(index));
         let mut changed = &self.wanted.sources_of(index) | &self.live.sources_of(index);
         changed.retain(|table| plan.find("table", table).is_some());
         let is_touched = is_back || !changed.is_empty() || self.reads_changes(source);
-        if is_mirror(element, &[self.wanted, self.seen, self.live]) {
-            let is_outdated = is_touched || self.returning_feeders(index).next().is_some();
-            return if is_outdated { Choice::Rebuild } else { Choice::Nothing };
+        if is_mirror(object, &[self.wanted, self.seen, self.live]) {
+            let is_outdated = is_touched || self.restored_triggers(index).next().is_some();
+            return if is_outdated { IndexAction::Rebuild } else { IndexAction::Nothing };
         }
         let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
         // No trigger fills the index, and it is the same in both states, so it can stay as it is.
@@ -119,21 +119,21 @@ impl<'p> Script<'p> {
         let is_apart = changed.is_empty()
             && !is_back
             && (is_partial || self.entry.is_none())
-            && plan.shadows_differ(element).is_ok_and(|it| !it);
+            && plan.shadows_differ(object).is_ok_and(|it| !it);
         if !is_touched || is_apart {
-            Choice::Nothing
+            IndexAction::Nothing
         } else if !is_back && !changed.is_empty() && self.can_follow(&changed, index) {
-            Choice::Follow
+            IndexAction::Follow
         } else if is_partial {
-            Choice::Refuse(if is_back { LOST } else { NO_MIRROR })
+            IndexAction::Refuse(if is_back { LOST } else { NO_MIRROR })
         } else if is_back || plan.replaces("table", &content) {
-            Choice::Rebuild
+            IndexAction::Rebuild
         } else {
-            Choice::TestAndRebuild
+            IndexAction::TestAndRebuild
         }
     }
 
-    fn returning_feeders<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f Element> {
+    fn restored_triggers<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f Element> {
         let feeders = self.wanted.feeders_of(index).map(|trigger| trigger.element);
         feeders.filter(|trigger| self.preview.replaces("trigger", &trigger.name))
     }
@@ -192,7 +192,7 @@ impl<'p> Script<'p> {
         for (number, table) in self.wanted.sources_of(name).iter().enumerate() {
             let feeds =
                 |it: &Element| it.owner == *table || self.wanted.find("view", &it.owner).is_some();
-            let was_cut = plan.replaces("table", name) || self.returning_feeders(name).any(feeds);
+            let was_cut = plan.replaces("table", name) || self.restored_triggers(name).any(feeds);
             let Some(then) = self.seen.table(table)? else { continue };
             if !was_cut {
                 continue;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::{Choices, MendError, Plan};
+use super::{RevertOptions, RevertError, RevertPlan};
 use crate::db::check::rehearse::rehearse_on_copy;
 use serde_json::json;
 
@@ -153,18 +153,18 @@ fn contents(path: &Path) -> Vec<String> {
 }
 
 /// Plays the shop, a mistake and later writes.
-struct Story(tempfile::TempDir);
+struct RevertScenario(tempfile::TempDir);
 
-impl Story {
+impl RevertScenario {
     fn of(start: &str, mistake: &str, later: &str) -> Self {
-        let story = Self(tempfile::tempdir().unwrap());
+        let scenario = Self(tempfile::tempdir().unwrap());
         run(
-            &story.file("before"),
+            &scenario.file("before"),
             &format!("PRAGMA synchronous=OFF; BEGIN; {SHOP} COMMIT; {start}"),
         );
-        story.branch("before", "after", mistake);
-        story.branch("after", "live", later);
-        story
+        scenario.branch("before", "after", mistake);
+        scenario.branch("after", "live", later);
+        scenario
     }
 
     fn file(&self, name: &str) -> std::path::PathBuf {
@@ -177,28 +177,28 @@ impl Story {
     }
 
     /// Reverts the mistake in the named file. The history shows nothing.
-    fn revert(&self, name: &str) -> Result<(), MendError> {
-        self.revert_with(name, Choices::default(), None)
+    fn revert(&self, name: &str) -> Result<(), RevertError> {
+        self.revert_with(name, RevertOptions::default(), None)
     }
 
     /// The history has the text `later`, if there is one.
     fn revert_with(
         &self,
         name: &str,
-        choices: Choices,
+        options: RevertOptions,
         later: Option<&str>,
-    ) -> Result<(), MendError> {
+    ) -> Result<(), RevertError> {
         let mut plan =
-            Plan::of_entry((7, None), [&self.file("before"), &self.file("after")], choices)?;
+            RevertPlan::of_entry((7, None), [&self.file("before"), &self.file("after")], options)?;
         if let Some(sql) = later {
-            plan.read_later(&self.file("replay"), |note| -> Result<(), MendError> {
+            plan.read_later(&self.file("replay"), |note| -> Result<(), RevertError> {
                 note(&json!({ "sql": sql }));
                 Ok(())
             })??;
         }
         let copy = self.file("copy");
         fs::copy(self.file(name), &copy).unwrap();
-        plan.rehearse(&copy, &self.file("script"))?;
+        plan.dry_run(&copy, &self.file("script"))?;
         run(&copy, "PRAGMA journal_mode=DELETE");
         Ok(fs::rename(copy, self.file(name))?)
     }
@@ -207,32 +207,32 @@ impl Story {
 #[test]
 fn a_mistake_is_taken_back_once_and_later_writes_stay() {
     for (mistake, later) in TAKEN_BACK {
-        let story = Story::of("", mistake, later);
-        story.branch("before", "expected", later);
-        story.revert("live").unwrap_or_else(|error| panic!("{mistake}: {error}"));
-        let expected = contents(&story.file("expected"));
-        assert_eq!(contents(&story.file("live")), expected, "{mistake}");
-        let again = story.revert("live");
-        assert!(matches!(again, Err(MendError::Conflicts { .. })), "{mistake}: {again:?}");
-        assert_eq!(contents(&story.file("live")), expected, "{mistake}");
+        let scenario = RevertScenario::of("", mistake, later);
+        scenario.branch("before", "expected", later);
+        scenario.revert("live").unwrap_or_else(|error| panic!("{mistake}: {error}"));
+        let expected = contents(&scenario.file("expected"));
+        assert_eq!(contents(&scenario.file("live")), expected, "{mistake}");
+        let again = scenario.revert("live");
+        assert!(matches!(again, Err(RevertError::Conflicts { .. })), "{mistake}: {again:?}");
+        assert_eq!(contents(&scenario.file("live")), expected, "{mistake}");
     }
 }
 
 #[test]
 fn a_conflict_is_named_and_changes_nothing() {
     for (mistake, later, why) in REFUSED {
-        let story = Story::of("", mistake, later);
-        let expected = contents(&story.file("live"));
-        let said = story.revert("live").expect_err(mistake).to_string();
+        let scenario = RevertScenario::of("", mistake, later);
+        let expected = contents(&scenario.file("live"));
+        let said = scenario.revert("live").expect_err(mistake).to_string();
         assert!(said.contains(why), "{mistake}: {said}");
-        assert_eq!(contents(&story.file("live")), expected, "{mistake}");
+        assert_eq!(contents(&scenario.file("live")), expected, "{mistake}");
     }
 }
 
 #[test]
 fn writes_after_the_rehearsal_are_checked_too() {
-    let story = Story::of("", "DELETE FROM c WHERE id > 1", "");
-    story.revert("live").unwrap();
+    let scenario = RevertScenario::of("", "DELETE FROM c WHERE id > 1", "");
+    scenario.revert("live").unwrap();
     for (number, (meanwhile, why)) in [
         ("INSERT INTO o VALUES(9, 1); DELETE FROM log WHERE rowid = 1; VACUUM; ANALYZE", None),
         ("INSERT INTO o VALUES(2, 1)", Some("o, row 2: another row")),
@@ -241,10 +241,10 @@ fn writes_after_the_rehearsal_are_checked_too() {
     .into_iter()
     .enumerate()
     {
-        story.branch("after", &number.to_string(), meanwhile);
-        let mut script = File::open(story.file("script")).unwrap();
-        let done = rehearse_on_copy(&mut script, &story.file(&number.to_string()));
-        let said = done.err().map(|error| MendError::since_preview(&error.to_string()).to_string());
+        scenario.branch("after", &number.to_string(), meanwhile);
+        let mut script = File::open(scenario.file("script")).unwrap();
+        let done = rehearse_on_copy(&mut script, &scenario.file(&number.to_string()));
+        let said = done.err().map(|error| RevertError::since_preview(&error.to_string()).to_string());
         assert_eq!(said.is_some(), why.is_some(), "{meanwhile}: {said:?}");
         assert!(said.iter().zip(why).all(|(said, why)| said.contains(why)), "{said:?}");
     }
@@ -254,7 +254,7 @@ fn writes_after_the_rehearsal_are_checked_too() {
 fn old_flaws_are_no_reason_to_refuse() {
     let flaws = "PRAGMA foreign_keys=OFF; INSERT INTO o VALUES(8, 8); CREATE VIEW u AS SELECT z";
     let later = "PRAGMA foreign_keys=OFF; INSERT INTO w VALUES(9, 9, 9, 9)";
-    Story::of(flaws, "DROP TABLE o; INSERT INTO c(name) VALUES('di')", later)
+    RevertScenario::of(flaws, "DROP TABLE o; INSERT INTO c(name) VALUES('di')", later)
         .revert("live")
         .unwrap();
 }
@@ -282,13 +282,13 @@ fn no_row_gets_another_parent_under_the_same_key() {
             "a, row 2: a row of b may get the wrong parent, because this one comes back",
         ),
     ] {
-        let story = Story::of(start, mistake, &later);
-        let said = story.revert("live").expect_err(&later).to_string();
+        let scenario = RevertScenario::of(start, mistake, &later);
+        let said = scenario.revert("live").expect_err(&later).to_string();
         assert!(said.contains(why), "{later}: {said}");
-        story.revert_with("live", Choices { same_rows: true, ..Choices::default() }, None).unwrap();
+        scenario.revert_with("live", RevertOptions { same_rows: true, ..RevertOptions::default() }, None).unwrap();
     }
     let orphans = "PRAGMA foreign_keys=OFF; DELETE FROM a";
-    Story::of(start, orphans, "").revert("live").unwrap();
+    RevertScenario::of(start, orphans, "").revert("live").unwrap();
 }
 
 #[test]
@@ -305,14 +305,14 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
         ("ALTER TABLE t DROP b", true, None),
         (back, true, None),
     ] {
-        let story = Story::of(start, "DELETE FROM t WHERE id = 2", later);
-        let said = story.revert_with("live", Choices::default(), is_in_history.then_some(later));
+        let scenario = RevertScenario::of(start, "DELETE FROM t WHERE id = 2", later);
+        let said = scenario.revert_with("live", RevertOptions::default(), is_in_history.then_some(later));
         let said = said.err().map(|error| error.to_string());
         assert_eq!(said.is_some(), why.is_some(), "{later}: {said:?}");
         if let Some((said, why)) = said.zip(why) {
             assert!(said.contains(why), "{later}: {said}");
-            story
-                .revert_with("live", Choices { same_columns: true, ..Choices::default() }, None)
+            scenario
+                .revert_with("live", RevertOptions { same_columns: true, ..RevertOptions::default() }, None)
                 .unwrap();
         }
     }
@@ -320,10 +320,10 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
 
 #[test]
 fn a_counter_never_falls() {
-    let story = Story::of("", "INSERT INTO c(name) VALUES('di')", "");
-    story.revert("live").unwrap();
+    let scenario = RevertScenario::of("", "INSERT INTO c(name) VALUES('di')", "");
+    scenario.revert("live").unwrap();
     let counter = "SELECT * FROM sqlite_sequence [Text(\"c\"), Integer(4)]".to_owned();
-    assert!(contents(&story.file("live")).contains(&counter));
+    assert!(contents(&scenario.file("live")).contains(&counter));
 }
 
 const DOCS: &str = "CREATE TABLE d(id INTEGER PRIMARY KEY, body, pub);";
@@ -331,11 +331,11 @@ const ROWS: &str = "INSERT INTO d VALUES(1, 'a-1', 1), (2, 'a-2', 0), (3, 'a-3',
 const FOUND: &str = "SELECT group_concat(rowid) FROM f('a OR a1 OR a3')";
 
 /// The answer to a query after the revert, or the refusal.
-fn outcome([start, mistake, later]: [&str; 3], choices: &Choices, query: &str) -> String {
-    let story = Story::of(start, mistake, later);
-    match story.revert_with("live", choices.clone(), Some(later)) {
+fn outcome([start, mistake, later]: [&str; 3], options: &RevertOptions, query: &str) -> String {
+    let scenario = RevertScenario::of(start, mistake, later);
+    match scenario.revert_with("live", options.clone(), Some(later)) {
         Ok(()) => {
-            let live = Connection::open(story.file("live")).unwrap();
+            let live = Connection::open(scenario.file("live")).unwrap();
             live.query_row(query, [], |row| row.get(0)).unwrap()
         }
         Err(error) => error.to_string(),
@@ -343,10 +343,10 @@ fn outcome([start, mistake, later]: [&str; 3], choices: &Choices, query: &str) -
 }
 
 #[track_caller]
-fn check(story: [&str; 3], choices: &Choices, query: &str, expected: &str) {
-    let found = outcome(story, choices, query);
+fn check(scenario: [&str; 3], options: &RevertOptions, query: &str, expected: &str) {
+    let found = outcome(scenario, options, query);
     let is_refusal = expected.contains(": ") && found.contains(expected);
-    assert!(found == expected || is_refusal, "{story:?}: {found}");
+    assert!(found == expected || is_refusal, "{scenario:?}: {found}");
 }
 
 fn fed(condition: &str, value: &str) -> String {
@@ -391,9 +391,9 @@ fn an_index_is_rebuilt_only_if_it_holds_every_row_as_it_is() {
         (&unfed("fts4", "d", "body FROM d"), &both, "1,2,3"),
     ] {
         let query = "SELECT group_concat(rowid) FROM f WHERE f MATCH 'a OR a1 OR a3'";
-        check([start, mistake, ""], &Choices::default(), query, expected);
+        check([start, mistake, ""], &RevertOptions::default(), query, expected);
     }
-    check([&partial, delete, ""], &Choices::default(), "SELECT ''||count(*) FROM log", "11");
+    check([&partial, delete, ""], &RevertOptions::default(), "SELECT ''||count(*) FROM log", "11");
 }
 
 #[test]
@@ -414,20 +414,20 @@ fn an_index_misses_no_write_when_its_trigger_comes_back() {
         (&fed("", "$.body"), "DROP TRIGGER i", insert, "1,2,3,4"),
         (&fed("WHEN $.pub", "$.body"), "DROP TRIGGER i", insert, "f: the index would miss"),
     ] {
-        check([start, mistake, later], &Choices::default(), FOUND, expected);
+        check([start, mistake, later], &RevertOptions::default(), FOUND, expected);
     }
 }
 
 #[test]
 fn only_the_columns_of_the_entry_are_set_back() {
-    let (start, none) = (format!("{DOCS} {ROWS}"), &Choices::default());
-    let same = &Choices { same_rows: true, ..Choices::default() };
-    let keep = &Choices { keep_columns: true, ..Choices::default() };
-    let skip = &Choices { skip_rows: true, ..Choices::default() };
+    let (start, none) = (format!("{DOCS} {ROWS}"), &RevertOptions::default());
+    let same = &RevertOptions { same_rows: true, ..RevertOptions::default() };
+    let keep = &RevertOptions { keep_columns: true, ..RevertOptions::default() };
+    let skip = &RevertOptions { skip_rows: true, ..RevertOptions::default() };
     let reuse = "DELETE FROM d WHERE id = 3; INSERT INTO d(body, pub) VALUES('new', 7)";
     let twice = "UPDATE d SET pub = 8 WHERE id = 2";
     let (one, both) = ("UPDATE d SET pub = 7", "UPDATE d SET pub = 7, body = 'x'");
-    for (mistake, later, choices, expected) in [
+    for (mistake, later, options, expected) in [
         (one, "UPDATE d SET body = 'b' WHERE id = 2", none, "a-1 1,b 0,a-3 1"),
         (one, "UPDATE d SET body = 'b'", same, "b 1,b 0,b 1"),
         (one, reuse, none, "d, row 3: it has been changed, or is a new row"),
@@ -440,14 +440,14 @@ fn only_the_columns_of_the_entry_are_set_back() {
         (one, "DELETE FROM d WHERE id = 2", skip, "a-1 1,a-3 1"),
     ] {
         let query = "SELECT group_concat(body || ' ' || pub) FROM d";
-        check([&start, mistake, later], choices, query, expected);
+        check([&start, mistake, later], options, query, expected);
     }
-    let story = ["", "UPDATE w SET v = 7 WHERE j = 1", "UPDATE w SET c = 2 WHERE k = 'a'"];
+    let scenario = ["", "UPDATE w SET v = 7 WHERE j = 1", "UPDATE w SET c = 2 WHERE k = 'a'"];
     let query = "SELECT group_concat(k || v || c) FROM w";
-    check(story, none, query, "A22,a12");
-    let story = ["", story[1], "REPLACE INTO w VALUES('a', 1, 7, 2)"];
-    check(story, none, query, "w, row ('a',1): it has been changed, or");
-    check(story, same, query, "A21,a72");
+    check(scenario, none, query, "A22,a12");
+    let scenario = ["", scenario[1], "REPLACE INTO w VALUES('a', 1, 7, 2)"];
+    check(scenario, none, query, "w, row ('a',1): it has been changed, or");
+    check(scenario, same, query, "A21,a72");
 }
 
 #[test]
@@ -455,8 +455,8 @@ fn a_later_row_gets_the_types_of_the_old_definition() {
     let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, price REAL)";
     let mistake = "DROP TABLE t; CREATE TABLE t(id INTEGER PRIMARY KEY, price INTEGER)";
     for (price, expected) in [("5", "5.0"), ("9007199254740993", "t, row 2: ")] {
-        let story = [start, mistake, &format!("INSERT INTO t VALUES(2, {price})")];
-        check(story, &Choices::default(), "SELECT quote(price) FROM t", expected);
+        let scenario = [start, mistake, &format!("INSERT INTO t VALUES(2, {price})")];
+        check(scenario, &RevertOptions::default(), "SELECT quote(price) FROM t", expected);
     }
 }
 
@@ -472,6 +472,6 @@ fn triggers_keep_their_order() {
         ("DROP TRIGGER c", &again, "b,c,a"),
         ("DROP TRIGGER a", "", "a,b,c"),
     ] {
-        check([&start, mistake, later], &Choices::default(), query, expected);
+        check([&start, mistake, later], &RevertOptions::default(), query, expected);
     }
 }
