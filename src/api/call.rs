@@ -189,7 +189,7 @@ impl RouteCall<'_, '_> {
 /// A request waits for its `timeout`, and no longer than its client.
 fn memory_timeout(node: Handle, client: Client, params: &Params) -> Patience {
     let is_wanted = move || {
-        node.readers().expel_stillest();
+        node.readers().abort_most_stalled();
         !client.is_gone()
     };
     let time_max = params.timeout().min(params.db_timeout.unwrap_or(Duration::MAX));

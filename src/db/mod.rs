@@ -77,7 +77,7 @@ pub(crate) use files::lineage;
 pub(crate) use files::checksum::PageId;
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
-pub(crate) use query::view;
+pub(crate) use query::session_reader;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
 pub(crate) use run::{extensions, heap, stepping, trail};
 pub(crate) use sql::{class, nesting, pragmas};

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use crate::os;
 
 /// Returns the time in SQL, in Unix milliseconds.
-pub(super) type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
+pub(super) type QueryClock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 thread_local! {
-    static CURRENT: RefCell<Option<Clock>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<QueryClock>> = const { RefCell::new(None) };
 }
 
 /// Sets the clock for this thread's queries. `None` is the machine's.
-pub(super) fn set(clock: Option<&Clock>) {
+pub(super) fn set(clock: Option<&QueryClock>) {
     CURRENT.with_borrow_mut(|current| {
         if current.as_ref().map(Arc::as_ptr) != clock.map(Arc::as_ptr) {
             *current = clock.cloned();

@@ -3,5 +3,5 @@
 pub(super) mod clock;
 pub mod readers;
 mod reading;
-pub(crate) mod view;
-mod watch;
+pub(crate) mod session_reader;
+mod cancellation;

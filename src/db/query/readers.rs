@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use super::clock::{self, Clock};
-use super::reading::Reader;
-use super::watch::Watch;
+use super::clock::{self, QueryClock};
+use super::reading::ReadConnection;
+use super::cancellation::QueryCancellation;
 use crate::command::Statement;
 use crate::db::cache::{WriteBackCache, CacheVersion};
 use crate::db::check::load::immutable_uri;
@@ -41,10 +41,10 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const WAIT_POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// How long a slow client may stall its query while others wait for a connection.
-const STILL_MAX: Duration = Duration::from_secs(1);
+const STALL_MAX: Duration = Duration::from_secs(1);
 
 /// Extra connections for internal queries, so monitoring works under load.
-const OWN_MAX: usize = 4;
+const INTERNAL_MAX: usize = 4;
 
 /// A callback that returns true once the client has disconnected.
 pub type Gone = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -84,22 +84,22 @@ pub enum ReadError {
 
 /// A pool of read-only connections, shared by all threads that answer queries.
 pub struct Readers {
-    shared: Arc<Shared>,
+    shared: Arc<ReadersInner>,
 }
 
-struct Shared {
-    pool: Mutex<Pool>,
+struct ReadersInner {
+    pool: Mutex<ReaderPool>,
     returned: Condvar,
     connections_max: usize,
     stopped: Arc<AtomicBool>,
     /// The replicated `PRAGMA foreign_keys` value, applied to a connection when it is borrowed.
     foreign_keys: AtomicBool,
     epoch: Instant,
-    clock: OnceLock<Clock>,
+    clock: OnceLock<QueryClock>,
 }
 
 #[derive(Default)]
-struct Pool {
+struct ReaderPool {
     path: PathBuf,
     /// Set if the file is a node's database, which lacks the pages of its cache.
     cache: Option<WriteBackCache>,
@@ -107,16 +107,16 @@ struct Pool {
     /// reused.
     generation: u64,
     replaced_at: Option<Instant>,
-    idle: Vec<Reader>,
-    lent: usize,
-    watches: Vec<Weak<Watch>>,
+    idle: Vec<ReadConnection>,
+    in_use: usize,
+    cancellations: Vec<Weak<QueryCancellation>>,
 }
 
 impl Readers {
     /// Creates a pool that opens up to `connections_max` connections on demand. 0 means no limit.
     pub fn new(path: &Path, connections_max: usize) -> Self {
-        let shared = Arc::new(Shared {
-            pool: Mutex::new(Pool { path: path.to_owned(), ..Pool::default() }),
+        let shared = Arc::new(ReadersInner {
+            pool: Mutex::new(ReaderPool { path: path.to_owned(), ..ReaderPool::default() }),
             returned: Condvar::new(),
             connections_max,
             stopped: Arc::new(AtomicBool::new(false)),
@@ -134,7 +134,7 @@ impl Readers {
 
     /// Borrows a connection for a set of queries. `gone` is polled to detect a disconnect.
     pub fn begin(&self, gone: &Gone) -> Result<Reading, ReadError> {
-        Ok(Reading { lent: self.lend(0)?, gone: Arc::clone(gone) })
+        Ok(Reading { pooled: self.acquire(0)?, gone: Arc::clone(gone) })
     }
 
     /// Runs internal queries in order and returns their outcomes in memory.
@@ -144,32 +144,32 @@ impl Readers {
         options: &QueryOptions,
         gone: &Gone,
     ) -> Result<Vec<Outcome>, ReadError> {
-        let lent = self.lend(OWN_MAX)?;
+        let lent = self.acquire(INTERNAL_MAX)?;
         let reader = lent.reader();
         let outcome = |statement| reader.outcome(options, |run| run.text(statement));
-        reader.set(gone, options, || statements.iter().map(outcome).collect())
+        reader.run_queries(gone, options, || statements.iter().map(outcome).collect())
     }
 
     /// Whether SQLite considers the text read-only. Returns false if it does not compile, because
     /// it may compile after earlier writes.
     pub fn is_read_only(&self, statement: &Statement) -> Result<bool, ReadError> {
-        let lent = self.lend(0)?;
+        let lent = self.acquire(0)?;
         let reader = lent.reader();
-        reader.guard.passed_over.take();
+        reader.authorizer.passed_over.take();
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
             let reads = if compile::is_kept(piece) {
-                reader.guard.take_concern();
+                reader.authorizer.take_concern();
                 let reads = reader.connection.with_compiled(piece, |compiled| {
                     // A kept statement would run without the guard's concern.
-                    (reads_only(compiled, piece), reader.guard.take_concern().is_none())
+                    (reads_only(compiled, piece), reader.authorizer.take_concern().is_none())
                 });
                 reads.unwrap_or(false)
             } else {
                 let compiled = compile::one(&reader.connection, piece);
                 compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
             };
-            reader.guard.take_refusal();
-            if !reads || reader.guard.passed_over.take() {
+            reader.authorizer.take_refusal();
+            if !reads || reader.authorizer.passed_over.take() {
                 return Ok(false);
             }
         }
@@ -178,14 +178,14 @@ impl Readers {
 
     /// Aborts queries older than `older_than` to unblock a checkpoint. Returns how many.
     pub fn expel(&self, older_than: Duration) -> usize {
-        let watches = lock(&self.shared.pool).watches();
-        let is_old = |watch: &&Arc<Watch>| watch.busy_for().is_some_and(|age| age > older_than);
-        watches.iter().filter(is_old).inspect(|watch| watch.expel()).count()
+        let cancellations = lock(&self.shared.pool).cancellations();
+        let is_old = |cancel: &&Arc<QueryCancellation>| cancel.busy_for().is_some_and(|age| age > older_than);
+        cancellations.iter().filter(is_old).inspect(|cancel| cancel.abort()).count()
     }
 
     /// Aborts the query that its client has stalled longest, because others wait for its memory.
-    pub(crate) fn expel_stillest(&self) {
-        lock(&self.shared.pool).expel_stillest();
+    pub(crate) fn abort_most_stalled(&self) {
+        lock(&self.shared.pool).abort_most_stalled();
     }
 
     /// Reads from another file from now on. Queries that are running finish on the old one.
@@ -270,26 +270,26 @@ impl Readers {
 
     /// Returns the error of the first statement in `sql` that does not compile, if any.
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
-        let lent = self.lend(0)?;
+        let lent = self.acquire(0)?;
         let reader = lent.reader();
         let mut pieces = crate::db::sql::splitter::Splitter::pieces(sql).into_iter();
         let failed = pieces.find_map(|piece| compile::one(&reader.connection, piece).err());
-        reader.guard.take_refusal();
+        reader.authorizer.take_refusal();
         Ok(failed.map(|error| crate::db::run::fault::message(&error)))
     }
 
     /// Returns the numbers of busy and idle connections.
     pub fn counts(&self) -> (usize, usize) {
         let pool = lock(&self.shared.pool);
-        (pool.lent, pool.idle.len())
+        (pool.in_use, pool.idle.len())
     }
 
-    pub(super) fn lend(&self, beyond: usize) -> Result<Lent, ReadError> {
+    pub(super) fn acquire(&self, beyond: usize) -> Result<PooledReader, ReadError> {
         let shared = &self.shared;
         let mut pool = shared.wait_for_turn(beyond)?;
-        pool.lent += 1;
+        pool.in_use += 1;
         let (reader, used_before) = (pool.idle.pop(), memory::used());
-        let mut lent = Lent { shared: Arc::clone(shared), reader, used_before, is_counted: true };
+        let mut lent = PooledReader { shared: Arc::clone(shared), reader, used_before, is_counted: true };
         if let Some(reader) = &mut lent.reader {
             drop(pool);
             let bytes = usize::try_from(reader.bytes).unwrap_or(usize::MAX);
@@ -300,31 +300,31 @@ impl Readers {
             drop(pool);
             let reader = shared.open(&path, cache.as_ref(), generation)?;
             let mut pool = lock(&shared.pool);
-            pool.watches.retain(|watch| watch.strong_count() > 0);
-            pool.watches.push(Arc::downgrade(&reader.watch));
+            pool.cancellations.retain(|cancel| cancel.strong_count() > 0);
+            pool.cancellations.push(Arc::downgrade(&reader.cancel));
             lent.reader = Some(reader);
         }
-        lent.reader_mut().follow(shared.foreign_keys.load(Ordering::Relaxed))?;
+        lent.reader_mut().set_foreign_keys(shared.foreign_keys.load(Ordering::Relaxed))?;
         Ok(lent)
     }
 }
 
-impl Shared {
+impl ReadersInner {
     /// Waits until one more connection may be borrowed.
-    fn wait_for_turn(&self, beyond: usize) -> Result<MutexGuard<'_, Pool>, ReadError> {
+    fn wait_for_turn(&self, beyond: usize) -> Result<MutexGuard<'_, ReaderPool>, ReadError> {
         let mut pool = lock(&self.pool);
         let mut waited = Duration::ZERO;
         loop {
             if self.stopped.load(Ordering::Relaxed) {
                 return Err(ReadError::Stopped);
             }
-            if self.connections_max == 0 || pool.lent < self.connections_max + beyond {
+            if self.connections_max == 0 || pool.in_use < self.connections_max + beyond {
                 return Ok(pool);
             }
             if waited >= WAIT_MAX {
                 return Err(ReadError::Busy);
             }
-            pool.expel_stillest();
+            pool.abort_most_stalled();
             let began = Instant::now();
             let woken = self.returned.wait_timeout(pool, WAIT_POLL_EVERY);
             pool = woken.unwrap_or_else(PoisonError::into_inner).0;
@@ -332,23 +332,23 @@ impl Shared {
         }
     }
 
-    fn open(&self, path: &Path, cache: Option<&WriteBackCache>, generation: u64) -> Result<Reader, Fault> {
-        let opened = connection::open_reader(path, cache).and_then(|(mut connection, guard)| {
-            let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
-            let watched = Arc::clone(&watch);
+    fn open(&self, path: &Path, cache: Option<&WriteBackCache>, generation: u64) -> Result<ReadConnection, Fault> {
+        let opened = connection::open_reader(path, cache).and_then(|(mut connection, authorizer)| {
+            let cancel = Arc::new(QueryCancellation::new(self.epoch, Arc::clone(&self.stopped)));
+            let watched = Arc::clone(&cancel);
             connection.exclusively().progress_handler(PERIOD, Some(move || watched.must_end()))?;
             let (counters, foreign_keys) = (Counters::install(&connection)?, false);
-            Ok(Reader { connection, guard, watch, counters, generation, foreign_keys, bytes: 0 })
+            Ok(ReadConnection { connection, authorizer, cancel, counters, generation, foreign_keys, bytes: 0 })
         });
         opened
             .map_err(|error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of))
     }
 
-    fn take_back(&self, reader: Option<Reader>, is_counted: bool) {
-        let mut reader = reader.filter(Reader::tidy);
+    fn release(&self, reader: Option<ReadConnection>, is_counted: bool) {
+        let mut reader = reader.filter(ReadConnection::reset);
         let mut pool = lock(&self.pool);
-        pool.lent -= usize::from(is_counted);
-        let is_kept = |reader: &mut Reader| {
+        pool.in_use -= usize::from(is_counted);
+        let is_kept = |reader: &mut ReadConnection| {
             let bytes = pool.idle.iter().fold(reader.bytes, |sum, idle| sum + idle.bytes);
             let has_room = pool.idle.len() < IDLE_MAX && bytes <= memory::shares().idle_readers;
             reader.generation == pool.generation && has_room
@@ -365,51 +365,51 @@ impl Shared {
     }
 }
 
-impl Pool {
-    fn watches(&mut self) -> Vec<Arc<Watch>> {
-        self.watches.retain(|watch| watch.strong_count() > 0);
-        self.watches.iter().filter_map(Weak::upgrade).collect()
+impl ReaderPool {
+    fn cancellations(&mut self) -> Vec<Arc<QueryCancellation>> {
+        self.cancellations.retain(|cancel| cancel.strong_count() > 0);
+        self.cancellations.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Frees a connection by aborting the query stalled longest by its client, if over the limit.
-    fn expel_stillest(&mut self) {
-        let watches = self.watches();
-        let still = watches.iter().filter_map(|watch| Some((watch.sending_for()?, watch)));
-        let stillest = still.max_by_key(|(time, _)| *time);
-        if let Some((_, watch)) = stillest.filter(|(time, _)| *time > STILL_MAX) {
-            watch.expel();
+    fn abort_most_stalled(&mut self) {
+        let cancellations = self.cancellations();
+        let stalled = cancellations.iter().filter_map(|cancel| Some((cancel.sending_for()?, cancel)));
+        let most_stalled = stalled.max_by_key(|(time, _)| *time);
+        if let Some((_, cancel)) = most_stalled.filter(|(time, _)| *time > STALL_MAX) {
+            cancel.abort();
         }
     }
 }
 
 /// A borrowed connection. It returns to the pool on drop, even during a panic.
-pub(super) struct Lent {
-    shared: Arc<Shared>,
-    reader: Option<Reader>,
+pub(super) struct PooledReader {
+    shared: Arc<ReadersInner>,
+    reader: Option<ReadConnection>,
     /// What this thread's job used without the connection.
     used_before: u64,
     /// Whether it counts against the pool's limit.
     is_counted: bool,
 }
 
-impl Lent {
-    pub(super) fn reader(&self) -> &Reader {
+impl PooledReader {
+    pub(super) fn reader(&self) -> &ReadConnection {
         // A session's connection moves between threads.
         clock::set(self.shared.clock.get());
         self.reader.as_ref().expect("filled before it is lent")
     }
 
-    pub(super) fn reader_mut(&mut self) -> &mut Reader {
+    pub(super) fn reader_mut(&mut self) -> &mut ReadConnection {
         self.reader.as_mut().expect("filled before it is lent")
     }
 
     /// Takes it out of this job and the pool's limit. The table of sessions limits such
     /// connections.
-    pub(super) fn set_aside(&mut self) {
+    pub(super) fn detach(&mut self) {
         self.measure();
         self.used_before = u64::MAX;
         if std::mem::take(&mut self.is_counted) {
-            lock(&self.shared.pool).lent -= 1;
+            lock(&self.shared.pool).in_use -= 1;
             self.shared.returned.notify_one();
         }
     }
@@ -423,10 +423,10 @@ impl Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledReader {
     fn drop(&mut self) {
         self.measure();
-        self.shared.take_back(self.reader.take(), self.is_counted);
+        self.shared.release(self.reader.take(), self.is_counted);
     }
 }
 

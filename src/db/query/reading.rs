@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use rusqlite::config::DbConfig;
 
-use super::readers::{Gone, Lent, QueryOptions, ReadError};
-use super::watch::Watch;
+use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
+use super::cancellation::QueryCancellation;
 use crate::command::Statement;
 use crate::db::run::authorizer::{Access, Guard};
 use crate::db::run::counters::Counters;
@@ -32,10 +32,10 @@ const DEEP_QUERY: Duration = Duration::from_micros(200);
 const LONG_QUERY: Duration = Duration::from_millis(5);
 
 /// A read-only connection and its state.
-pub(super) struct Reader {
+pub(super) struct ReadConnection {
     pub(super) connection: Keeping,
-    pub(super) guard: Arc<Guard>,
-    pub(super) watch: Arc<Watch>,
+    pub(super) authorizer: Arc<Guard>,
+    pub(super) cancel: Arc<QueryCancellation>,
     pub(super) counters: Arc<Counters>,
     /// The pool generation in which it was opened.
     pub(super) generation: u64,
@@ -46,7 +46,7 @@ pub(super) struct Reader {
 
 /// A connection borrowed for one set of queries.
 pub struct Reading {
-    pub(super) lent: Lent,
+    pub(super) pooled: PooledReader,
     pub(super) gone: Gone,
 }
 
@@ -58,20 +58,20 @@ impl Reading {
         options: &QueryOptions,
         receiver: &mut dyn Receiver,
     ) -> Result<(), ReadError> {
-        let reader = self.lent.reader();
-        reader.set(&self.gone, options, || {
+        let reader = self.pooled.reader();
+        reader.run_queries(&self.gone, options, || {
             for statement in statements {
-                let mut paced = Paced {
+                let mut sink = StreamingSink {
                     receiver,
-                    watch: &reader.watch,
+                    cancel: &reader.cancel,
                     is_result: true,
                     bytes: 0,
                     bytes_max: options.result_bytes_max,
                 };
                 let outcome =
-                    reader.outcome(options, |run| run.text_into(statement, &mut paced))?;
-                if receiver.end(outcome) && !hand_on(receiver, &reader.watch) {
-                    return Err(reader.watch.interrupted().err().unwrap_or(ReadError::Gone));
+                    reader.outcome(options, |run| run.text_into(statement, &mut sink))?;
+                if receiver.end(outcome) && !send_buffered(receiver, &reader.cancel) {
+                    return Err(reader.cancel.interrupted().err().unwrap_or(ReadError::Gone));
                 }
             }
             Ok(())
@@ -79,9 +79,9 @@ impl Reading {
     }
 }
 
-impl Reader {
+impl ReadConnection {
     /// Applies the replicated `foreign_keys` setting to this connection.
-    pub(super) fn follow(&mut self, foreign_keys: bool) -> Result<(), Fault> {
+    pub(super) fn set_foreign_keys(&mut self, foreign_keys: bool) -> Result<(), Fault> {
         if self.foreign_keys != foreign_keys {
             let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
             let set = self.connection.set_db_config(config, foreign_keys);
@@ -92,16 +92,16 @@ impl Reader {
     }
 
     /// Wraps `run` in the setup and cleanup for a set of queries.
-    pub(super) fn set<T>(
+    pub(super) fn run_queries<T>(
         &self,
         gone: &Gone,
         options: &QueryOptions,
         run: impl FnOnce() -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let started = Instant::now();
-        self.watch.start(gone);
+        self.cancel.start(gone);
         if options.transaction {
-            self.own("BEGIN")?;
+            self.run_internal("BEGIN")?;
         }
         let ran = run();
         if memory::shares().is_small() && started.elapsed() > DEEP_QUERY {
@@ -120,7 +120,7 @@ impl Reader {
             keys: None,
             uncommitted: None,
             connection: &self.connection,
-            guard: &self.guard,
+            guard: &self.authorizer,
             access: Access::Read,
             rows: RowsOf::All,
             is_enclosed: false,
@@ -142,13 +142,13 @@ impl Reader {
         let (started, counts) = (Instant::now(), Cell::default());
         let run = Run {
             qualify_columns: options.qualify_columns,
-            before_each: &|| self.watch.limit(options.timeout),
+            before_each: &|| self.cancel.start_timeout(options.timeout),
             ..self.run(&counts)
         };
         let result = match text(&run) {
             Ok(result) => result,
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Interrupted) => StatementResult::Failed(self.watch.interrupted()?),
+            Err(Stop::Interrupted) => StatementResult::Failed(self.cancel.interrupted()?),
             Err(stop) => return Err(stop.into_fault().into()),
         };
         Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
@@ -156,27 +156,27 @@ impl Reader {
 
     /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and
     /// bypass the guard.
-    fn own(&self, sql: &str) -> Result<(), Fault> {
-        let done = self.guard.trusting(|| self.connection.execute(sql, []));
+    fn run_internal(&self, sql: &str) -> Result<(), Fault> {
+        let done = self.authorizer.trusting(|| self.connection.execute(sql, []));
         done.map(drop).map_err(|error| Fault::of(&error))
     }
 
     /// Resets the connection for reuse. Returns false if it must be closed.
-    pub(super) fn tidy(&self) -> bool {
-        self.watch.rest();
+    pub(super) fn reset(&self) -> bool {
+        self.cancel.set_idle();
         raw::set_last_insert_rowid(&self.connection, 0);
         raw::set_changes(&self.connection, 0);
         // A refusal may have left the schema half read.
-        !self.guard.session_state.get()
+        !self.authorizer.session_state.get()
             && memory::shortage().is_none()
-            && (self.connection.is_autocommit() || self.own("ROLLBACK").is_ok())
+            && (self.connection.is_autocommit() || self.run_internal("ROLLBACK").is_ok())
     }
 }
 
 /// A sink that streams rows to a receiver, with backpressure.
-struct Paced<'p> {
+struct StreamingSink<'p> {
     receiver: &'p mut dyn Receiver,
-    watch: &'p Watch,
+    cancel: &'p QueryCancellation,
     /// Whether the current statement is the last of its text, whose rows are returned.
     is_result: bool,
     bytes: u64,
@@ -184,7 +184,7 @@ struct Paced<'p> {
     bytes_max: u64,
 }
 
-impl Sink for Paced<'_> {
+impl Sink for StreamingSink<'_> {
     fn begin(&mut self, is_last: bool) {
         self.is_result = is_last;
     }
@@ -205,16 +205,16 @@ impl Sink for Paced<'_> {
                 return Err(Enough::TooLarge(self.bytes_max));
             }
         }
-        let (receiver, watch) = (&mut *self.receiver, self.watch);
+        let (receiver, cancel) = (&mut *self.receiver, self.cancel);
         let is_taken = if row.payload_bytes > ROW_BYTES_BUFFERED {
-            watch.while_sending(|| receiver.large_row(row, &|| watch.is_wanted()))
+            cancel.while_sending(|| receiver.large_row(row, &|| cancel.is_wanted()))
         } else {
-            !receiver.row(row) || hand_on(receiver, watch)
+            !receiver.row(row) || send_buffered(receiver, cancel)
         };
         if is_taken { Ok(()) } else { Err(Enough::Unwanted) }
     }
 }
 
-fn hand_on(receiver: &mut dyn Receiver, watch: &Watch) -> bool {
-    watch.while_sending(|| receiver.send(&|| watch.is_wanted()))
+fn send_buffered(receiver: &mut dyn Receiver, cancel: &QueryCancellation) -> bool {
+    cancel.while_sending(|| receiver.send(&|| cancel.is_wanted()))
 }

@@ -15,7 +15,7 @@ use crate::db::calls::{Call, Called, End};
 use crate::db::class::Class;
 use crate::db::readers::Readers;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
-use crate::db::view::View;
+use crate::db::session_reader::SessionReader;
 use crate::error_code::NOT_PERMITTED;
 use crate::flaw::{Flaw, planted};
 use crate::memory::Job;
@@ -66,7 +66,7 @@ struct Reading {
 }
 
 struct Snapshot {
-    view: View,
+    view: SessionReader,
     /// The last change before it. In a race it may hold a later one, which only fails its write.
     changed: EntryId,
 }
@@ -160,7 +160,7 @@ impl Session {
         self.is_autocommit() && self.texts.is_empty() && !self.context.has_temporary()
     }
 
-    pub(super) fn view(&self) -> Option<&View> {
+    pub(super) fn view(&self) -> Option<&SessionReader> {
         let Transaction::Reading(reading) = &self.transaction else { return None };
         reading.snapshot.as_ref().map(|snapshot| &snapshot.view)
     }
@@ -177,7 +177,7 @@ impl Session {
             _ => &[],
         };
         let texts = self.texts.values().chain(opening).map(|text| size_of::<String>() + text.len());
-        let view = self.view().map_or(0, View::bytes);
+        let view = self.view().map_or(0, SessionReader::bytes);
         SESSION_BYTES + texts.sum::<usize>() as u64 + view + self.context.bytes()
     }
 
@@ -224,7 +224,7 @@ impl Session {
             Transaction::Reading(reading) if reading.file != readers.path() => {
                 "a restore has replaced the database"
             }
-            _ if self.view().is_some_and(View::is_expelled) => {
+            _ if self.view().is_some_and(SessionReader::is_aborted) => {
                 "its snapshot has kept the WAL from shrinking for too long"
             }
             _ => return,
@@ -300,7 +300,7 @@ impl Session {
                 return self.read_in_transaction(step, visit, (board, readers));
             }
             let mut context = self.context.clone();
-            let mut view = readers.view(&context, &[], &visit.gone)?;
+            let mut view = readers.session_reader(&context, &[], &visit.gone)?;
             view.run(step, &mut context, &mut visit.results, visit.query_time_max)
         });
         drop(job);
@@ -326,7 +326,7 @@ impl Session {
         } else {
             let opening = reading.as_ref().map_or(&[][..], |reading| &reading.opening);
             let changed = board.writer.disk().changed;
-            Snapshot { view: readers.view(&self.context, opening, &visit.gone)?, changed }
+            Snapshot { view: readers.session_reader(&self.context, opening, &visit.gone)?, changed }
         };
         let done = view.run(step, &mut self.context, &mut visit.results, visit.query_time_max)?;
         let has_succeeded = done.as_ref().is_some_and(SessionStepResult::has_succeeded);

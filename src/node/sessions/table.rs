@@ -114,7 +114,7 @@ impl Sessions {
             let is_in_the_way = is_short_of_disk && idle >= SHORT_OF_DISK_IDLE_MAX;
             Some(waiting.term) != term
                 || idle >= idle_max
-                || waiting.session.view().is_some_and(|view| is_in_the_way || view.is_expelled())
+                || waiting.session.view().is_some_and(|view| is_in_the_way || view.is_aborted())
         };
         let over = table.waiting.iter().filter(|(_, waiting)| is_over(waiting));
         let over: Vec<u64> = over.map(|(number, _)| *number).collect();

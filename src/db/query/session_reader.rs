@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use super::readers::{Gone, Lent, ReadError, Readers};
+use super::readers::{Gone, PooledReader, ReadError, Readers};
 use crate::command::Statement;
 use crate::db::run::execute::{Run, Stop};
 use crate::db::run::fault::Fault;
@@ -17,33 +17,33 @@ use crate::db::sql::class::Class;
 const CONNECTION_BYTES: u64 = 64 << 10;
 
 /// A borrowed read connection.
-pub(crate) struct View {
-    lent: Lent,
+pub(crate) struct SessionReader {
+    pooled: PooledReader,
 }
 
 impl Readers {
     /// Borrows a connection, and repeats the statements that have opened the session's transaction.
-    pub(crate) fn view(
+    pub(crate) fn session_reader(
         &self,
         context: &SessionContext,
         opening: &[String],
         gone: &Gone,
-    ) -> Result<View, ReadError> {
-        let view = View { lent: self.lend(0)? };
-        let reader = view.lent.reader();
-        reader.watch.start(gone);
-        reader.guard.controls.set(true);
+    ) -> Result<SessionReader, ReadError> {
+        let view = SessionReader { pooled: self.acquire(0)? };
+        let reader = view.pooled.reader();
+        reader.cancel.start(gone);
+        reader.authorizer.controls.set(true);
         let counts = Cell::default();
         let run = Run { keep_compiled: false, ..reader.run(&counts) };
         let again = |sql: &String| run.text(&Statement::plain(sql)).map(drop);
         let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(again));
-        reader.guard.controls.set(false);
+        reader.authorizer.controls.set(false);
         opened.map_err(|stop| ReadError::Fault(stop.into_fault()))?;
         Ok(view)
     }
 }
 
-impl View {
+impl SessionReader {
     /// Runs a step. Returns `None` if it needs the draft.
     pub(crate) fn run(
         &mut self,
@@ -55,23 +55,23 @@ impl View {
         let (class, is_pragma) = (step.class(), Class::of(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
-            self.lent.reader_mut().follow(context.foreign_keys)?;
+            self.pooled.reader_mut().set_foreign_keys(context.foreign_keys)?;
         }
-        let (reader, counts) = (self.lent.reader(), Cell::default());
+        let (reader, counts) = (self.pooled.reader(), Cell::default());
         let run = Run {
             // A cached BEGIN would get past the guard in somebody else's query.
             keep_compiled: !class.is_control(),
             is_exact: true,
-            before_each: &|| reader.watch.limit(time_max),
+            before_each: &|| reader.cancel.start_timeout(time_max),
             ..reader.run(&counts)
         };
-        reader.guard.controls.set(class.is_control() || step.kind == StepAction::Describe);
-        reader.guard.ignored.take();
+        reader.authorizer.controls.set(class.is_control() || step.kind == StepAction::Describe);
+        reader.authorizer.ignored.take();
         let done = run.perform(step, context, &reader.counters, results);
-        reader.guard.controls.set(false);
+        reader.authorizer.controls.set(false);
         let is_write = match &done {
             Ok(SessionStepResult::Failed(failure)) => failure.message == Refusal::WriteInQuery.to_string(),
-            _ => reader.guard.ignored.take(),
+            _ => reader.authorizer.ignored.take(),
         };
         match done {
             Ok(_) if is_write && step.kind == StepAction::Describe => {
@@ -80,7 +80,7 @@ impl View {
             Ok(_) if is_write => Ok(None),
             Ok(done) => Ok(Some(done)),
             Err(Stop::Interrupted) => {
-                let message = reader.watch.interrupted()?;
+                let message = reader.cancel.interrupted()?;
                 Ok(Some(SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", &message))))
             }
             Err(stop) => Err(ReadError::Fault(stop.into_fault())),
@@ -88,36 +88,36 @@ impl View {
     }
 
     pub(crate) fn is_in_transaction(&self) -> bool {
-        !self.lent.reader().connection.is_autocommit()
+        !self.pooled.reader().connection.is_autocommit()
     }
 
     /// Whether its transaction has read from the database.
     pub(crate) fn has_snapshot(&self) -> bool {
-        let state = self.lent.reader().connection.transaction_state(Some("main"));
+        let state = self.pooled.reader().connection.transaction_state(Some("main"));
         !matches!(state, Ok(rusqlite::TransactionState::None))
     }
 
     /// Whether the snapshot must end, because the WAL has grown too large.
-    pub(crate) fn is_expelled(&self) -> bool {
-        !self.lent.reader().watch.is_wanted()
+    pub(crate) fn is_aborted(&self) -> bool {
+        !self.pooled.reader().cancel.is_wanted()
     }
 
     /// Continues in a new request.
     pub(crate) fn resume(&self, gone: &Gone) {
-        self.lent.reader().watch.serve(Some(gone));
+        self.pooled.reader().cancel.set_client(Some(gone));
     }
 
     /// Prepares for the time between two requests.
     pub(crate) fn pause(&mut self) -> Result<(), ReadError> {
-        let reader = self.lent.reader();
-        reader.watch.serve(None);
+        let reader = self.pooled.reader();
+        reader.cancel.set_client(None);
         reader.connection.release_memory().map_err(|error| Fault::of(&error))?;
-        self.lent.set_aside();
+        self.pooled.detach();
         Ok(())
     }
 
     /// The memory that it takes between two requests.
     pub(crate) fn bytes(&self) -> u64 {
-        CONNECTION_BYTES + crate::db::run::raw::schema_bytes(&self.lent.reader().connection)
+        CONNECTION_BYTES + crate::db::run::raw::schema_bytes(&self.pooled.reader().connection)
     }
 }

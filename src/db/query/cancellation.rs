@@ -23,20 +23,20 @@ const CLIENT_GONE: u8 = 2;
 
 /// The cancellation state of one connection. Times are nanoseconds since the pool's epoch, and 0
 /// means unset.
-pub(super) struct Watch {
+pub(super) struct QueryCancellation {
     epoch: Instant,
     busy_since: AtomicU64,
     deadline: AtomicU64,
     gone_next: AtomicU64,
     /// When the current send to the client began.
     sending_since: AtomicU64,
-    expelled: AtomicBool,
+    aborted: AtomicBool,
     ended: AtomicU8,
     stopped: Arc<AtomicBool>,
     gone: Mutex<Option<Gone>>,
 }
 
-impl Watch {
+impl QueryCancellation {
     pub(super) fn new(epoch: Instant, stopped: Arc<AtomicBool>) -> Self {
         Self {
             epoch,
@@ -44,7 +44,7 @@ impl Watch {
             deadline: AtomicU64::new(0),
             gone_next: AtomicU64::new(0),
             sending_since: AtomicU64::new(0),
-            expelled: AtomicBool::new(false),
+            aborted: AtomicBool::new(false),
             ended: AtomicU8::new(NOT_ENDED),
             stopped,
             gone: Mutex::new(None),
@@ -55,19 +55,19 @@ impl Watch {
     pub(super) fn start(&self, gone: &Gone) {
         *lock(&self.gone) = Some(Arc::clone(gone));
         let now = self.now();
-        self.expelled.store(false, Ordering::Relaxed);
+        self.aborted.store(false, Ordering::Relaxed);
         self.ended.store(NOT_ENDED, Ordering::Relaxed);
         self.busy_since.store(now, Ordering::Relaxed);
         self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
     }
 
     /// Changes the client of a transaction, which has none between two requests.
-    pub(super) fn serve(&self, gone: Option<&Gone>) {
+    pub(super) fn set_client(&self, gone: Option<&Gone>) {
         *lock(&self.gone) = gone.map(Arc::clone);
     }
 
     /// Marks the connection as idle.
-    pub(super) fn rest(&self) {
+    pub(super) fn set_idle(&self) {
         self.busy_since.store(0, Ordering::Relaxed);
         self.deadline.store(0, Ordering::Relaxed);
         self.sending_since.store(0, Ordering::Relaxed);
@@ -75,7 +75,7 @@ impl Watch {
     }
 
     /// Starts a statement's timeout.
-    pub(super) fn limit(&self, timeout: Option<Duration>) {
+    pub(super) fn start_timeout(&self, timeout: Option<Duration>) {
         let deadline = timeout.map_or(0, |timeout| self.now().saturating_add(nanoseconds(timeout)));
         self.deadline.store(deadline, Ordering::Relaxed);
     }
@@ -99,7 +99,7 @@ impl Watch {
 
     /// Whether rows are still to be sent.
     pub(super) fn is_wanted(&self) -> bool {
-        !self.expelled.load(Ordering::Relaxed) && !self.stopped.load(Ordering::Relaxed)
+        !self.aborted.load(Ordering::Relaxed) && !self.stopped.load(Ordering::Relaxed)
     }
 
     /// How long the current queries have run, or `None` if idle.
@@ -113,8 +113,8 @@ impl Watch {
     }
 
     /// Ends the queries.
-    pub(super) fn expel(&self) {
-        self.expelled.store(true, Ordering::Relaxed);
+    pub(super) fn abort(&self) {
+        self.aborted.store(true, Ordering::Relaxed);
     }
 
     /// Whether the progress handler must interrupt the query.
@@ -144,7 +144,7 @@ impl Watch {
         match self.ended.swap(NOT_ENDED, Ordering::Relaxed) {
             TIMED_OUT => Ok(TIMED_OUT_MESSAGE.to_owned()),
             CLIENT_GONE => Err(ReadError::Gone),
-            _ if self.expelled.load(Ordering::Relaxed) => Err(ReadError::Expelled),
+            _ if self.aborted.load(Ordering::Relaxed) => Err(ReadError::Expelled),
             _ if self.stopped.load(Ordering::Relaxed) => Err(ReadError::Stopped),
             _ => Err(Fault::stopped("interrupted").into()),
         }
