@@ -79,7 +79,7 @@ pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
-pub(crate) use run::{extensions, heap, stepping, trail};
+pub(crate) use run::{extensions, heap, session_step, effects};
 pub(crate) use sql::{class, nesting, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, bounded};
 
 use crate::db::session::SessionStep;
-use crate::db::stepping::Results;
+use crate::db::session_step::ResultBudget;
 use crate::memory::Patience;
 use crate::node::handle::Inner;
 use crate::node::messages::Event;
@@ -41,7 +41,7 @@ impl Request {
             patience: Patience::USUAL,
             query_time_max: None,
             instructions_max: 0,
-            results: Results::default(),
+            results: ResultBudget::default(),
             is_fresh: false,
             has_committed: false,
             held: None,

@@ -20,7 +20,7 @@ use crate::api::params::Params;
 use crate::api::remote::ForwardKind;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::db::session::{SessionStepResult, StepError};
-use crate::db::stepping::Results;
+use crate::db::session_step::ResultBudget;
 use crate::http::{Content, Reply};
 use crate::memory::Held;
 use crate::node::{Sender, SessionError, Visit};
@@ -179,7 +179,7 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
         patience: call.memory_timeout(),
         query_time_max,
         instructions_max: write_time_max.map_or(0, instructions),
-        results: Results {
+        results: ResultBudget {
             bytes: 0,
             read_bytes_max: limits.result_bytes_max,
             read_instructions_max: query_time_max.map_or(0, instructions),

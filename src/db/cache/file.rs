@@ -19,7 +19,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 use super::{WriteBackCache, CacheVersion};
 use crate::db::files::resident::PageArena;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
-use crate::db::run::{checked, raw, vfs};
+use crate::db::run::{checksum_vfs, raw, vfs};
 
 const NAME: &CStr = c"quorlite-cache";
 
@@ -219,7 +219,7 @@ unsafe extern "C" fn read(
     let (shown, into) = unsafe { (reader_state(file), vfs::zeroed(into, length)) };
     match shown.map(|shown| shown.read(into, at.cast_unsigned())) {
         Some(Ok(())) => ffi::SQLITE_OK,
-        Some(Err(error)) => checked::code_of(&error),
+        Some(Err(error)) => checksum_vfs::code_of(&error),
         None => ffi::SQLITE_IOERR_SHORT_READ,
     }
 }

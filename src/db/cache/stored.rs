@@ -16,8 +16,8 @@ use crate::db::files::resident::PageArena;
 use crate::db::files::checksum::PageId;
 use crate::db::files::wal_index::{self, WalPosition};
 use crate::db::files::{checksum, wal};
-use crate::db::run::fault::Damage;
-use crate::db::run::slices::Slices;
+use crate::db::run::fault::PageCorruption;
+use crate::db::run::sliced_checkpoint::SlicedCheckpoint;
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
@@ -120,7 +120,7 @@ impl StoredPages {
 
     /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
     /// trouble, so that a bad frame is healed and a full disk is reported as usual.
-    pub(in crate::db) fn copy_rest(&self, slices: &mut Slices) -> Option<()> {
+    pub(in crate::db) fn copy_rest(&self, slices: &mut SlicedCheckpoint) -> Option<()> {
         let (DatabaseFiles { main, wal, sums, .. }, mut bytes) = (&*self.files, vec![0; self.page_bytes()]);
         let copied = self.position().ok()?.copied;
         for &(page, frame) in self.frames.iter().take_while(|(page, _)| *page <= self.pages) {
@@ -183,7 +183,7 @@ impl StoredPages {
     pub(super) fn read(&self, purpose: ReadPurpose, number: u32, into: &mut [u8]) -> io::Result<()> {
         let DatabaseFiles { main, wal, sums, .. } = &*self.files;
         if sums.is_unverified() {
-            return Err(Damage::Unknown(sums.database().to_owned()).into());
+            return Err(PageCorruption::Unknown(sums.database().to_owned()).into());
         }
         if number > self.pages {
             into.fill(0);

@@ -14,7 +14,7 @@ use super::hooks::{self, RowChange, ChangeObserver, TransactionEvent};
 use super::buffer::EventBuffer;
 use crate::db::once;
 use crate::db::run::raw;
-use crate::db::run::schema::Schema;
+use crate::db::run::schema::SchemaSummary;
 use crate::db::sql::class::Class;
 use crate::os::lock;
 
@@ -141,7 +141,7 @@ impl ChangeRecorder {
             Ok(())
         })?;
         // SQLite goes by the name, which a table of the user can have too.
-        let is_shadow = is_shadow && Schema::read(connection)?.has_shadow(name);
+        let is_shadow = is_shadow && SchemaSummary::read(connection)?.has_shadow(name);
         Ok((!is_shadow).then_some(CapturedTable { has_rowid, columns }))
     }
 }

@@ -219,7 +219,7 @@ fn check_each(connection: &Connection, found: &mut IntegrityMessages) -> rusqlit
         }
     }
     // The page check ignores index order, so any collation will do.
-    raw::feign_collations(connection);
+    raw::stub_collations(connection);
     for table in unknown {
         match run_check(connection, PAGES, CheckScope::Table(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),

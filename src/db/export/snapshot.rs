@@ -20,7 +20,7 @@ use crate::db::files::mark::Standing;
 use crate::db::files::page_sums::{PageLocation, SnapshotVerifier};
 use crate::db::files::checksum;
 use crate::db::run::fault::Fault;
-use crate::db::run::{checked, extensions, raw};
+use crate::db::run::{checksum_vfs, extensions, raw};
 use crate::os;
 use crate::raft::EntryId;
 
@@ -155,7 +155,7 @@ impl Unpinned {
 
 fn open(database: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags_and_vfs(database, flags, checked::name())?;
+    let connection = Connection::open_with_flags_and_vfs(database, flags, checksum_vfs::name())?;
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.pragma_update(None, "query_only", true)?;

@@ -330,7 +330,7 @@ impl CheckpointError {
     /// Converts the error into a fault for the writer.
     pub(in crate::db) fn fault(&self) -> Fault {
         match self {
-            Self::Sync(_) | Self::Damaged(_) => Fault::final_trouble(self.to_string()),
+            Self::Sync(_) | Self::Damaged(_) => Fault::fatal(self.to_string()),
             Self::Database(cause) => Fault::of(cause),
             Self::Unmarked(cause) | Self::Files(cause) => {
                 Fault { message: self.to_string(), ..Fault::unwritable(cause) }

@@ -15,7 +15,7 @@ use std::{fmt, io};
 use super::page_sums::{PageLocation, PageSums};
 use super::checksum::{self, PageId};
 use super::wal;
-use crate::db::run::fault::Damage;
+use crate::db::run::fault::PageCorruption;
 use crate::flaw::{Flaw, planted};
 use crate::os;
 use crate::storage::durable;
@@ -76,7 +76,7 @@ impl PageSums {
     pub(super) fn heal(&self, location: PageLocation, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
         if self.is_unverified() {
             // The checksum may be the wrong one, and healing would destroy a good page.
-            return Err(Damage::Page { page: id.page, file: self.database().to_owned() }.into());
+            return Err(PageCorruption::Page { page: id.page, file: self.database().to_owned() }.into());
         }
         let (file, path) = self.file_of(location)?;
         // Another thread may have healed it, or the first read went wrong on its way.
@@ -84,7 +84,7 @@ impl PageSums {
         if checksum::sum(bytes) == id.sum {
             return Ok(());
         }
-        let damage = Damage::Page { page: id.page, file: path };
+        let damage = PageCorruption::Page { page: id.page, file: path };
         let tried = os::lock(&self.0.corrupt_pages).unhealed.get(&location).copied();
         let tried = tried.filter(|(known, _)| *known == id).map(|(_, at)| at);
         if self.at(location)? != Some(id) || tried.is_some_and(|at| os::since(at) < RETRY_AFTER) {

@@ -167,7 +167,7 @@ impl ReplaceError {
         match self {
             // Both marks are valid until another entry is applied, so a retry is safe.
             Self::Mark(cause) if of_files(cause).kind == FaultKind::DiskFull => of_files(cause),
-            Self::Mark(_) => Fault::final_trouble(self.to_string()),
+            Self::Mark(_) => Fault::fatal(self.to_string()),
             Self::Files(cause) => of_files(cause),
             Self::Unusable(cause) => Fault::new(FaultKind::Damaged, cause.to_string()),
         }

@@ -17,7 +17,7 @@ use crate::db::cache::{WriteBackCache, CacheVersion};
 use crate::db::check::load::immutable_uri;
 use crate::db::files::healing::Healer;
 use crate::db::files::checksum::PageId;
-use crate::db::run::counters::Counters;
+use crate::db::run::counters::ChangeCounters;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
@@ -146,7 +146,7 @@ impl Readers {
     ) -> Result<Vec<Outcome>, ReadError> {
         let lent = self.acquire(INTERNAL_MAX)?;
         let reader = lent.reader();
-        let outcome = |statement| reader.outcome(options, |run| run.text(statement));
+        let outcome = |statement| reader.outcome(options, |run| run.execute(statement));
         reader.run_queries(gone, options, || statements.iter().map(outcome).collect())
     }
 
@@ -155,21 +155,21 @@ impl Readers {
     pub fn is_read_only(&self, statement: &Statement) -> Result<bool, ReadError> {
         let lent = self.acquire(0)?;
         let reader = lent.reader();
-        reader.authorizer.passed_over.take();
+        reader.authorizer.pragma_affects_writes.take();
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
-            let reads = if compile::is_kept(piece) {
-                reader.authorizer.take_concern();
+            let reads = if compile::is_cacheable(piece) {
+                reader.authorizer.take_event();
                 let reads = reader.connection.with_compiled(piece, |compiled| {
                     // A kept statement would run without the guard's concern.
-                    (reads_only(compiled, piece), reader.authorizer.take_concern().is_none())
+                    (reads_only(compiled, piece), reader.authorizer.take_event().is_none())
                 });
                 reads.unwrap_or(false)
             } else {
                 let compiled = compile::one(&reader.connection, piece);
                 compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
             };
-            reader.authorizer.take_refusal();
-            if !reads || reader.authorizer.passed_over.take() {
+            reader.authorizer.take_denial();
+            if !reads || reader.authorizer.pragma_affects_writes.take() {
                 return Ok(false);
             }
         }
@@ -274,7 +274,7 @@ impl Readers {
         let reader = lent.reader();
         let mut pieces = crate::db::sql::splitter::Splitter::pieces(sql).into_iter();
         let failed = pieces.find_map(|piece| compile::one(&reader.connection, piece).err());
-        reader.authorizer.take_refusal();
+        reader.authorizer.take_denial();
         Ok(failed.map(|error| crate::db::run::fault::message(&error)))
     }
 
@@ -337,7 +337,7 @@ impl ReadersInner {
             let cancel = Arc::new(QueryCancellation::new(self.epoch, Arc::clone(&self.stopped)));
             let watched = Arc::clone(&cancel);
             connection.exclusively().progress_handler(PERIOD, Some(move || watched.must_end()))?;
-            let (counters, foreign_keys) = (Counters::install(&connection)?, false);
+            let (counters, foreign_keys) = (ChangeCounters::install(&connection)?, false);
             Ok(ReadConnection { connection, authorizer, cancel, counters, generation, foreign_keys, bytes: 0 })
         });
         opened

@@ -12,14 +12,14 @@ use rusqlite::config::DbConfig;
 use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use super::cancellation::QueryCancellation;
 use crate::command::Statement;
-use crate::db::run::authorizer::{Access, Guard};
-use crate::db::run::counters::Counters;
-use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
+use crate::db::run::authorizer::{ConnectionMode, Authorizer};
+use crate::db::run::counters::ChangeCounters;
+use crate::db::run::execute::{RowCounts, RowsOf, Executor, ExecError};
 use crate::db::run::fault::Fault;
-use crate::db::run::kept::Keeping;
+use crate::db::run::statement_cache::CachingConnection;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::raw;
-use crate::db::run::rows::{Enough, Fetched, Sink};
+use crate::db::run::rows::{SinkError, FetchedRow, RowSink};
 use crate::{memory, os};
 
 /// A larger row is sent while it is encoded, because JSON can take six times its size.
@@ -33,10 +33,10 @@ const LONG_QUERY: Duration = Duration::from_millis(5);
 
 /// A read-only connection and its state.
 pub(super) struct ReadConnection {
-    pub(super) connection: Keeping,
-    pub(super) authorizer: Arc<Guard>,
+    pub(super) connection: CachingConnection,
+    pub(super) authorizer: Arc<Authorizer>,
     pub(super) cancel: Arc<QueryCancellation>,
-    pub(super) counters: Arc<Counters>,
+    pub(super) counters: Arc<ChangeCounters>,
     /// The pool generation in which it was opened.
     pub(super) generation: u64,
     pub(super) foreign_keys: bool,
@@ -69,7 +69,7 @@ impl Reading {
                     bytes_max: options.result_bytes_max,
                 };
                 let outcome =
-                    reader.outcome(options, |run| run.text_into(statement, &mut sink))?;
+                    reader.outcome(options, |run| run.execute_into(statement, &mut sink))?;
                 if receiver.end(outcome) && !send_buffered(receiver, &reader.cancel) {
                     return Err(reader.cancel.interrupted().err().unwrap_or(ReadError::Gone));
                 }
@@ -113,15 +113,15 @@ impl ReadConnection {
         ran
     }
 
-    pub(super) fn run<'r>(&'r self, counts: &'r Cell<Counts>) -> Run<'r> {
-        Run {
+    pub(super) fn run<'r>(&'r self, counts: &'r Cell<RowCounts>) -> Executor<'r> {
+        Executor {
             recorder: None,
-            trail: None,
+            effects: None,
             keys: None,
             uncommitted: None,
             connection: &self.connection,
-            guard: &self.authorizer,
-            access: Access::Read,
+            authorizer: &self.authorizer,
+            access: ConnectionMode::Read,
             rows: RowsOf::All,
             is_enclosed: false,
             qualify_columns: false,
@@ -137,18 +137,18 @@ impl ReadConnection {
     pub(super) fn outcome<R>(
         &self,
         options: &QueryOptions,
-        text: impl FnOnce(&Run<'_>) -> Result<StatementResult<R>, Stop>,
+        text: impl FnOnce(&Executor<'_>) -> Result<StatementResult<R>, ExecError>,
     ) -> Result<Outcome<R>, ReadError> {
         let (started, counts) = (Instant::now(), Cell::default());
-        let run = Run {
+        let run = Executor {
             qualify_columns: options.qualify_columns,
             before_each: &|| self.cancel.start_timeout(options.timeout),
             ..self.run(&counts)
         };
         let result = match text(&run) {
             Ok(result) => result,
-            Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Interrupted) => StatementResult::Failed(self.cancel.interrupted()?),
+            Err(ExecError::Failed(message)) => StatementResult::Failed(message),
+            Err(ExecError::Interrupted) => StatementResult::Failed(self.cancel.interrupted()?),
             Err(stop) => return Err(stop.into_fault().into()),
         };
         Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
@@ -157,7 +157,7 @@ impl ReadConnection {
     /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and
     /// bypass the guard.
     fn run_internal(&self, sql: &str) -> Result<(), Fault> {
-        let done = self.authorizer.trusting(|| self.connection.execute(sql, []));
+        let done = self.authorizer.as_trusted(|| self.connection.execute(sql, []));
         done.map(drop).map_err(|error| Fault::of(&error))
     }
 
@@ -184,7 +184,7 @@ struct StreamingSink<'p> {
     bytes_max: u64,
 }
 
-impl Sink for StreamingSink<'_> {
+impl RowSink for StreamingSink<'_> {
     fn begin(&mut self, is_last: bool) {
         self.is_result = is_last;
     }
@@ -195,14 +195,14 @@ impl Sink for StreamingSink<'_> {
         }
     }
 
-    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
+    fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError> {
         if !self.is_result {
             return Ok(());
         }
         if self.bytes_max != 0 {
             self.bytes += row.encoded_bytes();
             if self.bytes > self.bytes_max {
-                return Err(Enough::TooLarge(self.bytes_max));
+                return Err(SinkError::TooLarge(self.bytes_max));
             }
         }
         let (receiver, cancel) = (&mut *self.receiver, self.cancel);
@@ -211,7 +211,7 @@ impl Sink for StreamingSink<'_> {
         } else {
             !receiver.row(row) || send_buffered(receiver, cancel)
         };
-        if is_taken { Ok(()) } else { Err(Enough::Unwanted) }
+        if is_taken { Ok(()) } else { Err(SinkError::Cancelled) }
     }
 }
 

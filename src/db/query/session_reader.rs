@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::readers::{Gone, PooledReader, ReadError, Readers};
 use crate::command::Statement;
-use crate::db::run::execute::{Run, Stop};
+use crate::db::run::execute::{Executor, ExecError};
 use crate::db::run::fault::Fault;
-use crate::db::run::refusal::Refusal;
-use crate::db::run::stepping::Results;
+use crate::db::run::denial::AuthorizerDenial;
+use crate::db::run::session_step::ResultBudget;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep};
 use crate::db::sql::class::Class;
 
@@ -32,12 +32,12 @@ impl Readers {
         let view = SessionReader { pooled: self.acquire(0)? };
         let reader = view.pooled.reader();
         reader.cancel.start(gone);
-        reader.authorizer.controls.set(true);
+        reader.authorizer.allows_transactions.set(true);
         let counts = Cell::default();
-        let run = Run { keep_compiled: false, ..reader.run(&counts) };
-        let again = |sql: &String| run.text(&Statement::plain(sql)).map(drop);
+        let run = Executor { keep_compiled: false, ..reader.run(&counts) };
+        let again = |sql: &String| run.execute(&Statement::plain(sql)).map(drop);
         let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(again));
-        reader.authorizer.controls.set(false);
+        reader.authorizer.allows_transactions.set(false);
         opened.map_err(|stop| ReadError::Fault(stop.into_fault()))?;
         Ok(view)
     }
@@ -49,7 +49,7 @@ impl SessionReader {
         &mut self,
         step: &SessionStep,
         context: &mut SessionContext,
-        results: &mut Results,
+        results: &mut ResultBudget,
         time_max: Option<Duration>,
     ) -> Result<Option<SessionStepResult>, ReadError> {
         let (class, is_pragma) = (step.class(), Class::of(&step.statement.sql).is_pragma());
@@ -58,20 +58,20 @@ impl SessionReader {
             self.pooled.reader_mut().set_foreign_keys(context.foreign_keys)?;
         }
         let (reader, counts) = (self.pooled.reader(), Cell::default());
-        let run = Run {
+        let run = Executor {
             // A cached BEGIN would get past the guard in somebody else's query.
             keep_compiled: !class.is_control(),
             is_exact: true,
             before_each: &|| reader.cancel.start_timeout(time_max),
             ..reader.run(&counts)
         };
-        reader.authorizer.controls.set(class.is_control() || step.kind == StepAction::Describe);
-        reader.authorizer.ignored.take();
+        reader.authorizer.allows_transactions.set(class.is_control() || step.kind == StepAction::Describe);
+        reader.authorizer.pragma_ignored.take();
         let done = run.perform(step, context, &reader.counters, results);
-        reader.authorizer.controls.set(false);
+        reader.authorizer.allows_transactions.set(false);
         let is_write = match &done {
-            Ok(SessionStepResult::Failed(failure)) => failure.message == Refusal::WriteInQuery.to_string(),
-            _ => reader.authorizer.ignored.take(),
+            Ok(SessionStepResult::Failed(failure)) => failure.message == AuthorizerDenial::WriteInQuery.to_string(),
+            _ => reader.authorizer.pragma_ignored.take(),
         };
         match done {
             Ok(_) if is_write && step.kind == StepAction::Describe => {
@@ -79,7 +79,7 @@ impl SessionReader {
             }
             Ok(_) if is_write => Ok(None),
             Ok(done) => Ok(Some(done)),
-            Err(Stop::Interrupted) => {
+            Err(ExecError::Interrupted) => {
                 let message = reader.cancel.interrupted()?;
                 Ok(Some(SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", &message))))
             }

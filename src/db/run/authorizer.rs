@@ -12,9 +12,9 @@ use rusqlite::hooks::Authorization::{self, Allow, Deny, Ignore};
 use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
 use rusqlite::{Connection, Result};
 
-use super::kept::Keeping;
-use super::refusal::Refusal;
-use super::schema::{self, Schema};
+use super::statement_cache::CachingConnection;
+use super::denial::AuthorizerDenial;
+use super::schema::{self, SchemaSummary};
 use crate::db::check;
 use crate::db::legacy::rules;
 use crate::db::sql::pragmas::{self, Use};
@@ -32,7 +32,7 @@ pub(in crate::db) enum Dialect {
 
 /// The kind of connection that is authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Access {
+pub(in crate::db) enum ConnectionMode {
     /// The write connection, applying entries.
     Write,
     /// A read-only connection.
@@ -54,7 +54,7 @@ const PRAGMA_VALUE_MAX: usize = 20;
 
 /// Something about a compiled statement that must be dealt with before it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Concern {
+pub(in crate::db) enum CompileEvent {
     /// It changes this shadow table, or a virtual table that it connected has prepared to.
     Shadow(String),
     /// It checks the database.
@@ -65,9 +65,9 @@ pub(in crate::db) enum Concern {
 
 /// A switch that a connection's thread shares with its callbacks.
 #[derive(Default)]
-pub(in crate::db) struct Flag(AtomicBool);
+pub(in crate::db) struct SharedFlag(AtomicBool);
 
-impl Flag {
+impl SharedFlag {
     pub(in crate::db) fn get(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -88,60 +88,60 @@ impl Flag {
 
 /// The mutable state shared with the authorizer callback.
 #[derive(Default)]
-pub(in crate::db) struct Guard {
+pub(in crate::db) struct Authorizer {
     /// Whether everything is allowed, for the server's own statements.
-    pub(in crate::db) trusted: Flag,
+    pub(in crate::db) trusted: SharedFlag,
     dialect: Dialect,
     /// Whether the request uses `transaction`, which only the server may end.
-    pub(in crate::db) grouped: Flag,
-    running: Flag,
+    pub(in crate::db) in_request_transaction: SharedFlag,
+    running: SharedFlag,
     /// Whether a statement has got past compiling and binding.
-    pub(super) has_run: Flag,
-    schema: Mutex<Schema>,
+    pub(super) has_run: SharedFlag,
+    schema: Mutex<SchemaSummary>,
     /// Whether the request may have changed the schema.
     /// A rollback can change it back at any time, so this holds until the request ends.
-    pub(in crate::db) reshaped: Flag,
+    pub(in crate::db) schema_changed: SharedFlag,
     /// Whether the query planner's statistics may have changed.
-    pub(in crate::db) analyzed: Flag,
-    pub(super) unparsed: Flag,
+    pub(in crate::db) analyzed: SharedFlag,
+    pub(super) unparsed: SharedFlag,
     /// Whether the names in the schema were found exact. They stay so, because SQLite writes the
     /// rest.
-    has_exact_names: Flag,
-    concern: Mutex<Option<Concern>>,
+    has_exact_names: SharedFlag,
+    event: Mutex<Option<CompileEvent>>,
     /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
     layout: Mutex<BTreeMap<&'static str, String>>,
     /// Whether the connection has a temporary object or setting that must not outlive the request.
     /// It is then replaced when the request ends.
-    pub(in crate::db) session_state: Flag,
+    pub(in crate::db) session_state: SharedFlag,
     /// Whether foreign keys may have been deferred.
-    pub(in crate::db) deferred: Flag,
+    pub(in crate::db) deferred: SharedFlag,
     /// Whether a query has set a pragma that can affect a write.
-    pub(in crate::db) passed_over: Flag,
+    pub(in crate::db) pragma_affects_writes: SharedFlag,
     /// Whether a query has set a pragma that only a write can set.
-    pub(in crate::db) ignored: Flag,
+    pub(in crate::db) pragma_ignored: SharedFlag,
     /// Whether a read connection may begin and end transactions.
-    pub(in crate::db) controls: Flag,
+    pub(in crate::db) allows_transactions: SharedFlag,
     /// The pragmas that a session keeps, as they were set since the last call of `take_pragmas`.
     pragmas: Mutex<Vec<(String, String)>>,
-    refusal: Mutex<Option<Refusal>>,
+    denial: Mutex<Option<AuthorizerDenial>>,
     /// The extended result code of the last error.
     code: AtomicI32,
 }
 
-impl Guard {
+impl Authorizer {
     /// Installs the authorizer on `connection`.
     pub(super) fn install(
         connection: &mut Connection,
-        access: Access,
+        access: ConnectionMode,
         dialect: Dialect,
     ) -> Result<Arc<Self>> {
-        let guard = Arc::new(Self { dialect, ..Self::default() });
-        let asked = Arc::clone(&guard);
+        let authorizer = Arc::new(Self { dialect, ..Self::default() });
+        let asked = Arc::clone(&authorizer);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
-            let judged = asked.judge(access, &context);
-            judged.inspect_err(|refusal| *lock(&asked.refusal) = Some(*refusal)).unwrap_or(Deny)
+            let verdict = asked.authorize(access, &context);
+            verdict.inspect_err(|denial| *lock(&asked.denial) = Some(*denial)).unwrap_or(Deny)
         }))?;
-        Ok(guard)
+        Ok(authorizer)
     }
 
     /// Whether the [`rules`] of release 0.1.0 apply.
@@ -150,7 +150,7 @@ impl Guard {
     }
 
     /// Runs the server's own statements.
-    pub(in crate::db) fn trusting<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(in crate::db) fn as_trusted<T>(&self, work: impl FnOnce() -> T) -> T {
         self.trusted.set(true);
         let result = work();
         self.trusted.set(false);
@@ -184,16 +184,16 @@ impl Guard {
     }
 
     /// Returns and clears the reason for the last refusal.
-    pub(in crate::db) fn take_refusal(&self) -> Option<Refusal> {
-        lock(&self.refusal).take()
+    pub(in crate::db) fn take_denial(&self) -> Option<AuthorizerDenial> {
+        lock(&self.denial).take()
     }
 
     /// Reads the schema if it has changed. Cached statements were judged by the old one.
-    pub(in crate::db) fn follow_schema(&self, connection: &Keeping) -> Result<()> {
-        self.trusting(|| {
+    pub(in crate::db) fn refresh_schema(&self, connection: &CachingConnection) -> Result<()> {
+        self.as_trusted(|| {
             let version = Some(schema::version(connection)?);
             if lock(&self.schema).version != version {
-                *lock(&self.schema) = Schema::read(connection)?;
+                *lock(&self.schema) = SchemaSummary::read(connection)?;
                 connection.forget_compiled();
             }
             Ok(())
@@ -201,9 +201,9 @@ impl Guard {
     }
 
     /// Makes SQLite load the schema and connect the virtual tables anew, as a new connection does.
-    pub(in crate::db) fn forget_schema(&self, connection: &Keeping) -> Result<()> {
+    pub(in crate::db) fn forget_schema(&self, connection: &CachingConnection) -> Result<()> {
         connection.forget_compiled();
-        self.trusting(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
+        self.as_trusted(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
     }
 
     /// Describes a row of the schema that DROP or ALTER would miss, if there is one.
@@ -211,7 +211,7 @@ impl Guard {
         if self.is_legacy() || self.has_exact_names.get() {
             return None;
         }
-        let checked = self.trusting(|| check::schema::check(connection));
+        let checked = self.as_trusted(|| check::schema::check(connection));
         self.has_exact_names.set(matches!(checked, Ok(None)));
         checked.unwrap_or_default()
     }
@@ -226,12 +226,12 @@ impl Guard {
 
     /// Whether the request has done something that must be undone or finished when it ends.
     pub(in crate::db) fn needs_cleanup(&self) -> bool {
-        self.session_state.get() || self.reshaped.get() || self.analyzed.get()
+        self.session_state.get() || self.schema_changed.get() || self.analyzed.get()
     }
 
     /// Returns what was noticed since the last call.
-    pub(in crate::db) fn take_concern(&self) -> Option<Concern> {
-        lock(&self.concern).take()
+    pub(in crate::db) fn take_event(&self) -> Option<CompileEvent> {
+        lock(&self.event).take()
     }
 
     /// Returns the pragmas and values that wait for a VACUUM.
@@ -250,23 +250,23 @@ impl Guard {
         self.session_state.set(true);
     }
 
-    fn allow_temporary(&self, access: Access) -> Result<(), Refusal> {
-        if access == Access::Read {
-            return Err(Refusal::WriteInQuery);
+    fn allow_temporary(&self, access: ConnectionMode) -> Result<(), AuthorizerDenial> {
+        if access == ConnectionMode::Read {
+            return Err(AuthorizerDenial::WriteInQuery);
         }
         if self.is_legacy() {
-            return Err(Refusal::NotUpgraded);
+            return Err(AuthorizerDenial::NotUpgraded);
         }
         self.session_state.set(true);
         Ok(())
     }
 
-    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Authorization, Refusal> {
+    fn authorize(&self, access: ConnectionMode, context: &AuthContext<'_>) -> Result<Authorization, AuthorizerDenial> {
         match context.action {
             _ if self.trusted.get() => Ok(Allow),
-            _ if self.is_legacy() && rules::refuses(context) => Err(Refusal::NotUpgraded),
+            _ if self.is_legacy() && rules::refuses(context) => Err(AuthorizerDenial::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
-                let permit = self.judge_pragma(access, context, pragma_name, pragma_value)?;
+                let permit = self.authorize_pragma(access, context, pragma_name, pragma_value)?;
                 if permit == Allow
                     && let Some(value) = pragma_value
                 {
@@ -275,8 +275,8 @@ impl Guard {
                 Ok(permit)
             }
             _ => {
-                self.notice(context)?;
-                self.judge_other(access, context).map(|()| Allow)
+                self.record_action(context)?;
+                self.authorize_action(access, context).map(|()| Allow)
             }
         }
     }
@@ -290,15 +290,15 @@ impl Guard {
     }
 
     /// Records the actions that have consequences.
-    fn notice(&self, context: &AuthContext<'_>) -> Result<(), Refusal> {
+    fn record_action(&self, context: &AuthContext<'_>) -> Result<(), AuthorizerDenial> {
         use AuthAction as A;
-        let reshapes = matches!(
+        let changes_schema = matches!(
             context.action,
             A::AlterTable { .. }
                 | A::Insert { table_name: "sqlite_master" }
                 | A::Delete { table_name: "sqlite_master" }
         );
-        self.reshaped.set_if(reshapes);
+        self.schema_changed.set_if(changes_schema);
         let changed = match context.action {
             A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. }
                 if context.database_name == Some("main") =>
@@ -311,7 +311,7 @@ impl Guard {
             | A::CreateTempTrigger { table_name, .. } => table_name,
             A::Analyze { .. } => "sqlite_stat1",
             A::Read { table_name, .. } if is_in(CHECKS, table_name) => {
-                lock(&self.concern).get_or_insert(Concern::Check);
+                lock(&self.event).get_or_insert(CompileEvent::Check);
                 return Ok(());
             }
             _ => return Ok(()),
@@ -321,14 +321,14 @@ impl Guard {
         } else if lock(&self.schema).has_shadow(changed) {
             // A trigger can be compiled while a statement runs, when an event comes too late.
             if context.accessor.is_some() && !self.is_legacy() {
-                return Err(Refusal::ShadowInTrigger);
+                return Err(AuthorizerDenial::ShadowInTrigger);
             }
-            *lock(&self.concern) = Some(Concern::Shadow(changed.to_owned()));
+            *lock(&self.event) = Some(CompileEvent::Shadow(changed.to_owned()));
         }
         Ok(())
     }
 
-    fn judge_other(&self, access: Access, context: &AuthContext<'_>) -> Result<(), Refusal> {
+    fn authorize_action(&self, access: ConnectionMode, context: &AuthContext<'_>) -> Result<(), AuthorizerDenial> {
         use AuthAction as A;
         // `CREATE TABLE temp.x` appears only as an insert into the temporary schema. Updates do not
         // count, because every ALTER TABLE updates that schema.
@@ -338,7 +338,7 @@ impl Guard {
         }
         match context.action {
             A::Attach { filename: "" } if self.running.get() => Ok(()),
-            A::Attach { .. } | A::Detach { .. } => Err(Refusal::Attach),
+            A::Attach { .. } | A::Detach { .. } => Err(AuthorizerDenial::Attach),
             A::CreateTempIndex { .. }
             | A::CreateTempTable { .. }
             | A::CreateTempTrigger { .. }
@@ -348,89 +348,89 @@ impl Guard {
             | A::DropTempTrigger { .. }
             | A::DropTempView { .. } => self.allow_temporary(access),
             A::Function { function_name } if is_in(FUNCTIONS_REFUSED, function_name) => {
-                Err(Refusal::Function)
+                Err(AuthorizerDenial::Function)
             }
             A::Function { function_name: name }
             | A::Read { table_name: name @ "pragma_optimize", .. }
-                if access == Access::Read && is_in(WRITING, name) =>
+                if access == ConnectionMode::Read && is_in(WRITING, name) =>
             {
-                Err(Refusal::WriteInQuery)
+                Err(AuthorizerDenial::WriteInQuery)
             }
-            A::Transaction { .. } | A::Savepoint { .. } if self.controls.get() => Ok(()),
-            A::Transaction { .. } | A::Savepoint { .. } if access == Access::Read => {
-                Err(Refusal::WriteInQuery)
+            A::Transaction { .. } | A::Savepoint { .. } if self.allows_transactions.get() => Ok(()),
+            A::Transaction { .. } | A::Savepoint { .. } if access == ConnectionMode::Read => {
+                Err(AuthorizerDenial::WriteInQuery)
             }
             A::Transaction { operation: TransactionOperation::Begin } => Ok(()),
-            A::Transaction { .. } if self.grouped.get() => Err(Refusal::TransactionControl),
+            A::Transaction { .. } if self.in_request_transaction.get() => Err(AuthorizerDenial::TransactionControl),
             A::Insert { table_name }
             | A::Delete { table_name }
             | A::Update { table_name, .. }
             | A::Read { table_name, .. }
                 if table_name.eq_ignore_ascii_case("sqlite_dbpage") =>
             {
-                Err(Refusal::Internal)
+                Err(AuthorizerDenial::Internal)
             }
             A::CreateVtable { module_name, .. } if shows_pages(module_name) => {
-                Err(Refusal::Internal)
+                Err(AuthorizerDenial::Internal)
             }
-            A::Unknown { code: rusqlite::ffi::SQLITE_ATTACH, .. } => Err(Refusal::Attach),
-            A::Unknown { .. } => Err(Refusal::Unknown),
+            A::Unknown { code: rusqlite::ffi::SQLITE_ATTACH, .. } => Err(AuthorizerDenial::Attach),
+            A::Unknown { .. } => Err(AuthorizerDenial::Unknown),
             _ => Ok(()),
         }
     }
 
-    fn judge_pragma(
+    fn authorize_pragma(
         &self,
-        access: Access,
+        access: ConnectionMode,
         context: &AuthContext<'_>,
         name: &str,
         value: Option<&str>,
-    ) -> Result<Authorization, Refusal> {
+    ) -> Result<Authorization, AuthorizerDenial> {
         // SQLite ignores a pragma that it does not know.
         let Some((name, used)) = pragmas::find(name) else { return Ok(Ignore) };
         self.deferred.set_if(name == "defer_foreign_keys");
         if CHECKS.contains(&name) {
-            lock(&self.concern).get_or_insert(Concern::Check);
+            lock(&self.event).get_or_insert(CompileEvent::Check);
         }
         match (used, access, value) {
-            (Use::Never, ..) => Err(Refusal::Pragma),
-            (Use::Act, Access::Read, _) => Err(Refusal::WriteInQuery),
-            (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, Access::Write, _) => {
+            (Use::Never, ..) => Err(AuthorizerDenial::Pragma),
+            (Use::Act, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
+            (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, ConnectionMode::Write, _) => {
                 Ok(Allow)
             }
             (Use::PassOver, ..) => Ok(Ignore),
             (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
                 Ok(Ignore)
             }
-            (Use::Keep | Use::Layout, Access::Read, _) => {
-                self.passed_over.set(true);
-                self.ignored.set(true);
+            (Use::Keep | Use::Layout, ConnectionMode::Read, _) => {
+                self.pragma_affects_writes.set(true);
+                self.pragma_ignored.set(true);
                 Ok(Ignore)
             }
-            (_, Access::Write, Some(value))
+            (_, ConnectionMode::Write, Some(value))
                 if name == "case_sensitive_like"
                     && pragmas::is_on(value)
                     && lock(&self.schema).has_like_in_index =>
             {
-                Err(Refusal::LikeInIndex)
+                Err(AuthorizerDenial::LikeInIndex)
             }
             (Use::Lend | Use::Steer, ..) => {
-                self.passed_over.set(true);
+                self.pragma_affects_writes.set(true);
                 self.session_state.set(true);
                 Ok(Allow)
             }
-            (Use::Layout, Access::Write, Some(value)) => {
+            (Use::Layout, ConnectionMode::Write, Some(value)) => {
                 if context.database_name.is_none_or(|name| name.eq_ignore_ascii_case("main")) {
                     lock(&self.layout).insert(name, value.to_owned());
-                    *lock(&self.concern) = Some(Concern::Layout);
-                    self.reshaped.set(true);
+                    *lock(&self.event) = Some(CompileEvent::Layout);
+                    self.schema_changed.set(true);
                 }
                 self.session_state.set(true);
                 Ok(Allow)
             }
-            (_, Access::Read, _) => Err(Refusal::WriteInQuery),
-            _ if name == "writable_schema" => Err(Refusal::WritableSchema),
-            (Use::Show | Use::Server | Use::Recovery, ..) => Err(Refusal::Pragma),
+            (_, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
+            _ if name == "writable_schema" => Err(AuthorizerDenial::WritableSchema),
+            (Use::Show | Use::Server | Use::Recovery, ..) => Err(AuthorizerDenial::Pragma),
         }
     }
 }

@@ -11,27 +11,27 @@ const KEPT_BYTES_MAX: usize = 1024;
 /// The parameters of one SQL text. Its statements consume positional values in order. Named values
 /// are available to all of them.
 #[derive(Clone)]
-pub(super) struct Values<'a> {
+pub(super) struct Bindings<'a> {
     parameters: &'a Parameters,
     taken: usize,
 }
 
 /// Why values could not be bound.
-pub(super) enum Unbound {
+pub(super) enum BindError {
     /// The values do not fit the parameters.
     Mismatch(String),
     /// SQLite rejected a value, for example as too long.
     Refused(Error),
 }
 
-impl<'a> Values<'a> {
+impl<'a> Bindings<'a> {
     pub(super) fn of(parameters: &'a Parameters) -> Self {
         Self { parameters, taken: 0 }
     }
 
     /// Binds as libSQL does: each parameter needs a value, and each value a parameter. A name may
     /// have its prefix.
-    pub(super) fn bind_exactly(&self, compiled: &mut Statement<'_>) -> Result<(), Unbound> {
+    pub(super) fn bind_exactly(&self, compiled: &mut Statement<'_>) -> Result<(), BindError> {
         let wanted = compiled.parameter_count();
         let given = match self.parameters {
             Parameters::Positional(values) => values.len(),
@@ -46,33 +46,33 @@ impl<'a> Values<'a> {
             let found = match self.parameters {
                 Parameters::Positional(values) => values.get(position - 1).zip(Some(position - 1)),
                 Parameters::Named(names) | Parameters::Mixed { names, .. } => {
-                    let place = |key: &str| names.iter().position(|(own, _)| own == key);
-                    let place = name.and_then(|name| place(name).or_else(|| place(&name[1..])));
-                    place.map(|place| (&names[place].1, place))
+                    let index = |key: &str| names.iter().position(|(own, _)| own == key);
+                    let index = name.and_then(|name| index(name).or_else(|| index(&name[1..])));
+                    index.map(|index| (&names[index].1, index))
                 }
             };
-            let Some((value, place)) = found else {
+            let Some((value, index)) = found else {
                 let name = name.map_or_else(|| format!("?{position}"), str::to_owned);
-                return Err(Unbound::Mismatch(format!("the parameter {name} has no value")));
+                return Err(BindError::Mismatch(format!("the parameter {name} has no value")));
             };
-            is_used[place] = true;
+            is_used[index] = true;
             bind_one(compiled, position, value)?;
         }
         if is_used.contains(&false) {
             let message = format!("{given} values were given, and not all have a parameter");
-            return Err(Unbound::Mismatch(message));
+            return Err(BindError::Mismatch(message));
         }
         Ok(())
     }
 
     /// Binds as rqlite does.
-    pub(super) fn bind(&mut self, compiled: &mut Statement<'_>) -> Result<(), Unbound> {
+    pub(super) fn bind(&mut self, compiled: &mut Statement<'_>) -> Result<(), BindError> {
         let wanted = compiled.parameter_count();
         match self.parameters {
             Parameters::Positional(values) => {
                 let given = values.len() - self.taken;
                 if given < wanted {
-                    return Err(Unbound::Mismatch(too_few(wanted, given)));
+                    return Err(BindError::Mismatch(too_few(wanted, given)));
                 }
                 let values = &values[self.taken..self.taken + wanted];
                 self.taken += wanted;
@@ -101,7 +101,7 @@ impl<'a> Values<'a> {
         compiled: &mut Statement<'_>,
         names: &[(String, Value)],
         values: &[Value],
-    ) -> Result<(), Unbound> {
+    ) -> Result<(), BindError> {
         let wanted = compiled.parameter_count();
         let given = names.len() + values.len() - self.taken;
         let mut found = 0;
@@ -119,7 +119,7 @@ impl<'a> Values<'a> {
         }
         // If enough values were given, unmatched parameters stay NULL.
         if found < wanted && given < wanted {
-            return Err(Unbound::Mismatch(too_few(wanted, given)));
+            return Err(BindError::Mismatch(too_few(wanted, given)));
         }
         Ok(())
     }
@@ -151,16 +151,16 @@ fn too_few(wanted: usize, given: usize) -> String {
     format!("not enough args to execute query: want {wanted} got {given}")
 }
 
-pub(super) fn check_names(parameters: &Parameters) -> Result<(), Unbound> {
+pub(super) fn check_names(parameters: &Parameters) -> Result<(), BindError> {
     for (name, _) in parameters.parts().0 {
         if name.chars().next().is_some_and(|first| !first.is_alphabetic()) {
-            return Err(Unbound::Mismatch(format!("name {name:?} does not begin with a letter")));
+            return Err(BindError::Mismatch(format!("name {name:?} does not begin with a letter")));
         }
     }
     Ok(())
 }
 
-fn bind_one(compiled: &mut Statement<'_>, position: usize, value: &Value) -> Result<(), Unbound> {
+fn bind_one(compiled: &mut Statement<'_>, position: usize, value: &Value) -> Result<(), BindError> {
     let value = match value {
         Value::Null => ValueRef::Null,
         Value::Integer(integer) => ValueRef::Integer(*integer),
@@ -168,5 +168,5 @@ fn bind_one(compiled: &mut Statement<'_>, position: usize, value: &Value) -> Res
         Value::Text(text) => ValueRef::Text(text.as_bytes()),
         Value::Blob(bytes) => ValueRef::Blob(bytes),
     };
-    compiled.raw_bind_parameter(position, ToSqlOutput::Borrowed(value)).map_err(Unbound::Refused)
+    compiled.raw_bind_parameter(position, ToSqlOutput::Borrowed(value)).map_err(BindError::Refused)
 }

@@ -6,83 +6,83 @@
 use std::ffi::c_int;
 
 use FaultKind::{Damaged, DiskFull, InputOutput, OutOfMemory, Stopped, Unavailable};
-use Meaning::{Own, Result};
+use ErrorScope::{Local, Statement};
 use rusqlite::ffi;
 
 use super::fault::FaultKind;
 
 /// Whether a result code is the statement's fault or the node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum ErrorScope {
     /// The statement has failed, as it would on any node.
-    Result,
+    Statement,
     /// The failure is local to this node.
-    Own(FaultKind),
+    Local(FaultKind),
 }
 
-const CODES: &[(c_int, Meaning)] = &[
+const CODES: &[(c_int, ErrorScope)] = &[
     // Invalid SQL, or an error without a more specific code.
-    (ffi::SQLITE_ERROR, Result),
+    (ffi::SQLITE_ERROR, Statement),
     // A fault of SQLite itself.
-    (ffi::SQLITE_INTERNAL, Own(Unavailable)),
+    (ffi::SQLITE_INTERNAL, Local(Unavailable)),
     // The requested file access was denied.
-    (ffi::SQLITE_PERM, Own(Unavailable)),
+    (ffi::SQLITE_PERM, Local(Unavailable)),
     // A statement was under way when its transaction was rolled back.
-    (ffi::SQLITE_ABORT, Result),
+    (ffi::SQLITE_ABORT, Statement),
     // Another program has locked the file: a node has one connection that writes.
-    (ffi::SQLITE_BUSY, Own(Unavailable)),
+    (ffi::SQLITE_BUSY, Local(Unavailable)),
     // A statement blocks itself, for example by deleting from an R-Tree that it reads. Without a
     // shared cache, other connections cannot cause this.
-    (ffi::SQLITE_LOCKED, Result),
+    (ffi::SQLITE_LOCKED, Statement),
     // A value that is too long for any node is TOOBIG.
-    (ffi::SQLITE_NOMEM, Own(OutOfMemory)),
+    (ffi::SQLITE_NOMEM, Local(OutOfMemory)),
     // A read-only file system or another program's journal. Readers handle this code earlier.
-    (ffi::SQLITE_READONLY, Own(Unavailable)),
+    (ffi::SQLITE_READONLY, Local(Unavailable)),
     // Shutdown. Callers that set a limit check for it first.
-    (ffi::SQLITE_INTERRUPT, Own(Stopped)),
-    (ffi::SQLITE_IOERR, Own(InputOutput)),
+    (ffi::SQLITE_INTERRUPT, Local(Stopped)),
+    (ffi::SQLITE_IOERR, Local(InputOutput)),
     // Growing the WAL index failed on a write. SQLite does not report why.
-    (ffi::SQLITE_IOERR_SHMSIZE, Own(DiskFull)),
+    (ffi::SQLITE_IOERR_SHMSIZE, Local(DiskFull)),
     // Corrupt pages or indexes.
-    (ffi::SQLITE_CORRUPT, Own(Damaged)),
+    (ffi::SQLITE_CORRUPT, Local(Damaged)),
     // A virtual table's rows are inconsistent. This is the same on all nodes.
-    (ffi::SQLITE_CORRUPT_VTAB, Result),
+    (ffi::SQLITE_CORRUPT_VTAB, Statement),
     // `sqlite_sequence` has the wrong schema, for example in a hand-edited file.
-    (ffi::SQLITE_CORRUPT_SEQUENCE, Result),
+    (ffi::SQLITE_CORRUPT_SEQUENCE, Statement),
     // An unknown operation.
-    (ffi::SQLITE_NOTFOUND, Result),
+    (ffi::SQLITE_NOTFOUND, Statement),
     // A full disk or exhausted row ids: see `fault`.
-    (ffi::SQLITE_FULL, Own(DiskFull)),
+    (ffi::SQLITE_FULL, Local(DiskFull)),
     // The database, or a file for sorting. ATTACH is not available.
-    (ffi::SQLITE_CANTOPEN, Own(Unavailable)),
+    (ffi::SQLITE_CANTOPEN, Local(Unavailable)),
     // A locking race with other connections.
-    (ffi::SQLITE_PROTOCOL, Own(Unavailable)),
+    (ffi::SQLITE_PROTOCOL, Local(Unavailable)),
     // Not used by SQLite.
-    (ffi::SQLITE_EMPTY, Result),
+    (ffi::SQLITE_EMPTY, Statement),
     // The schema has changed each time that the statement was compiled.
-    (ffi::SQLITE_SCHEMA, Result),
+    (ffi::SQLITE_SCHEMA, Statement),
     // The limits are the same on all nodes.
-    (ffi::SQLITE_TOOBIG, Result),
-    (ffi::SQLITE_CONSTRAINT, Result),
+    (ffi::SQLITE_TOOBIG, Statement),
+    (ffi::SQLITE_CONSTRAINT, Statement),
     // A row id, or a value for its alias column, is not an integer.
-    (ffi::SQLITE_MISMATCH, Result),
+    (ffi::SQLITE_MISMATCH, Statement),
     // A statement was used incorrectly.
-    (ffi::SQLITE_MISUSE, Result),
+    (ffi::SQLITE_MISUSE, Statement),
     // The file system does not support files this large.
-    (ffi::SQLITE_NOLFS, Own(Unavailable)),
+    (ffi::SQLITE_NOLFS, Local(Unavailable)),
     // Refused by the authorizer.
-    (ffi::SQLITE_AUTH, Result),
+    (ffi::SQLITE_AUTH, Statement),
     // Not used by SQLite.
-    (ffi::SQLITE_FORMAT, Result),
+    (ffi::SQLITE_FORMAT, Statement),
     // A parameter that the statement does not have.
-    (ffi::SQLITE_RANGE, Result),
-    (ffi::SQLITE_NOTADB, Own(Damaged)),
+    (ffi::SQLITE_RANGE, Statement),
+    (ffi::SQLITE_NOTADB, Local(Damaged)),
 ];
 
 /// Classifies a result code. Unknown codes are local faults.
-pub(super) fn meaning(code: c_int) -> Meaning {
+pub(super) fn scope(code: c_int) -> ErrorScope {
     let of = |wanted: c_int| CODES.iter().find(|(code, _)| *code == wanted);
-    of(code).or_else(|| of(code & 0xff)).map_or(Own(Unavailable), |(_, meaning)| *meaning)
+    of(code).or_else(|| of(code & 0xff)).map_or(Local(Unavailable), |(_, scope)| *scope)
 }
 
 #[cfg(test)]
@@ -178,14 +178,14 @@ mod tests {
     fn what_statements_cause_is_a_result() {
         for (code, sql) in CAUSED {
             assert_eq!(failure(sql).0, *code, "{sql}: {}", failure(sql).1);
-            let expected = if *code == ffi::SQLITE_FULL { Own(DiskFull) } else { Result };
-            assert_eq!(meaning(*code), expected, "{sql}");
+            let expected = if *code == ffi::SQLITE_FULL { Local(DiskFull) } else { Statement };
+            assert_eq!(scope(*code), expected, "{sql}");
         }
     }
 
     #[test]
     fn each_result_is_caused_or_cannot_be() {
-        let results = CODES.iter().filter(|(_, meaning)| *meaning == Result).map(|(code, _)| *code);
+        let results = CODES.iter().filter(|(_, scope)| *scope == Statement).map(|(code, _)| *code);
         let seen = CAUSED.iter().flat_map(|(code, _)| [*code, code & 0xff]);
         let seen: BTreeSet<c_int> = seen.chain(NOT_CAUSED.iter().copied()).collect();
         let missing: Vec<c_int> = results.filter(|code| !seen.contains(code)).collect();

@@ -2,10 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::execute::Run;
+use super::execute::Executor;
 use super::outcome::Columns;
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Returns column names and types. Call after the first step, which detects schema changes.
     pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
         let list = || Vec::with_capacity(compiled.column_count());

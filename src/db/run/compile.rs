@@ -12,14 +12,14 @@ use crate::memory;
 
 /// Maximum SQL length for the statement cache, which holds dozens of entries per connection. Long
 /// statements usually have inline values and do not repeat.
-const KEPT_BYTES_MAX: usize = 16 * 1024;
+const CACHED_BYTES_MAX: usize = 16 * 1024;
 
 /// Whether `sql` may be cached: it is short and has semicolons only at its end.
 ///
 /// An EXPLAIN may not. It never runs the instruction that detects a new schema, and it would print
 /// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled,
 /// or an ALTER, which SQLite may not know.
-pub(in crate::db) fn is_kept(sql: &str) -> bool {
+pub(in crate::db) fn is_cacheable(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
     is_short(sql)
         && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
@@ -30,7 +30,7 @@ pub(in crate::db) fn is_kept(sql: &str) -> bool {
 }
 
 pub(super) fn is_short(sql: &str) -> bool {
-    sql.len() <= memory::scaled(KEPT_BYTES_MAX)
+    sql.len() <= memory::scaled(CACHED_BYTES_MAX)
 }
 
 /// Compiles one statement. Returns `None` for blank SQL, and an error for a second statement.
@@ -52,11 +52,11 @@ mod tests {
 
     #[test]
     fn only_short_single_statements_are_kept() {
-        assert!(is_kept("SELECT 1 ; ;\n"));
-        assert!(!is_kept("SELECT 1; SELECT 2"));
-        assert!(!is_kept("SELECT ';'"));
-        assert!(!is_kept("/* plan */ explain SELECT 1"));
-        assert!(!is_kept(&format!("SELECT '{}'", "x".repeat(KEPT_BYTES_MAX))));
+        assert!(is_cacheable("SELECT 1 ; ;\n"));
+        assert!(!is_cacheable("SELECT 1; SELECT 2"));
+        assert!(!is_cacheable("SELECT ';'"));
+        assert!(!is_cacheable("/* plan */ explain SELECT 1"));
+        assert!(!is_cacheable(&format!("SELECT '{}'", "x".repeat(CACHED_BYTES_MAX))));
     }
 
     #[test]

@@ -14,13 +14,13 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, Result, version_number};
 
-use super::authorizer::{Access, Dialect, Guard};
-use super::counters::Counters;
+use super::authorizer::{ConnectionMode, Dialect, Authorizer};
+use super::counters::ChangeCounters;
 use super::fault::{Fault, FaultKind};
-use super::instruction_limit::{Interrupter, Meter};
-use super::kept::Keeping;
-use super::random::{self, Generator};
-use super::vfs::Clock;
+use super::instruction_limit::{Interrupter, InstructionMeter};
+use super::statement_cache::CachingConnection;
+use super::random::{self, SeededRandom};
+use super::vfs::WriterVfs;
 use super::{extensions, raw, search};
 use crate::db::cache::{self, WriteBackCache};
 use crate::db::legacy::rules;
@@ -124,23 +124,23 @@ pub struct WriterSettings {
 
 /// A write connection and the state shared with its hooks. Field order matters: the connection must
 /// drop before its VFS.
-pub(in crate::db) struct Writer {
-    pub(in crate::db) connection: Keeping,
-    pub(in crate::db) clock: Clock,
-    pub(in crate::db) generator: Arc<Generator>,
-    pub(in crate::db) counters: Arc<Counters>,
-    pub(in crate::db) guard: Arc<Guard>,
-    pub(in crate::db) meter: Arc<Meter>,
+pub(in crate::db) struct WriteConnection {
+    pub(in crate::db) connection: CachingConnection,
+    pub(in crate::db) vfs: WriterVfs,
+    pub(in crate::db) generator: Arc<SeededRandom>,
+    pub(in crate::db) counters: Arc<ChangeCounters>,
+    pub(in crate::db) authorizer: Arc<Authorizer>,
+    pub(in crate::db) meter: Arc<InstructionMeter>,
 }
 
-impl Writer {
+impl WriteConnection {
     /// Runs `work` with a small cache. SQLite sorts as much at a time as its cache holds, and
     /// builds an index a third faster if that fits the processor's cache.
     pub(in crate::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
         let set = |kib| {
             self.meter.start(0);
             let size = -i64::from(cache_kib(kib));
-            self.guard.trusting(|| self.connection.pragma_update(None, "cache_size", size))
+            self.authorizer.as_trusted(|| self.connection.pragma_update(None, "cache_size", size))
         };
         set(SORTER_CACHE_KIB)?;
         let result = work();
@@ -150,7 +150,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for WriteConnection {
     /// Closing rolls an open transaction back, and SQLite frees the hook's closure before that.
     fn drop(&mut self) {
         self.connection.exclusively().rollback_hook(None::<fn()>).ok();
@@ -220,17 +220,17 @@ pub(in crate::db) fn open_writer(
     path: &Path,
     settings: WriterSettings,
     interrupter: Interrupter,
-) -> Result<Writer, Fault> {
-    let clock = Clock::register();
+) -> Result<WriteConnection, Fault> {
+    let vfs = WriterVfs::register();
     let open = || -> Result<Connection> {
-        let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, clock.name())?;
+        let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, vfs.name())?;
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
         prepare(&connection, Dialect::Plain)?;
         Ok(connection)
     };
     let connection = open().map_err(|error| Fault::of(&error))?;
     use_wal(&connection)?;
-    let writer = configure(clock, connection, settings, interrupter, Dialect::Plain);
+    let writer = configure(vfs, connection, settings, interrupter, Dialect::Plain);
     writer.and_then(with_seeded_random).map_err(|error| Fault::of(&error))
 }
 
@@ -240,24 +240,24 @@ pub(in crate::db) fn open_draft(
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,
-) -> Result<Writer, Fault> {
-    let clock = Clock::register_for(Some(files));
+) -> Result<WriteConnection, Fault> {
+    let vfs = WriterVfs::register_for(Some(files));
     let open = || {
-        let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, clock.name())?;
+        let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, vfs.name())?;
         prepare(&connection, dialect)?;
         if dialect == Dialect::Plain {
             connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, written_bytes_max())?;
         }
         // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
-        let writer = configure(clock, connection, settings, interrupter, dialect)?;
+        let writer = configure(vfs, connection, settings, interrupter, dialect)?;
         if dialect == Dialect::Legacy { with_seeded_random(writer) } else { Ok(writer) }
     };
     open().map_err(|error| Fault::of(&error))
 }
 
 /// Opens the connection that writes replicated pages, creating the file if needed.
-pub(in crate::db) fn open_base(path: &Path, files: &Clock) -> Result<Connection, Fault> {
+pub(in crate::db) fn open_base(path: &Path, files: &WriterVfs) -> Result<Connection, Fault> {
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, files.name())?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -289,29 +289,29 @@ fn use_wal(connection: &Connection) -> Result<(), Fault> {
 
 /// Parameters drop in reverse order, so after an error the connection closes before its VFS goes.
 fn configure(
-    clock: Clock,
+    vfs: WriterVfs,
     mut connection: Connection,
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,
-) -> Result<Writer> {
+) -> Result<WriteConnection> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, settings.foreign_keys)?;
     connection.execute_batch(&format!(
         "PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; PRAGMA cache_size=-{}",
         cache_kib(WRITER_CACHE_KIB)
     ))?;
-    let counters = Counters::install(&connection)?;
+    let counters = ChangeCounters::install(&connection)?;
     if dialect == Dialect::Legacy {
         rules::refuse_total_changes(&connection)?;
     }
-    let meter = Meter::install(&mut connection, interrupter)?;
-    let guard = Guard::install(&mut connection, Access::Write, dialect)?;
-    let connection = Keeping::new(connection, WRITER_STATEMENTS);
-    guard.follow_schema(&connection)?;
-    Ok(Writer { connection, clock, generator: Arc::default(), counters, guard, meter })
+    let meter = InstructionMeter::install(&mut connection, interrupter)?;
+    let authorizer = Authorizer::install(&mut connection, ConnectionMode::Write, dialect)?;
+    let connection = CachingConnection::new(connection, WRITER_STATEMENTS);
+    authorizer.refresh_schema(&connection)?;
+    Ok(WriteConnection { connection, vfs, generator: Arc::default(), counters, authorizer, meter })
 }
 
-fn with_seeded_random(writer: Writer) -> Result<Writer> {
+fn with_seeded_random(writer: WriteConnection) -> Result<WriteConnection> {
     random::install(&writer.connection, &writer.generator, i64::from(VALUE_BYTES_MAX))?;
     Ok(writer)
 }
@@ -320,7 +320,7 @@ fn with_seeded_random(writer: Writer) -> Result<Writer> {
 pub(in crate::db) fn open_reader(
     path: &Path,
     cache: Option<&WriteBackCache>,
-) -> Result<(Keeping, Arc<Guard>)> {
+) -> Result<(CachingConnection, Arc<Authorizer>)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = match cache {
         Some(cache) => cache::open_connection(cache, path, flags)?,
@@ -334,8 +334,8 @@ pub(in crate::db) fn open_reader(
         cache_kib(READER_CACHE_KIB)
     ))?;
     connection.set_limit(Limit::SQLITE_LIMIT_TRIGGER_DEPTH, READER_TRIGGER_DEPTH)?;
-    let guard = Guard::install(&mut connection, Access::Read, Dialect::Plain)?;
-    Ok((Keeping::new(connection, READER_STATEMENTS), guard))
+    let authorizer = Authorizer::install(&mut connection, ConnectionMode::Read, Dialect::Plain)?;
+    Ok((CachingConnection::new(connection, READER_STATEMENTS), authorizer))
 }
 
 /// Returns this connection's values of [`PRAGMAS`] as text.

@@ -12,22 +12,22 @@ use crate::os::lock;
 
 /// The state shared between the overridden SQL functions and the applier.
 #[derive(Default)]
-pub(in crate::db) struct Counters {
+pub(in crate::db) struct ChangeCounters {
     changes_asked: AtomicBool,
     /// The connection's total when the request began.
     total_before: AtomicU64,
-    carried: Mutex<Option<Carried>>,
+    session_totals: Mutex<Option<SessionTotals>>,
 }
 
 /// A session's total before its running statement.
 #[derive(Clone, Copy)]
-pub(super) struct Carried {
+pub(super) struct SessionTotals {
     pub(super) total_changes: u64,
     /// The connection's total at that time.
     pub(super) total_before: u64,
 }
 
-impl Counters {
+impl ChangeCounters {
     /// Overrides the built-in functions.
     pub(in crate::db) fn install(connection: &Connection) -> Result<Arc<Self>> {
         let counters = Arc::new(Self::default());
@@ -40,7 +40,7 @@ impl Counters {
         let source = Arc::clone(&counters);
         connection.create_scalar_function("total_changes", 0, flags, move |context| {
             let (_, total) = raw::changes(context)?;
-            if let Some(Carried { total_changes, total_before }) = *lock(&source.carried) {
+            if let Some(SessionTotals { total_changes, total_before }) = *lock(&source.session_totals) {
                 return Ok(total_changes.saturating_add(total - total_before).cast_signed());
             }
             Ok(total.saturating_sub(source.total_before.load(Ordering::Relaxed)).cast_signed())
@@ -54,8 +54,8 @@ impl Counters {
         self.changes_asked.store(false, Ordering::Relaxed);
     }
 
-    pub(super) fn carry(&self, carried: Option<Carried>) {
-        *lock(&self.carried) = carried;
+    pub(super) fn set_session_totals(&self, session_totals: Option<SessionTotals>) {
+        *lock(&self.session_totals) = session_totals;
     }
 
     /// The rows that the request has changed, with those of triggers and cascades.

@@ -2,25 +2,25 @@
 
 use rusqlite::{Error, ffi};
 
-use super::execute::{Counts, RowsOf, Run, Stop};
+use super::execute::{RowCounts, RowsOf, Executor, ExecError};
 use super::outcome::StatementResult;
-use super::rows::{Enough, Fetched, Sink, too_large};
+use super::rows::{SinkError, FetchedRow, RowSink, too_large};
 use super::{fault, raw};
 use crate::db::sql::class::Class;
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Runs a bound statement to its end.
     pub(super) fn step(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
         class: Class,
-        sink: &mut dyn Sink,
-    ) -> Result<StatementResult<()>, Stop> {
+        sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
         let reads = compiled.readonly();
         let counts = !reads && class.changes_rows();
         let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
         let row_id_before = self.connection.last_insert_rowid();
-        let (mut is_begun, mut enough) = (false, None);
+        let (mut is_begun, mut sink_error) = (false, None);
         let mut cursor = compiled.raw_query();
         loop {
             let row = match cursor.next() {
@@ -28,36 +28,36 @@ impl Run<'_> {
                 Ok(None) => break,
                 Err(error) => {
                     if is_unparsed(&error) && matches!(class, Class::Create | Class::Alter) {
-                        self.guard.note_unparsed();
+                        self.authorizer.note_unparsed();
                     }
-                    return Err(self.stop(&error));
+                    return Err(self.exec_error(&error));
                 }
             };
             if !wanted && reads {
                 break; // One step finds most errors; the rows are not returned.
             }
-            if !wanted || enough.is_some() {
+            if !wanted || sink_error.is_some() {
                 continue; // A write always runs to its end.
             }
             if !is_begun {
                 is_begun = true;
                 sink.columns(self.columns(row.as_ref()));
             }
-            enough = Fetched::pass(row, sink).err();
-            if enough.is_some() && reads {
+            sink_error = FetchedRow::pass(row, sink).err();
+            if sink_error.is_some() && reads {
                 break;
             }
         }
         drop(cursor);
-        if !counts && !reads && self.guard.is_legacy() {
+        if !counts && !reads && self.authorizer.is_legacy() {
             // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }
         if counts {
             self.count(class);
         }
-        if let Some(reason) = enough {
-            return Err(self.stop_for_sink(reason, reads));
+        if let Some(reason) = sink_error {
+            return Err(self.error_of_sink(reason, reads));
         }
         if wanted {
             if !is_begun {
@@ -69,12 +69,12 @@ impl Run<'_> {
     }
 
     /// The error of a statement whose rows the sink has refused.
-    fn stop_for_sink(&self, reason: Enough, is_read: bool) -> Stop {
+    fn error_of_sink(&self, reason: SinkError, is_read: bool) -> ExecError {
         let reason = if is_read { reason } else { reason.of_write() };
         let bytes_max = match reason {
-            Enough::TooLarge(bytes_max) => bytes_max,
-            Enough::Unwanted => return Stop::Interrupted,
-            Enough::Short(short) => return Stop::short_of(short),
+            SinkError::TooLarge(bytes_max) => bytes_max,
+            SinkError::Cancelled => return ExecError::Interrupted,
+            SinkError::Short(short) => return ExecError::short_of(short),
         };
         let advice = if is_read {
             "ask for less at a time"
@@ -82,16 +82,16 @@ impl Run<'_> {
             "the change was made"
         } else if self.is_enclosed {
             // Rerun the request alone, so the error can say if the change was made.
-            return Stop::Lost(None);
+            return ExecError::TransactionLost(None);
         } else {
             "return fewer columns, or change less at a time"
         };
-        self.guard.note_code(ffi::SQLITE_TOOBIG);
-        Stop::Failed(too_large(bytes_max, advice))
+        self.authorizer.note_code(ffi::SQLITE_TOOBIG);
+        ExecError::Failed(too_large(bytes_max, advice))
     }
 
     pub(super) fn written(&self) -> StatementResult<()> {
-        let Counts { last_insert_id, rows_affected } = self.counts.get();
+        let RowCounts { last_insert_id, rows_affected } = self.counts.get();
         StatementResult::Written { last_insert_id, rows_affected }
     }
 
@@ -103,7 +103,7 @@ impl Run<'_> {
             // The request has inserted nothing so far.
             last_insert_id = self.counts.get().last_insert_id;
         }
-        self.counts.set(Counts { last_insert_id, rows_affected });
+        self.counts.set(RowCounts { last_insert_id, rows_affected });
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs one SQL text: binds parameters, steps statements and collects rows.
 //!
-//! Reads and writes share this code and differ only in the fields of [`Run`]. It produces
+//! Reads and writes share this code and differ only in the fields of [`Executor`]. It produces
 //! rqlite-compatible results and must not depend on requests, batches or the log.
 
 use std::cell::{Cell, RefCell};
@@ -8,17 +8,17 @@ use std::cell::{Cell, RefCell};
 use rusqlite::config::DbConfig;
 use rusqlite::{Error, StatementStatus, ffi};
 
-use super::authorizer::{Access, Concern, Guard};
-use super::bind::{Unbound, Values, check_names};
+use super::authorizer::{ConnectionMode, CompileEvent, Authorizer};
+use super::bind::{BindError, Bindings, check_names};
 use super::connection::without_foreign_keys;
 use super::fault::{self, Fault, FaultKind};
-use super::kept::Keeping;
+use super::statement_cache::CachingConnection;
 use super::outcome::StatementResult;
-use super::refusal::Refusal;
-use super::rows::{Held, Sink};
-use super::trail::Trail;
-use super::uncommitted::Uncommitted;
-use super::{compile, redefine, schema};
+use super::denial::AuthorizerDenial;
+use super::rows::{RowBuffer, RowSink};
+use super::effects::RequestEffects;
+use super::uncommitted::UncommittedWrites;
+use super::{compile, alter_column, schema};
 use crate::command::Statement;
 use crate::db::capture::ChangeRecorder;
 use crate::db::sql::class::Class;
@@ -38,18 +38,18 @@ pub(in crate::db) enum RowsOf {
 
 /// Why there is no result.
 #[derive(Debug)]
-pub(in crate::db) enum Stop {
+pub(in crate::db) enum ExecError {
     /// The statement failed with this message, as it would on every node.
     Failed(String),
     /// The progress handler ended it.
     Interrupted,
     /// The enclosing transaction is lost, as through `OR ROLLBACK`. Holds the error, if any.
-    Lost(Option<String>),
+    TransactionLost(Option<String>),
     /// A failure local to this node.
     Fault(Fault),
 }
 
-impl Stop {
+impl ExecError {
     /// Sorts an error by its result code alone.
     pub(in crate::db) fn of(error: &Error) -> Self {
         fault::classify(error).map_or_else(Self::Fault, Self::Failed)
@@ -61,7 +61,7 @@ impl Stop {
         match self {
             Self::Fault(fault) => fault,
             Self::Interrupted => Fault::stopped("interrupted"),
-            Self::Lost(_) => unreachable!("only a transaction of ours can be lost"),
+            Self::TransactionLost(_) => unreachable!("only a transaction of ours can be lost"),
             Self::Failed(message) => Fault::new(FaultKind::Unavailable, message),
         }
     }
@@ -70,12 +70,12 @@ impl Stop {
 /// The counts reported for a statement. As in rqlite, a statement that changes nothing reports the
 /// connection's previous counts. These values are not visible to SQL.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::db) struct Counts {
+pub(in crate::db) struct RowCounts {
     pub(super) last_insert_id: i64,
     pub(super) rows_affected: u64,
 }
 
-impl Counts {
+impl RowCounts {
     /// Stays until a statement counts its rows.
     pub(super) const NONE: Self = Self { last_insert_id: 0, rows_affected: u64::MAX };
 
@@ -86,10 +86,10 @@ impl Counts {
 
 /// The settings for running SQL on one connection.
 #[derive(Clone, Copy)]
-pub(in crate::db) struct Run<'c> {
-    pub(in crate::db) connection: &'c Keeping,
-    pub(in crate::db) guard: &'c Guard,
-    pub(in crate::db) access: Access,
+pub(in crate::db) struct Executor<'c> {
+    pub(in crate::db) connection: &'c CachingConnection,
+    pub(in crate::db) authorizer: &'c Authorizer,
+    pub(in crate::db) access: ConnectionMode,
     pub(in crate::db) rows: RowsOf,
     /// Whether the SQL runs inside a server-owned transaction that must stay open.
     pub(in crate::db) is_enclosed: bool,
@@ -103,114 +103,114 @@ pub(in crate::db) struct Run<'c> {
     /// Whether statements may change the shadow tables of virtual tables, as dumps do.
     pub(in crate::db) may_write_shadows: bool,
     /// The counts of the latest change, possibly from an earlier request.
-    pub(in crate::db) counts: &'c Cell<Counts>,
+    pub(in crate::db) counts: &'c Cell<RowCounts>,
     /// Called before each compile or run, to reset the instruction limit or timeout.
     pub(in crate::db) before_each: &'c dyn Fn(),
     /// Set if changed rows are captured.
     pub(in crate::db) recorder: Option<&'c ChangeRecorder>,
     /// Set if a log entry records the SQL.
-    pub(in crate::db) trail: Option<&'c RefCell<Trail>>,
+    pub(in crate::db) effects: Option<&'c RefCell<RequestEffects>>,
     /// Set in a request with `transaction`.
     pub(in crate::db) keys: Option<&'c RefCell<ForeignKeys>>,
     /// Set in a request that may have transactions of its own.
-    pub(in crate::db) uncommitted: Option<&'c RefCell<Uncommitted>>,
+    pub(in crate::db) uncommitted: Option<&'c RefCell<UncommittedWrites>>,
 }
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Runs all statements of a text and returns the last result. Stops at the first failure.
-    pub(in crate::db) fn text(&self, statement: &Statement) -> Result<StatementResult, Stop> {
-        let mut held = Held::default();
-        let result = self.text_into(statement, &mut held)?;
+    pub(in crate::db) fn execute(&self, statement: &Statement) -> Result<StatementResult, ExecError> {
+        let mut held = RowBuffer::default();
+        let result = self.execute_into(statement, &mut held)?;
         Ok(result.map_rows(|()| held.into_rows()))
     }
 
     /// Like `execute`, but sends rows to `sink`. The sink may receive rows before a failure.
-    pub(in crate::db) fn text_into(
+    pub(in crate::db) fn execute_into(
         &self,
         statement: &Statement,
-        sink: &mut dyn Sink,
-    ) -> Result<StatementResult<()>, Stop> {
+        sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
         if statement.sql.as_bytes().contains(&0) {
-            return Err(Stop::Failed("the SQL text holds a NUL character".to_owned()));
+            return Err(ExecError::Failed("the SQL text holds a NUL character".to_owned()));
         }
         let row = self.as_row(statement);
         let statement = row.as_ref().unwrap_or(statement);
         let sql = statement.sql.as_str();
         if !self.is_exact {
-            check_names(&statement.parameters).map_err(|unbound| self.unbound(unbound))?;
+            check_names(&statement.parameters).map_err(|unbound| self.bind_error(unbound))?;
         }
-        let mut values = Values::of(&statement.parameters);
+        let mut values = Bindings::of(&statement.parameters);
         if scan::is_blank(sql) {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
-        if (self.keep_compiled || row.is_some()) && compile::is_kept(sql) {
+        if (self.keep_compiled || row.is_some()) && compile::is_cacheable(sql) {
             self.follow_keys(sql)?;
             self.prepare_to_compile()?;
             let ran = self.connection.with_compiled(sql, |compiled| {
-                if self.guard.take_concern().is_some() {
+                if self.authorizer.take_event().is_some() {
                     return (None, false);
                 }
                 sink.begin(true);
-                let result = self.compiled(compiled, (sql, Class::of(sql)), &mut values, sink);
+                let result = self.execute_compiled(compiled, (sql, Class::of(sql)), &mut values, sink);
                 values.release(compiled);
                 (Some(result), true)
             });
-            if let Some(result) = ran.map_err(|error| self.stop(&error))? {
+            if let Some(result) = ran.map_err(|error| self.exec_error(&error))? {
                 return result;
             }
         }
         let mut last = None;
         let pieces = Splitter::pieces(sql);
-        for (place, piece) in pieces.iter().enumerate() {
-            sink.begin(place + 1 == pieces.len());
-            last = Some(self.piece(piece, &mut values, sink)?);
+        for (position, piece) in pieces.iter().enumerate() {
+            sink.begin(position + 1 == pieces.len());
+            last = Some(self.execute_one(piece, &mut values, sink)?);
         }
-        last.ok_or_else(|| Stop::Failed("incomplete input".to_owned()))
+        last.ok_or_else(|| ExecError::Failed("incomplete input".to_owned()))
     }
 
     /// Runs one statement of a text.
-    fn piece(
+    fn execute_one(
         &self,
         sql: &str,
-        values: &mut Values<'_>,
-        sink: &mut dyn Sink,
-    ) -> Result<StatementResult<()>, Stop> {
+        values: &mut Bindings<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
         self.follow_keys(sql)?;
         self.prepare_to_compile()?;
-        if self.access == Access::Write && Class::of(sql) == Class::Vacuum {
-            self.ask_for_layout().map_err(|error| self.stop(&error))?;
+        if self.access == ConnectionMode::Write && Class::of(sql) == Class::Vacuum {
+            self.ask_for_layout().map_err(|error| self.exec_error(&error))?;
         }
-        if !self.guard.is_legacy()
-            && let Some(wish) = Redefinition::of(sql)
+        if !self.authorizer.is_legacy()
+            && let Some(redefinition) = Redefinition::of(sql)
         {
-            return self.redefine(sql, &wish);
+            return self.redefine(sql, &redefinition);
         }
-        let (compiled, concern) = self.compile(sql)?;
+        let (compiled, event) = self.compile(sql)?;
         let Some(mut compiled) = compiled else {
-            self.trail.inspect(|trail| trail.borrow_mut().note(sql, false, 0));
+            self.effects.inspect(|effects| effects.borrow_mut().note(sql, false, 0));
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         };
-        let result = self.compiled(&mut compiled, (sql, Class::of(sql)), values, sink)?;
-        if concern == Some(Concern::Layout) {
-            self.lay_out_if_empty().map_err(|error| self.stop(&error))?;
+        let result = self.execute_compiled(&mut compiled, (sql, Class::of(sql)), values, sink)?;
+        if event == Some(CompileEvent::Layout) {
+            self.lay_out_if_empty().map_err(|error| self.exec_error(&error))?;
         }
         Ok(result)
     }
 
     /// SQLite compiles the actions of foreign keys into a statement, so this comes first.
-    fn follow_keys(&self, sql: &str) -> Result<(), Stop> {
+    fn follow_keys(&self, sql: &str) -> Result<(), ExecError> {
         let Some(keys) = self.keys else { return Ok(()) };
         let is_on = keys.borrow_mut().follow(sql);
         let set = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
-        set.map(drop).map_err(|error| self.stop(&error))
+        set.map(drop).map_err(|error| self.exec_error(&error))
     }
 
-    pub(super) fn prepare_to_compile(&self) -> Result<(), Stop> {
+    pub(super) fn prepare_to_compile(&self) -> Result<(), ExecError> {
         (self.before_each)();
-        if self.guard.reshaped.get() && self.access == Access::Write && !self.may_write_shadows {
-            self.guard.follow_schema(self.connection).map_err(|error| self.stop(&error))?;
+        if self.authorizer.schema_changed.get() && self.access == ConnectionMode::Write && !self.may_write_shadows {
+            self.authorizer.refresh_schema(self.connection).map_err(|error| self.exec_error(&error))?;
         }
-        self.guard.take_concern();
+        self.authorizer.take_event();
         Ok(())
     }
 
@@ -218,25 +218,25 @@ impl Run<'_> {
     fn compile(
         &self,
         sql: &str,
-    ) -> Result<(Option<rusqlite::Statement<'_>>, Option<Concern>), Stop> {
+    ) -> Result<(Option<rusqlite::Statement<'_>>, Option<CompileEvent>), ExecError> {
         let compile = || {
-            let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error))?;
-            Ok((compiled, self.guard.take_concern()))
+            let compiled = compile::one(self.connection, sql).map_err(|error| self.exec_error(&error))?;
+            Ok((compiled, self.authorizer.take_event()))
         };
-        let is_read = self.access == Access::Read;
+        let is_read = self.access == ConnectionMode::Read;
         if is_read && Class::of(sql) == Class::Explain {
             self.forget_schema()?;
         }
         match compile()? {
-            (first, Some(Concern::Check)) if is_read => {
+            (first, Some(CompileEvent::Check)) if is_read => {
                 drop(first);
                 self.forget_schema()?;
                 compile()
             }
             // All virtual tables are connected now, so a second event is about this statement.
-            (_, Some(Concern::Shadow(_))) if !self.may_write_shadows => match compile()? {
-                (_, Some(Concern::Shadow(table))) => {
-                    Err(Stop::Failed(format!("table {table} may not be modified")))
+            (_, Some(CompileEvent::Shadow(_))) if !self.may_write_shadows => match compile()? {
+                (_, Some(CompileEvent::Shadow(table))) => {
+                    Err(ExecError::Failed(format!("table {table} may not be modified")))
                 }
                 second => Ok(second),
             },
@@ -246,145 +246,145 @@ impl Run<'_> {
 
     /// EXPLAIN does not notice that another connection has changed the schema. FTS5's check does
     /// not notice new rows.
-    fn forget_schema(&self) -> Result<(), Stop> {
-        self.guard.forget_schema(self.connection).map_err(|error| self.stop(&error))
+    fn forget_schema(&self) -> Result<(), ExecError> {
+        self.authorizer.forget_schema(self.connection).map_err(|error| self.exec_error(&error))
     }
 
     /// Repeats the pragmas that wait for a VACUUM. They may have come on another connection.
     fn ask_for_layout(&self) -> rusqlite::Result<()> {
         let ask = |(name, value)| self.connection.pragma_update(None, name, value);
-        self.guard.trusting(|| self.guard.layout().into_iter().try_for_each(ask))
+        self.authorizer.as_trusted(|| self.authorizer.layout().into_iter().try_for_each(ask))
     }
 
     /// SQLite needs no VACUUM to give a new database its layout. Ours has a first page already.
     fn lay_out_if_empty(&self) -> rusqlite::Result<()> {
         if self.connection.is_autocommit() && schema::is_empty(self.connection)? {
             self.ask_for_layout()?;
-            self.guard.trusting(|| self.connection.execute_batch("VACUUM"))?;
+            self.authorizer.as_trusted(|| self.connection.execute_batch("VACUUM"))?;
         }
         Ok(())
     }
 
     /// Binds and runs a statement.
-    pub(super) fn compiled(
+    pub(super) fn execute_compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
         (sql, class): (&str, Class),
-        values: &mut Values<'_>,
-        sink: &mut dyn Sink,
-    ) -> Result<StatementResult<()>, Stop> {
-        if self.access == Access::Read && !reads_only(compiled, sql) {
-            return Err(Stop::Failed(Refusal::WriteInQuery.to_string()));
+        values: &mut Bindings<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
+        if self.access == ConnectionMode::Read && !reads_only(compiled, sql) {
+            return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
-        if self.access == Access::Write && matches!(class, Class::Drop | Class::Alter) {
+        if self.access == ConnectionMode::Write && matches!(class, Class::Drop | Class::Alter) {
             self.check_names()?;
         }
         let bound =
             if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };
-        bound.map_err(|unbound| self.unbound(unbound))?;
+        bound.map_err(|unbound| self.bind_error(unbound))?;
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
         let total = self.connection.total_changes();
-        let result = self.watched(sql, || self.step(compiled, class, sink))?;
+        let result = self.run_checked(sql, || self.step(compiled, class, sink))?;
         // The total includes the rows of triggers.
         let has_written = !compiled.readonly()
             && compiled.is_explain() == 0
             && (self.connection.total_changes() != total || !class.changes_rows());
-        self.follow(sql, has_written, compiled.parameter_count());
+        self.record_effect(sql, has_written, compiled.parameter_count());
         Ok(result)
     }
 
-    fn redefine(&self, sql: &str, wish: &Redefinition) -> Result<StatementResult<()>, Stop> {
-        if self.access == Access::Read {
-            return Err(Stop::Failed(Refusal::WriteInQuery.to_string()));
+    fn redefine(&self, sql: &str, redefinition: &Redefinition) -> Result<StatementResult<()>, ExecError> {
+        if self.access == ConnectionMode::Read {
+            return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
         self.check_names()?;
-        let rebuild = || redefine::run(self.connection, wish, self.before_each);
-        self.watched(sql, || {
+        let rebuild = || alter_column::run(self.connection, redefinition, self.before_each);
+        self.run_checked(sql, || {
             let done = without_foreign_keys(self.connection, rebuild).flatten();
-            done.map(|()| self.written()).map_err(|error| self.stop(&error))
+            done.map(|()| self.written()).map_err(|error| self.exec_error(&error))
         })?;
-        self.follow(sql, true, 0);
+        self.record_effect(sql, true, 0);
         Ok(self.written())
     }
 
     /// Refuses a schema in which DROP or ALTER would miss a row.
-    fn check_names(&self) -> Result<(), Stop> {
-        self.guard.inexact_name(self.connection).map_or(Ok(()), |why| Err(Stop::Failed(why)))
+    fn check_names(&self) -> Result<(), ExecError> {
+        self.authorizer.inexact_name(self.connection).map_or(Ok(()), |why| Err(ExecError::Failed(why)))
     }
 
     /// Runs a statement by `step`, then checks that any enclosing transaction is still open.
-    fn watched(
+    fn run_checked(
         &self,
         sql: &str,
-        step: impl FnOnce() -> Result<StatementResult<()>, Stop>,
-    ) -> Result<StatementResult<()>, Stop> {
+        step: impl FnOnce() -> Result<StatementResult<()>, ExecError>,
+    ) -> Result<StatementResult<()>, ExecError> {
         (self.before_each)();
         let was_open = !self.connection.is_autocommit();
-        self.guard.run(true);
+        self.authorizer.run(true);
         let result = match self.recorder {
             Some(recorder) => recorder
                 .record(self.connection, sql, step)
-                .unwrap_or_else(|error| Err(self.stop(&error))),
+                .unwrap_or_else(|error| Err(self.exec_error(&error))),
             None => step(),
         };
-        self.guard.run(false);
+        self.authorizer.run(false);
         let result = self.after_step(result, was_open);
         if self.is_enclosed && self.connection.is_autocommit() {
             // A fault also ends the transaction, and takes precedence.
             return Err(match result {
-                Err(Stop::Failed(why)) => Stop::Lost(Some(why)),
+                Err(ExecError::Failed(why)) => ExecError::TransactionLost(Some(why)),
                 Err(stop) => stop,
-                Ok(_) => Stop::Lost(None),
+                Ok(_) => ExecError::TransactionLost(None),
             });
         }
         result
     }
 
     /// Notes a statement that has succeeded, and has taken this many values.
-    fn follow(&self, sql: &str, has_written: bool, taken: usize) {
+    fn record_effect(&self, sql: &str, has_written: bool, taken: usize) {
         if has_written && !self.connection.is_autocommit() {
             self.uncommitted.inspect(|it| it.borrow_mut().note_write());
         }
-        let Some(mut trail) = self.trail.map(RefCell::borrow_mut) else { return };
-        trail.note(sql, has_written, taken);
+        let Some(mut effects) = self.effects.map(RefCell::borrow_mut) else { return };
+        effects.note(sql, has_written, taken);
         if self.connection.is_autocommit() {
-            trail.settle();
+            effects.note_commit();
         }
     }
 
-    fn unbound(&self, unbound: Unbound) -> Stop {
+    fn bind_error(&self, unbound: BindError) -> ExecError {
         match unbound {
-            Unbound::Mismatch(message) => {
-                self.guard.note_code(ffi::SQLITE_RANGE);
-                Stop::Failed(message)
+            BindError::Mismatch(message) => {
+                self.authorizer.note_code(ffi::SQLITE_RANGE);
+                ExecError::Failed(message)
             }
-            Unbound::Refused(error) => self.stop(&error),
+            BindError::Refused(error) => self.exec_error(&error),
         }
     }
 
-    pub(super) fn stop(&self, error: &Error) -> Stop {
-        self.guard.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
-        let refusal = self.guard.take_refusal();
+    pub(super) fn exec_error(&self, error: &Error) -> ExecError {
+        self.authorizer.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
+        let denial = self.authorizer.take_denial();
         match error.sqlite_error().map(|error| error.extended_code & 0xff) {
             Some(code) if let Some(stop) = self.beyond_budget(code, error) => stop,
-            Some(ffi::SQLITE_INTERRUPT) => Stop::Interrupted,
-            Some(ffi::SQLITE_AUTH) if let Some(refusal) = refusal => {
-                Stop::Failed(refusal.to_string())
+            Some(ffi::SQLITE_INTERRUPT) => ExecError::Interrupted,
+            Some(ffi::SQLITE_AUTH) if let Some(denial) = denial => {
+                ExecError::Failed(denial.to_string())
             }
             // SQLite reports a refused function as a plain error.
-            code if self.access == Access::Read
+            code if self.access == ConnectionMode::Read
                 && (code == Some(ffi::SQLITE_READONLY)
-                    || refusal == Some(Refusal::WriteInQuery)) =>
+                    || denial == Some(AuthorizerDenial::WriteInQuery)) =>
             {
-                Stop::Failed(Refusal::WriteInQuery.to_string())
+                ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string())
             }
             // SQLite also refuses the rest of the transaction with this code.
-            Some(ffi::SQLITE_CORRUPT) if self.guard.unparsed.get() => {
-                Stop::Failed(fault::message(error))
+            Some(ffi::SQLITE_CORRUPT) if self.authorizer.unparsed.get() => {
+                ExecError::Failed(fault::message(error))
             }
-            _ => Stop::of(error),
+            _ => ExecError::of(error),
         }
     }
 }

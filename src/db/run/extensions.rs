@@ -30,12 +30,12 @@ fn hint(error: &rusqlite::Error) -> &'static str {
 
 /// Tries each library, then adds all to the connections that open from now on.
 pub(crate) fn enable(libraries: Vec<PathBuf>) -> Result<(), EnableError> {
-    let keeper = Connection::open_in_memory()?;
+    let connection = Connection::open_in_memory()?;
     for path in &libraries {
-        raw::load_extension(&keeper, path)
+        raw::load_extension(&connection, path)
             .map_err(|error| EnableError::Library { path: path.clone(), error })?;
     }
-    LOADED.set((libraries, keeper.into())).map_err(|_| EnableError::Twice)
+    LOADED.set((libraries, connection.into())).map_err(|_| EnableError::Twice)
 }
 
 /// The sorted file names of the extensions.

@@ -10,7 +10,7 @@ use std::fmt;
 
 use rusqlite::{Error, ffi};
 
-use super::codes::{self, Meaning};
+use super::codes::{self, ErrorScope};
 use crate::memory::Short;
 use crate::os;
 
@@ -65,7 +65,7 @@ impl StdError for Fault {}
 
 /// Why a page must not be used.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::db) enum Damage {
+pub(in crate::db) enum PageCorruption {
     #[error(
         "page {page} of {file} has changed, and no transaction wrote it; no good copy was found"
     )]
@@ -74,14 +74,14 @@ pub(in crate::db) enum Damage {
     Unknown(std::path::PathBuf),
 }
 
-impl Damage {
+impl PageCorruption {
     pub(in crate::db) fn is(error: &std::io::Error) -> bool {
         error.get_ref().is_some_and(<dyn StdError + Send + Sync>::is::<Self>)
     }
 }
 
-impl From<Damage> for std::io::Error {
-    fn from(damage: Damage) -> Self {
+impl From<PageCorruption> for std::io::Error {
+    fn from(damage: PageCorruption) -> Self {
         Self::new(std::io::ErrorKind::InvalidData, damage)
     }
 }
@@ -92,13 +92,13 @@ impl Fault {
     }
 
     /// Creates a fault that needs a restart, because the state on disk is unknown.
-    pub(in crate::db) fn final_trouble(message: String) -> Self {
+    pub(in crate::db) fn fatal(message: String) -> Self {
         Self { needs_restart: true, ..Self::new(FaultKind::InputOutput, message) }
     }
 
     /// Creates a fault for a failed read of an auxiliary file.
     pub fn unreadable(error: &std::io::Error) -> Self {
-        let kind = if Damage::is(error) { FaultKind::Damaged } else { FaultKind::InputOutput };
+        let kind = if PageCorruption::is(error) { FaultKind::Damaged } else { FaultKind::InputOutput };
         Self::new(kind, error.to_string())
     }
 
@@ -157,15 +157,15 @@ pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
         // Errors from rusqlite itself concern the statement, such as a bad function argument.
         return Ok(message);
     };
-    let kind = match codes::meaning(code) {
-        Meaning::Result => return Ok(message),
+    let kind = match codes::scope(code) {
+        ErrorScope::Statement => return Ok(message),
         // The disk is not full, so the row ids or the page limit are exhausted.
-        Meaning::Own(FaultKind::DiskFull)
+        ErrorScope::Local(FaultKind::DiskFull)
             if code == ffi::SQLITE_FULL && !DISK_FULL.replace(false) =>
         {
             return Ok(message);
         }
-        Meaning::Own(kind) => kind,
+        ErrorScope::Local(kind) => kind,
     };
     let message = if code == ffi::SQLITE_IOERR_SHMMAP { NO_MAP.to_owned() } else { message };
     let needs_restart = matches!(code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC);

@@ -18,14 +18,14 @@ use crate::memory;
 const OVERHEAD_BYTES: usize = 24;
 
 /// SQLite's own allocator.
-struct Plain {
+struct DefaultAllocator {
     allocate: unsafe extern "C" fn(c_int) -> *mut c_void,
     free: unsafe extern "C" fn(*mut c_void),
     resize: unsafe extern "C" fn(*mut c_void, c_int) -> *mut c_void,
     size: unsafe extern "C" fn(*mut c_void) -> c_int,
 }
 
-static PLAIN: OnceLock<Plain> = OnceLock::new();
+static DEFAULT_ALLOCATOR: OnceLock<DefaultAllocator> = OnceLock::new();
 
 /// Charges SQLite's allocations to the job of the thread that makes them. Returns `None` if SQLite
 /// is in use already. No other thread may use it meanwhile.
@@ -36,13 +36,13 @@ pub(crate) fn draw_from_budget() -> Option<()> {
         let code = ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETMALLOC, methods.as_mut_ptr());
         (code == ffi::SQLITE_OK).then(|| methods.assume_init())?
     };
-    let plain = Plain {
+    let plain = DefaultAllocator {
         allocate: methods.xMalloc?,
         free: methods.xFree?,
         resize: methods.xRealloc?,
         size: methods.xSize?,
     };
-    PLAIN.set(plain).ok()?;
+    DEFAULT_ALLOCATOR.set(plain).ok()?;
     let (xmalloc, xfree, xrealloc) = (Some(allocate as _), Some(free as _), Some(resize as _));
     let ours =
         ffi::sqlite3_mem_methods { xMalloc: xmalloc, xFree: xfree, xRealloc: xrealloc, ..methods };
@@ -92,8 +92,8 @@ pub(crate) fn keep_temporary_files_in(folder: &Path) {
     }
 }
 
-fn plain() -> &'static Plain {
-    PLAIN.get().expect("it is set before SQLite gets these functions")
+fn plain() -> &'static DefaultAllocator {
+    DEFAULT_ALLOCATOR.get().expect("it is set before SQLite gets these functions")
 }
 
 const fn cost(bytes: c_int) -> usize {

@@ -19,7 +19,7 @@ const PERIOD: u64 = 1_000;
 const DEFAULT_MAX: u64 = 20_000_000_000;
 
 /// Periods between two checks for a disconnected client: about 40 ms. Each is a system call.
-const PERIODS_PER_LOOK: u64 = 4_096;
+const PERIODS_PER_POLL: u64 = 4_096;
 
 /// After this many periods a request is long, and those behind it go back to their queue: 40 ms.
 const PERIODS_OF_LONG: u64 = 4_096;
@@ -40,7 +40,7 @@ impl Interrupter {
 
 /// The instruction counter of one write connection.
 #[derive(Default)]
-pub(in crate::db) struct Meter {
+pub(in crate::db) struct InstructionMeter {
     left: AtomicU64,
     /// Periods of all statements so far.
     passed: AtomicU64,
@@ -49,7 +49,7 @@ pub(in crate::db) struct Meter {
     is_gone: Mutex<Option<IsGone>>,
 }
 
-impl Meter {
+impl InstructionMeter {
     /// Installs the meter as the connection's progress handler.
     pub(super) fn install(
         connection: &mut Connection,
@@ -83,7 +83,7 @@ impl Meter {
     }
 
     /// Stops the next statements if their client goes.
-    pub(in crate::db) fn serve(&self, is_gone: Option<IsGone>) {
+    pub(in crate::db) fn watch_client(&self, is_gone: Option<IsGone>) {
         *lock(&self.is_gone) = is_gone;
     }
 
@@ -102,7 +102,7 @@ impl Meter {
         }
         let left = self.left.load(Ordering::Relaxed);
         let is_gone = || lock(&self.is_gone).as_ref().is_some_and(|is_gone| is_gone());
-        let is_due = left.is_multiple_of(PERIODS_PER_LOOK);
+        let is_due = left.is_multiple_of(PERIODS_PER_POLL);
         if self.interrupter.0.load(Ordering::Relaxed) || (is_due && is_gone()) {
             self.is_exceeded.store(false, Ordering::Relaxed);
             return true;

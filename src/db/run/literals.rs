@@ -2,12 +2,12 @@
 
 use rusqlite::config::DbConfig;
 
-use super::authorizer::Access;
-use super::bind::Values;
+use super::authorizer::ConnectionMode;
+use super::bind::Bindings;
 use super::compile;
-use super::execute::{Run, Stop};
+use super::execute::{Executor, ExecError};
 use super::outcome::StatementResult;
-use super::rows::Held;
+use super::rows::RowBuffer;
 use crate::command::{Parameters, Statement};
 use crate::db::sql::class::Class;
 use crate::db::sql::row::{self, Shape};
@@ -25,12 +25,12 @@ const JOINS_MIN: usize = 4;
 /// A table WITHOUT ROWID is as slow as an index.
 const KEEP_ROWS_APART: [&str; 4] = ["changes", "virtual", "conflict", "without"];
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Returns the statement with parameters in place of its literals, if it may be kept so.
     pub(super) fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
         let is_bare = matches!(parameters, Parameters::Positional(values) if values.is_empty());
         let may_keep = self.keep_compiled || self.may_write_shadows;
-        let is_usual = self.access == Access::Write && !self.guard.is_legacy();
+        let is_usual = self.access == ConnectionMode::Write && !self.authorizer.is_legacy();
         if !(is_bare && may_keep && is_usual && compile::is_short(sql)) {
             return None;
         }
@@ -51,23 +51,23 @@ impl Run<'_> {
         done: &Statement,
         statements: &mut Statements<'_>,
         number: &mut u64,
-    ) -> Result<Option<StatementResult>, Stop> {
-        let Some(row) = self.as_row(done).filter(|row| compile::is_kept(&row.sql)) else {
+    ) -> Result<Option<StatementResult>, ExecError> {
+        let Some(row) = self.as_row(done).filter(|row| compile::is_cacheable(&row.sql)) else {
             return Ok(None);
         };
         self.prepare_to_compile()?;
         let is_plain = self.connection.with_compiled(&row.sql, |_| {
-            let is_plain = self.guard.take_concern().is_none();
+            let is_plain = self.authorizer.take_event().is_none();
             (is_plain, is_plain)
         });
-        if !is_plain.map_err(|error| self.stop(&error))? {
+        if !is_plain.map_err(|error| self.exec_error(&error))? {
             return Ok(None);
         }
         let (shape, mut values) = (Shape::of(&row.sql), Vec::new());
         statements.take(|text| shape.read_rows(text, &|text| self.real(text), &mut values));
         let mut left = values.len() / shape.columns;
         let parameters = Parameters::Positional(values);
-        let (mut values, mut last) = (Values::of(&parameters), None);
+        let (mut values, mut last) = (Bindings::of(&parameters), None);
         let joined = memory::scaled(JOINED_VALUES_MAX) / shape.columns;
         if joined > 1 && left > JOINS_MIN * joined && self.may_join(shape) {
             let sql = shape.with_rows(joined);
@@ -75,7 +75,7 @@ impl Run<'_> {
             while left > joined {
                 let mut again = values.clone();
                 if let Err(stop) = self.insert(&sql, 1, &mut values, (&mut 0, &mut last)) {
-                    if matches!(stop, Stop::Failed(_)) {
+                    if matches!(stop, ExecError::Failed(_)) {
                         // The script fails in any case. This finds the statement to blame.
                         self.insert(&row.sql, joined, &mut again, (number, &mut last))?;
                     }
@@ -93,14 +93,14 @@ impl Run<'_> {
         &self,
         sql: &str,
         times: usize,
-        values: &mut Values<'_>,
+        values: &mut Bindings<'_>,
         (number, last): (&mut u64, &mut Option<i64>),
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ExecError> {
         let ran = self.connection.with_compiled(sql, |compiled| {
-            let mut sink = Held::default();
+            let mut sink = RowBuffer::default();
             let ran = (0..times).try_for_each(|_| {
                 *number += 1;
-                let result = self.compiled(compiled, (sql, Class::Insert), values, &mut sink)?;
+                let result = self.execute_compiled(compiled, (sql, Class::Insert), values, &mut sink)?;
                 if let StatementResult::Written { last_insert_id, rows_affected: 1.. } = result {
                     *last = Some(last_insert_id);
                 }
@@ -109,7 +109,7 @@ impl Run<'_> {
             compiled.clear_bindings();
             (ran, true)
         });
-        ran.map_err(|error| self.stop(&error))?
+        ran.map_err(|error| self.exec_error(&error))?
     }
 
     /// Whether one INSERT of many rows does the same as an INSERT for each, and is faster.
@@ -121,7 +121,7 @@ impl Run<'_> {
         let is_usual = self.recorder.is_none()
             && self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false)
             // A temporary table may hide the table, and a temporary trigger may watch it.
-            && !self.guard.session_state.get();
+            && !self.authorizer.session_state.get();
         if !is_usual {
             return false;
         }

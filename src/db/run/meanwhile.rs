@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 thread_local! {
-    static DUTY: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
+    static CALLBACK: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
 scoped_tls_hkt::scoped_thread_local!(static mut PAUSE: for<'p> &'p mut (dyn FnMut() + 'p));
@@ -25,18 +25,18 @@ pub(super) fn pause() {
 
 /// Sets this thread's callback. It runs thousands of times a second and must not use the
 /// connection.
-pub fn do_meanwhile(duty: impl FnMut() + 'static) {
-    DUTY.set(Some(Box::new(duty)));
+pub fn do_meanwhile(callback: impl FnMut() + 'static) {
+    CALLBACK.set(Some(Box::new(callback)));
 }
 
 /// Runs this thread's callback, if any.
 pub(crate) fn run() {
-    DUTY.with(|duty| {
+    CALLBACK.with(|callback| {
         // The callback may re-enter this function.
-        if let Ok(mut duty) = duty.try_borrow_mut()
-            && let Some(duty) = &mut *duty
+        if let Ok(mut callback) = callback.try_borrow_mut()
+            && let Some(callback) = &mut *callback
         {
-            duty();
+            callback();
         }
     });
 }

@@ -16,11 +16,11 @@ const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The state shared between the overridden SQL functions and the applier.
 #[derive(Default)]
-pub(in crate::db) struct Generator {
+pub(in crate::db) struct SeededRandom {
     state: AtomicU64,
 }
 
-impl Generator {
+impl SeededRandom {
     /// Starts the sequence of one request.
     pub(in crate::db) fn seed(&self, seed: u64) {
         self.state.store(seed, Ordering::Relaxed);
@@ -53,7 +53,7 @@ pub(in crate::db) fn mix(mut bits: u64) -> u64 {
 /// in an untrusted schema can still call them.
 pub(super) fn install(
     connection: &Connection,
-    generator: &Arc<Generator>,
+    generator: &Arc<SeededRandom>,
     blob_bytes_max: i64,
 ) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_sequence_is_splitmix64() {
-        let generator = Generator::default();
+        let generator = SeededRandom::default();
         generator.seed(1_234_567);
         // The first outputs for this seed, as published with other implementations.
         assert_eq!(generator.next(), 6_457_827_717_110_365_317);
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn blobs_have_the_length_asked_for() {
         let connection = Connection::open_in_memory().unwrap();
-        install(&connection, &Arc::new(Generator::default()), 100).unwrap();
+        install(&connection, &Arc::new(SeededRandom::default()), 100).unwrap();
         let length = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
         assert_eq!(length("SELECT length(randomblob(17))").unwrap(), 17);
         assert_eq!(length("SELECT length(randomblob('9x'))").unwrap(), 9);

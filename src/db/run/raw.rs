@@ -123,7 +123,7 @@ pub(in crate::db) fn forget_pages(connection: &Connection) {
 
 /// Gives each unknown collation an order in which all texts are equal. The wrapper of `rusqlite`
 /// panics on a name that is not UTF-8.
-pub(in crate::db) fn feign_collations(connection: &Connection) {
+pub(in crate::db) fn stub_collations(connection: &Connection) {
     type Text = *const c_void;
     extern "C" fn equal(_: *mut c_void, _: c_int, _: Text, _: c_int, _: Text) -> c_int {
         0

@@ -9,7 +9,7 @@ use crate::command::Value;
 use crate::memory::{self, Short};
 
 /// Maximum size of a request's buffered rows. Writes must buffer rows until their outcome is known.
-const HELD_BYTES_MAX: u64 = 128 * 1024 * 1024;
+const BUFFER_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
 /// Memory overhead per buffered value.
 const VALUE_BYTES: usize = size_of::<Value>();
@@ -19,29 +19,29 @@ const ALLOCATION_BYTES: usize = 16;
 
 /// Why a sink accepts no more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Enough {
+pub(in crate::db) enum SinkError {
     /// The rows exceed this limit in bytes.
     TooLarge(u64),
     /// The client disconnected or the query was aborted.
-    Unwanted,
+    Cancelled,
     /// The memory budget has no space for a row.
     Short(Short),
 }
 
-impl Enough {
+impl SinkError {
     /// A write runs to its end without its rows, so its error must say that it has.
     pub(super) fn of_write(self) -> Self {
-        if self == Self::Short(Short::Never) { Self::TooLarge(held_bytes_max()) } else { self }
+        if self == Self::Short(Short::Never) { Self::TooLarge(buffer_bytes_max()) } else { self }
     }
 }
 
 /// SQLite keeps the rows of RETURNING too, so the rows get only a part of a job's memory.
-fn held_bytes_max() -> u64 {
-    HELD_BYTES_MAX.min(memory::work().size_for_one() / 3)
+fn buffer_bytes_max() -> u64 {
+    BUFFER_BYTES_MAX.min(memory::work().size_for_one() / 3)
 }
 
 /// A consumer of result rows.
-pub(in crate::db) trait Sink {
+pub(in crate::db) trait RowSink {
     /// Starts a statement. Only the last statement of a text provides the result rows.
     fn begin(&mut self, is_last: bool);
 
@@ -49,14 +49,14 @@ pub(in crate::db) trait Sink {
     fn columns(&mut self, columns: Columns);
 
     /// Receives a row. After an error, it is not called again until the next statement.
-    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough>;
+    fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError>;
 }
 
 /// Leading columns that are fetched only once, although sinks first measure and then encode them.
 const KEPT_COLUMNS: usize = 16;
 
 /// A row borrowed from SQLite.
-pub(in crate::db) struct Fetched<'r, 's> {
+pub(in crate::db) struct FetchedRow<'r, 's> {
     row: &'r rusqlite::Row<'s>,
     kept: [ValueRef<'r>; KEPT_COLUMNS],
     columns: usize,
@@ -64,8 +64,8 @@ pub(in crate::db) struct Fetched<'r, 's> {
     pub(in crate::db) payload_bytes: usize,
 }
 
-impl<'r, 's> Fetched<'r, 's> {
-    pub(super) fn pass(row: &'r rusqlite::Row<'s>, sink: &mut dyn Sink) -> Result<(), Enough> {
+impl<'r, 's> FetchedRow<'r, 's> {
+    pub(super) fn pass(row: &'r rusqlite::Row<'s>, sink: &mut dyn RowSink) -> Result<(), SinkError> {
         let (kept, columns) = ([ValueRef::Null; KEPT_COLUMNS], row.as_ref().column_count());
         let mut fetched = Self { row, kept, columns, payload_bytes: 0 };
         // SQLite may allocate a value only now, and rusqlite panics if it cannot.
@@ -81,7 +81,7 @@ impl<'r, 's> Fetched<'r, 's> {
             }
         }));
         if let Err(panic) = read {
-            return Err(Enough::Short(memory::shortage().unwrap_or_else(|| resume_unwind(panic))));
+            return Err(SinkError::Short(memory::shortage().unwrap_or_else(|| resume_unwind(panic))));
         }
         sink.row(&fetched)
     }
@@ -97,7 +97,7 @@ impl<'r, 's> Fetched<'r, 's> {
     }
 }
 
-impl Row for Fetched<'_, '_> {
+impl Row for FetchedRow<'_, '_> {
     fn cell(&self, column: usize) -> Cell<'_> {
         match self.value(column) {
             ValueRef::Null => Cell::Null,
@@ -118,7 +118,7 @@ impl Row for Fetched<'_, '_> {
 
 /// A sink that buffers rows in memory.
 #[derive(Default)]
-pub(in crate::db) struct Held {
+pub(in crate::db) struct RowBuffer {
     rows: Rows,
     /// Bytes buffered, including those of the request's earlier statements.
     pub(in crate::db) bytes: u64,
@@ -127,7 +127,7 @@ pub(in crate::db) struct Held {
     charged: usize,
 }
 
-impl Held {
+impl RowBuffer {
     /// Creates a sink for a request that has already buffered `before` bytes.
     pub(in crate::db) fn after(before: u64) -> Self {
         Self { rows: Rows::default(), bytes: before, before, charged: 0 }
@@ -139,13 +139,13 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for RowBuffer {
     fn drop(&mut self) {
         memory::refund(self.charged);
     }
 }
 
-impl Sink for Held {
+impl RowSink for RowBuffer {
     fn begin(&mut self, _: bool) {
         *self = Self::after(self.before);
     }
@@ -155,15 +155,15 @@ impl Sink for Held {
         self.rows.declared = columns.declared;
     }
 
-    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
+    fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError> {
         let bytes = VALUE_BYTES * row.columns + row.payload_bytes;
         self.bytes += bytes as u64;
-        if self.bytes > held_bytes_max() {
+        if self.bytes > buffer_bytes_max() {
             *self = Self::after(self.before);
-            return Err(Enough::TooLarge(held_bytes_max()));
+            return Err(SinkError::TooLarge(buffer_bytes_max()));
         }
         let charge = bytes + ALLOCATION_BYTES * row.columns;
-        memory::charge(charge).map_err(Enough::Short)?;
+        memory::charge(charge).map_err(SinkError::Short)?;
         self.charged += charge;
         self.rows.values.extend((0..row.columns).map(|column| owned(row.cell(column))));
         Ok(())
@@ -186,7 +186,7 @@ pub(super) fn too_large(bytes_max: u64, rest: &str) -> String {
         bytes if bytes % (1 << 20) == 0 => format!("{} MiB", bytes >> 20),
         bytes => format!("{bytes} bytes"),
     };
-    let is_budget = bytes_max < HELD_BYTES_MAX && bytes_max == held_bytes_max();
+    let is_budget = bytes_max < BUFFER_BYTES_MAX && bytes_max == buffer_bytes_max();
     let flag = if is_budget { " (-memory-max)" } else { "" };
     format!("the rows take more than {limit}{flag}: {rest}")
 }

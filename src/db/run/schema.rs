@@ -20,7 +20,7 @@ const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
 
 /// The facts about one version of the schema.
 #[derive(Default)]
-pub(in crate::db) struct Schema {
+pub(in crate::db) struct SchemaSummary {
     /// `None` before the schema is read.
     pub(super) version: Option<i32>,
     pub(super) has_virtual_tables: bool,
@@ -31,7 +31,7 @@ pub(in crate::db) struct Schema {
     shadows: BTreeSet<String>,
 }
 
-impl Schema {
+impl SchemaSummary {
     pub(in crate::db) fn read(connection: &Connection) -> Result<Self> {
         // A virtual table has no root page.
         let sql = "SELECT name, coalesce(sql, '') FROM main.sqlite_schema WHERE type='table'

@@ -20,15 +20,15 @@ const DEFAULTS: [i64; 3] = [0, 0xffff_ffff, 1];
 const NO_START: &str = "first argument to \"generate_series()\" missing or unusable";
 
 pub(super) fn install(connection: &Connection) -> Result<()> {
-    const MODULE: Module<'_, Table> = Module::eponymous_only_module();
+    const MODULE: Module<'_, SeriesTable> = Module::eponymous_only_module();
     connection.create_module(c"generate_series", &MODULE, None::<()>)
 }
 
 #[repr(C)]
-struct Table(ffi::sqlite3_vtab);
+struct SeriesTable(ffi::sqlite3_vtab);
 
 // SAFETY: the struct is `repr(C)` and begins with SQLite's.
-unsafe impl VTab<'_> for Table {
+unsafe impl VTab<'_> for SeriesTable {
     type Aux = ();
     type Cursor = Cursor;
 
@@ -99,7 +99,7 @@ impl Cursor {
     }
 }
 
-// SAFETY: as for `Table`.
+// SAFETY: as for `SeriesTable`.
 unsafe impl VTabCursor for Cursor {
     fn filter(&mut self, given: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
         (self.arguments, self.value) = (DEFAULTS, None);

@@ -4,7 +4,7 @@
 use super::outcome::{Outcome, StatementResult};
 
 #[derive(Default)]
-pub(in crate::db) struct Uncommitted {
+pub(in crate::db) struct UncommittedWrites {
     /// The position of the running text in its request.
     text: usize,
     /// The texts that have written in the open transaction.
@@ -13,7 +13,7 @@ pub(in crate::db) struct Uncommitted {
     pub(in crate::db) is_aborted: bool,
 }
 
-impl Uncommitted {
+impl UncommittedWrites {
     pub(super) fn note_write(&mut self) {
         if self.writers.last() != Some(&self.text) {
             self.writers.push(self.text);
@@ -21,7 +21,7 @@ impl Uncommitted {
     }
 
     /// Notes that the SQL itself has committed or rolled back.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn end_transaction(&mut self) {
         self.writers.clear();
     }
 
@@ -31,8 +31,8 @@ impl Uncommitted {
 
     /// Turns the successes of those writes into errors.
     pub(in crate::db) fn fail(&self, outcomes: &mut [Outcome], message: &str) {
-        for place in &self.writers {
-            let result = &mut outcomes[*place].result;
+        for position in &self.writers {
+            let result = &mut outcomes[*position].result;
             if !matches!(result, StatementResult::Failed(_)) {
                 *result = StatementResult::Failed(message.to_owned());
             }

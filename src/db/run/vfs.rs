@@ -16,8 +16,8 @@ use std::{io, ptr};
 use rusqlite::ffi;
 
 use super::fault::note_disk_full;
-use super::slices::{self, Reading};
-use super::{checked, meanwhile};
+use super::sliced_checkpoint::{self, FrameRead};
+use super::{checksum_vfs, meanwhile};
 use crate::db::write::draft;
 use crate::os;
 use crate::stats::{self, Stat};
@@ -28,19 +28,19 @@ pub(super) const JULIAN_EPOCH_MILLISECONDS: i64 = 210_866_760_000_000;
 /// File methods that wrap the default ones to detect a full disk. SQLite's struct comes first, so a
 /// pointer can be cast between the two types.
 #[repr(C)]
-struct Methods {
-    watched: ffi::sqlite3_io_methods,
+struct WrappedMethods {
+    wrapped: ffi::sqlite3_io_methods,
     default: &'static ffi::sqlite3_io_methods,
     /// The counter of bytes written for this kind of file.
     written: Stat,
 }
 
 /// One wrapper per kind of file and default method table (locking and non-locking).
-static METHODS: Mutex<Vec<&'static Methods>> = Mutex::new(Vec::new());
+static METHODS: Mutex<Vec<&'static WrappedMethods>> = Mutex::new(Vec::new());
 
 /// The registered VFS. SQLite's struct comes first, so a pointer can be cast between the two.
 #[repr(C)]
-struct Vfs {
+struct VfsState {
     base: ffi::sqlite3_vfs,
     default: *mut ffi::sqlite3_vfs,
     julian_milliseconds: AtomicI64,
@@ -50,14 +50,14 @@ struct Vfs {
 }
 
 /// A registered VFS with a clock of its own; it must outlive the connections opened through it.
-pub(in crate::db) struct Clock {
-    vfs: *mut Vfs,
+pub(in crate::db) struct WriterVfs {
+    vfs: *mut VfsState,
 }
 
 // SAFETY: the structure is only changed through its atomic; SQLite itself reads it from any thread.
-unsafe impl Send for Clock {}
+unsafe impl Send for WriterVfs {}
 
-impl Clock {
+impl WriterVfs {
     /// Registers a VFS under a unique name.
     pub(in crate::db) fn register() -> Self {
         Self::register_for(None)
@@ -68,7 +68,7 @@ impl Clock {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("quorlite-{number}")).expect("digits hold no NUL");
-        let default = checked::vfs();
+        let default = checksum_vfs::vfs();
         // SAFETY: it is not null, and a VFS is plain data that may be copied.
         let mut base = unsafe { *default };
         base.pNext = ptr::null_mut();
@@ -80,7 +80,7 @@ impl Clock {
             without_named_files(&mut base, draft::FILE_BYTES);
         }
         let julian_milliseconds = AtomicI64::new(JULIAN_EPOCH_MILLISECONDS);
-        let vfs = Box::into_raw(Box::new(Vfs { base, default, julian_milliseconds, name, files }));
+        let vfs = Box::into_raw(Box::new(VfsState { base, default, julian_milliseconds, name, files }));
         // SAFETY: the structure stays where it is until `drop` has unregistered it.
         let code = unsafe { ffi::sqlite3_vfs_register(vfs.cast(), 0) };
         assert_eq!(code, ffi::SQLITE_OK, "registering only links a list");
@@ -94,14 +94,14 @@ impl Clock {
     }
 
     /// Freezes the clock at the given time.
-    pub(in crate::db) fn set(&self, unix_milliseconds: i64) {
+    pub(in crate::db) fn set_time(&self, unix_milliseconds: i64) {
         let time = JULIAN_EPOCH_MILLISECONDS.saturating_add(unix_milliseconds);
         // SAFETY: the structure lives as long as `self`.
         unsafe { (*self.vfs).julian_milliseconds.store(time, Ordering::Relaxed) }
     }
 }
 
-impl Drop for Clock {
+impl Drop for WriterVfs {
     fn drop(&mut self) {
         // SAFETY: it was registered by `register`, connections that use it are closed (they are
         // dropped first), and nobody else frees it.
@@ -121,7 +121,7 @@ unsafe extern "C" fn open(
 ) -> c_int {
     // SAFETY: SQLite passes the structure that was registered, and a file of the size asked for.
     let drafted = unsafe {
-        let files = (*vfs.cast::<Vfs>()).files.as_ref();
+        let files = (*vfs.cast::<VfsState>()).files.as_ref();
         files.and_then(|files| draft::open(files, file, flags))
     };
     if let Some(code) = drafted {
@@ -129,11 +129,11 @@ unsafe extern "C" fn open(
     }
     // SAFETY: as above. The default VFS reads its own fields, so it is passed its own pointer.
     unsafe {
-        let default = (*vfs.cast::<Vfs>()).default;
+        let default = (*vfs.cast::<VfsState>()).default;
         let default_open = (*default).xOpen.expect("a VFS opens files");
         let code = default_open(default, name, file, flags, out_flags);
         if !(*file).pMethods.is_null() {
-            let methods = watched(&*(*file).pMethods, written_to(flags));
+            let methods = wrapped(&*(*file).pMethods, written_to(flags));
             (*file).pMethods = ptr::from_ref(methods).cast();
         }
         code
@@ -244,25 +244,25 @@ fn written_to(flags: c_int) -> Stat {
     }
 }
 
-fn watched(default: &'static ffi::sqlite3_io_methods, written: Stat) -> &'static Methods {
+fn wrapped(default: &'static ffi::sqlite3_io_methods, written: Stat) -> &'static WrappedMethods {
     let mut known = os::lock(&METHODS);
-    let is_it = |one: &&&Methods| ptr::eq(one.default, default) && one.written == written;
+    let is_it = |one: &&&WrappedMethods| ptr::eq(one.default, default) && one.written == written;
     if let Some(methods) = known.iter().find(is_it) {
         return methods;
     }
     let (write, truncate) = (Some(write as _), Some(truncate as _));
-    let mut watched = ffi::sqlite3_io_methods { xWrite: write, xTruncate: truncate, ..*default };
+    let mut wrapped = ffi::sqlite3_io_methods { xWrite: write, xTruncate: truncate, ..*default };
     match written {
-        Stat::WrittenWal => watched.xRead = Some(read_wal),
-        Stat::WrittenCheckpoint => watched.xFileControl = Some(control_main),
+        Stat::WrittenWal => wrapped.xRead = Some(read_wal),
+        Stat::WrittenCheckpoint => wrapped.xFileControl = Some(control_main),
         _ => {}
     }
-    let methods: &'static Methods = Box::leak(Box::new(Methods { watched, default, written }));
+    let methods: &'static WrappedMethods = Box::leak(Box::new(WrappedMethods { wrapped, default, written }));
     known.push(methods);
     methods
 }
 
-fn noticed(code: c_int) -> c_int {
+fn note_if_full(code: c_int) -> c_int {
     if code == ffi::SQLITE_FULL {
         note_disk_full();
     }
@@ -274,20 +274,20 @@ fn noticed(code: c_int) -> c_int {
 ///
 /// # Safety
 /// `code` must be the result of a method of `default` just called on `file`.
-unsafe fn judged(
+unsafe fn map_disk_full(
     file: *mut ffi::sqlite3_file,
     default: &ffi::sqlite3_io_methods,
     code: c_int,
 ) -> c_int {
     if code & 0xff != ffi::SQLITE_IOERR {
-        return noticed(code);
+        return note_if_full(code);
     }
     let mut errno: c_int = 0;
     let control = default.xFileControl.expect("a file tells its last error");
     // SAFETY: the file is open, and this call writes one number.
     let told = unsafe { control(file, ffi::SQLITE_FCNTL_LAST_ERRNO, (&raw mut errno).cast()) };
     let is_no_room = os::is_no_room(&io::Error::from_raw_os_error(errno));
-    if told == ffi::SQLITE_OK && is_no_room { noticed(ffi::SQLITE_FULL) } else { code }
+    if told == ffi::SQLITE_OK && is_no_room { note_if_full(ffi::SQLITE_FULL) } else { code }
 }
 
 unsafe extern "C" fn write(
@@ -296,7 +296,7 @@ unsafe extern "C" fn write(
     length: c_int,
     offset: ffi::sqlite3_int64,
 ) -> c_int {
-    if slices::skips_write() {
+    if sliced_checkpoint::skips_write() {
         return ffi::SQLITE_OK;
     }
     #[cfg(test)]
@@ -306,10 +306,10 @@ unsafe extern "C" fn write(
     meanwhile::run();
     // SAFETY: only files that `open` gave these methods come here, with SQLite's own arguments.
     unsafe {
-        let Methods { default, written, .. } = &*(*file).pMethods.cast::<Methods>();
+        let WrappedMethods { default, written, .. } = &*(*file).pMethods.cast::<WrappedMethods>();
         stats::add(*written, u64::try_from(length).unwrap_or(0));
         let code = default.xWrite.expect("a file can be written")(file, bytes, length, offset);
-        judged(file, default, code)
+        map_disk_full(file, default, code)
     }
 }
 
@@ -319,12 +319,12 @@ unsafe extern "C" fn read_wal(
     length: c_int,
     offset: ffi::sqlite3_int64,
 ) -> c_int {
-    match slices::before_read(offset.cast_unsigned(), length.unsigned_abs() as usize) {
-        Reading::Skipped => ffi::SQLITE_OK,
-        Reading::Refused => ffi::SQLITE_BUSY,
+    match sliced_checkpoint::before_read(offset.cast_unsigned(), length.unsigned_abs() as usize) {
+        FrameRead::Skipped => ffi::SQLITE_OK,
+        FrameRead::Refused => ffi::SQLITE_BUSY,
         // SAFETY: as above.
-        Reading::Done => unsafe {
-            let default = (*(*file).pMethods.cast::<Methods>()).default;
+        FrameRead::Allowed => unsafe {
+            let default = (*(*file).pMethods.cast::<WrappedMethods>()).default;
             default.xRead.expect("a file can be read")(file, into, length, offset)
         },
     }
@@ -336,11 +336,11 @@ unsafe extern "C" fn control_main(
     argument: *mut c_void,
 ) -> c_int {
     if matches!(opcode, ffi::SQLITE_FCNTL_CKPT_START | ffi::SQLITE_FCNTL_CKPT_DONE) {
-        slices::set_copying(opcode == ffi::SQLITE_FCNTL_CKPT_START);
+        sliced_checkpoint::set_copying(opcode == ffi::SQLITE_FCNTL_CKPT_START);
     }
     // SAFETY: as above.
     unsafe {
-        let default = (*(*file).pMethods.cast::<Methods>()).default;
+        let default = (*(*file).pMethods.cast::<WrappedMethods>()).default;
         default.xFileControl.expect("a file can be controlled")(file, opcode, argument)
     }
 }
@@ -348,8 +348,8 @@ unsafe extern "C" fn control_main(
 unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: ffi::sqlite3_int64) -> c_int {
     // SAFETY: as above.
     unsafe {
-        let default = (*(*file).pMethods.cast::<Methods>()).default;
-        judged(file, default, default.xTruncate.expect("a file can be cut")(file, size))
+        let default = (*(*file).pMethods.cast::<WrappedMethods>()).default;
+        map_disk_full(file, default, default.xTruncate.expect("a file can be cut")(file, size))
     }
 }
 
@@ -358,7 +358,7 @@ unsafe extern "C" fn current_time_milliseconds(
     time: *mut ffi::sqlite3_int64,
 ) -> c_int {
     // SAFETY: SQLite passes the registered structure and a valid output pointer.
-    unsafe { *time = (*vfs.cast::<Vfs>()).julian_milliseconds.load(Ordering::Relaxed) };
+    unsafe { *time = (*vfs.cast::<VfsState>()).julian_milliseconds.load(Ordering::Relaxed) };
     ffi::SQLITE_OK
 }
 
@@ -386,7 +386,7 @@ mod tests {
     /// Returns the injected error for this write, if any.
     pub(in crate::db) fn failure() -> Option<c_int> {
         match FAILURE.get() {
-            (0, code) => Some(noticed(code)),
+            (0, code) => Some(note_if_full(code)),
             (left, code) => {
                 FAILURE.set((left - 1, code));
                 None
@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn two_connections_have_two_times() {
-        let clocks = [Clock::register(), Clock::register()];
+        let clocks = [WriterVfs::register(), WriterVfs::register()];
         let times: Vec<String> = clocks
             .iter()
             .zip([0, 1_000_000_000_123])
@@ -405,7 +405,7 @@ mod tests {
                 let name = clock.name();
                 let connection =
                     Connection::open_in_memory_with_flags_and_vfs(flags, name).unwrap();
-                clock.set(time);
+                clock.set_time(time);
                 let sql = "SELECT strftime('%Y-%m-%d %H:%M:%f') || current_date";
                 connection.query_row(sql, [], |row| row.get(0)).unwrap()
             })

@@ -13,17 +13,17 @@ use super::once::Key;
 use super::place::Place;
 use super::size_limit::Growth;
 use crate::command::{Batch, Stamp, Statement};
-use crate::db::run::authorizer::Access;
-use crate::db::run::connection::{Writer, WriterSettings};
-use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
+use crate::db::run::authorizer::ConnectionMode;
+use crate::db::run::connection::{WriteConnection, WriterSettings};
+use crate::db::run::execute::{RowCounts, RowsOf, Executor, ExecError};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::raw;
-use crate::db::run::rows::Held;
+use crate::db::run::rows::RowBuffer;
 use crate::db::run::schema::{self, SchemaSize};
-use crate::db::run::trail::Trail;
-use crate::db::run::uncommitted::Uncommitted;
+use crate::db::run::effects::RequestEffects;
+use crate::db::run::uncommitted::UncommittedWrites;
 use crate::db::sql::class::Class;
 use crate::db::sql::foreign_keys::ForeignKeys;
 use crate::db::sql::scan;
@@ -83,8 +83,8 @@ pub struct Applied {
 pub(super) struct Committed {
     /// It is empty after a session's call that belongs in no entry.
     pub(super) applied: Vec<Applied>,
-    /// One for each of `applied`: see [`Trail::finish`].
-    pub(super) trails: Vec<Option<Box<Trail>>>,
+    /// One for each of `applied`: see [`RequestEffects::finish`].
+    pub(super) trails: Vec<Option<Box<RequestEffects>>>,
     /// The results of those that are calls.
     pub(super) called: Vec<Called>,
     /// Whether it is one request, which has changed the schema or many rows.
@@ -93,7 +93,7 @@ pub(super) struct Committed {
 
 /// The write connection that runs user SQL.
 pub struct Applier {
-    pub(in crate::db) writer: Writer,
+    pub(in crate::db) writer: WriteConnection,
     pub(super) place: Place,
     interrupter: Interrupter,
     /// The cluster's setting.
@@ -103,14 +103,14 @@ pub struct Applier {
     /// Set while a request with `transaction` runs.
     pub(super) keys: Option<RefCell<ForeignKeys>>,
     /// Set while a request without it runs alone.
-    pub(super) uncommitted: Option<RefCell<Uncommitted>>,
+    pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
     pub(super) served: Served,
-    pub(super) trail: RefCell<Trail>,
+    pub(super) trail: RefCell<RequestEffects>,
     /// Bytes of the rows that the request's statements have returned so far.
     held_bytes: Cell<u64>,
     /// Whether one of them has updated or deleted many rows.
     has_swept: Cell<bool>,
-    pub(super) counts: Cell<Counts>,
+    pub(super) counts: Cell<RowCounts>,
     pub(super) growth: Growth,
     /// The version of the schema after the last request that may have changed it.
     schema_version: Option<i32>,
@@ -182,7 +182,7 @@ impl Applier {
     /// connection in autocommit mode.
     pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
         self.writer.meter.start(0);
-        self.writer.guard.trusting(|| work(&self.writer.connection))
+        self.writer.authorizer.as_trusted(|| work(&self.writer.connection))
     }
 
     pub(super) fn alone(&mut self, task: &Task<'_>) -> Result<Committed, Fault> {
@@ -210,7 +210,7 @@ impl Applier {
     /// Whether the request has changed the schema or many rows so far.
     pub(super) fn is_sweeping(&self) -> bool {
         self.has_swept.get()
-            || self.writer.guard.reshaped.get()
+            || self.writer.authorizer.schema_changed.get()
             || self.writer.counters.total(&self.writer.connection) >= SWEEPING_ROWS
     }
 
@@ -227,37 +227,37 @@ impl Applier {
         batch: &Batch,
         statement: &Statement,
         shared: Option<u64>,
-    ) -> Result<Outcome, Stop> {
+    ) -> Result<Outcome, ExecError> {
         let (started, is_enclosed) = (Instant::now(), shared.is_some());
         let total = self.writer.connection.total_changes();
         let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };
-        let run = Run {
+        let run = Executor {
             qualify_columns: batch.qualify_columns,
             // Recompile statements whose authorization depends on the authorizer's state.
             keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
             before_each: &|| self.writer.meter.start(shared.unwrap_or(batch.instructions_max)),
-            trail: Some(&self.trail),
+            effects: Some(&self.trail),
             ..self.run(rows, is_enclosed)
         };
-        let mut held = Held::after(self.held_bytes.get());
-        let result = match run.text_into(statement, &mut held) {
+        let mut held = RowBuffer::after(self.held_bytes.get());
+        let result = match run.execute_into(statement, &mut held) {
             Ok(result) => {
                 self.held_bytes.set(held.bytes);
                 result.map_rows(|()| held.into_rows())
             }
-            Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
+            Err(ExecError::Failed(message)) => StatementResult::Failed(message),
+            Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
                 let reads = batch.returns_rows && Class::of(&statement.sql) == Class::Query;
                 let message = if reads { "query timeout" } else { "execute timeout" };
                 StatementResult::Failed(message.to_owned())
             }
-            Err(stop @ Stop::Interrupted) => return Err(Stop::Fault(stop.into_fault())),
-            Err(stop @ (Stop::Lost(_) | Stop::Fault(_))) => return Err(stop),
+            Err(stop @ ExecError::Interrupted) => return Err(ExecError::Fault(stop.into_fault())),
+            Err(stop @ (ExecError::TransactionLost(_) | ExecError::Fault(_))) => return Err(stop),
         };
         self.note_rows(&statement.sql, total);
         let outcome = Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) };
         self.end_text(statement, !has_failed(&outcome));
-        memory::keep(outcome.bytes()).map_err(|short| Stop::Fault(Fault::short_of(short)))?;
+        memory::keep(outcome.bytes()).map_err(|short| ExecError::Fault(Fault::short_of(short)))?;
         Ok(outcome)
     }
 
@@ -280,11 +280,11 @@ impl Applier {
         }
     }
 
-    pub(super) fn run(&self, rows: RowsOf, is_enclosed: bool) -> Run<'_> {
-        Run {
+    pub(super) fn run(&self, rows: RowsOf, is_enclosed: bool) -> Executor<'_> {
+        Executor {
             connection: &self.writer.connection,
-            guard: &self.writer.guard,
-            access: Access::Write,
+            authorizer: &self.writer.authorizer,
+            access: ConnectionMode::Write,
             rows,
             is_enclosed,
             qualify_columns: false,
@@ -294,7 +294,7 @@ impl Applier {
             counts: &self.counts,
             before_each: &|| (),
             recorder: self.place.recorder(),
-            trail: None,
+            effects: None,
             keys: self.keys.as_ref(),
             uncommitted: self.uncommitted.as_ref(),
         }
@@ -305,7 +305,7 @@ impl Applier {
         self.held_bytes.set(0);
         self.has_swept.set(false);
         self.trail.borrow_mut().start();
-        self.writer.clock.set(stamp.unix_milliseconds);
+        self.writer.vfs.set_time(stamp.unix_milliseconds);
         self.writer.generator.seed(stamp.seed);
         self.writer.counters.start(&self.writer.connection);
         raw::set_last_insert_rowid(&self.writer.connection, 0);
@@ -333,26 +333,26 @@ impl Applier {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);
-        if self.writer.guard.deferred.take() {
+        if self.writer.authorizer.deferred.take() {
             // Run this only when needed, because it makes SQLite recompile all statements.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
         }
-        self.writer.guard.take_pragmas();
+        self.writer.authorizer.take_pragmas();
         if self.lent_foreign_keys.is_none() {
             self.foreign_keys =
                 connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
         }
-        if self.writer.guard.analyzed.take() && !self.writer.guard.is_legacy() {
+        if self.writer.authorizer.analyzed.take() && !self.writer.authorizer.is_legacy() {
             self.raise_schema_version().map_err(error)?;
         }
-        let is_reshaped = self.writer.guard.reshaped.get();
-        if self.writer.guard.session_state.get() {
+        let is_reshaped = self.writer.authorizer.schema_changed.get();
+        if self.writer.authorizer.session_state.get() {
             let settings = WriterSettings { foreign_keys: self.foreign_keys };
             let writer = self.place.open(settings, self.interrupter.clone())?;
-            writer.guard.inherit(&self.writer.guard);
+            writer.authorizer.inherit(&self.writer.authorizer);
             (self.writer, self.lent_foreign_keys) = (writer, None);
             self.learn_page_size()?;
-        } else if self.writer.guard.reshaped.take() {
+        } else if self.writer.authorizer.schema_changed.take() {
             self.load_new_schema().map_err(error)?;
         }
         if is_reshaped && let Some(before) = self.schema_size {
@@ -365,18 +365,18 @@ impl Applier {
     }
 
     fn measure_schema(&self) -> Result<SchemaSize, Fault> {
-        let Writer { connection, guard, .. } = &self.writer;
-        guard.trusting(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
+        let WriteConnection { connection, authorizer: guard, .. } = &self.writer;
+        guard.as_trusted(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
     }
 
     /// The connection that has changed a schema plans differently from one that loads it.
     fn load_new_schema(&mut self) -> rusqlite::Result<()> {
-        let Writer { connection, guard, .. } = &self.writer;
-        let version = Some(guard.trusting(|| schema::version(connection))?);
+        let WriteConnection { connection, authorizer: guard, .. } = &self.writer;
+        let version = Some(guard.as_trusted(|| schema::version(connection))?);
         if std::mem::replace(&mut self.schema_version, version) != version && !guard.is_legacy() {
             guard.forget_schema(connection)?;
         }
-        guard.follow_schema(connection)
+        guard.refresh_schema(connection)
     }
 
     /// Makes all connections load the schema again, and with it the query planner's statistics.

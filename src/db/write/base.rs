@@ -16,9 +16,9 @@ use super::draft::Step;
 use super::page_writer::Writing;
 use crate::db::cache::{WriteBackCache, OldReads, PageSlots, StoredPages};
 use crate::db::files::page_sums::PageSums;
-use crate::db::run::checked::{self, Watch};
+use crate::db::run::checksum_vfs::{self, ChecksumRegistration};
 use crate::db::run::fault::{Fault, FaultKind};
-use crate::db::run::vfs::Clock;
+use crate::db::run::vfs::WriterVfs;
 use crate::db::run::{connection, meanwhile, raw};
 use crate::memory;
 
@@ -35,8 +35,8 @@ type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 /// The connection that writes pages. It must drop before its VFS and before the cache's files.
 pub(in crate::db) struct Base {
     connection: Connection,
-    _files: Clock,
-    _watch: Watch,
+    _files: WriterVfs,
+    _watch: ChecksumRegistration,
     pub(in crate::db) cache: WriteBackCache,
     pub(in crate::db) slots: Arc<PageSlots>,
     pub(in crate::db) old_reads: OldReads,
@@ -90,7 +90,7 @@ impl From<io::Error> for Unwritten {
 impl Base {
     /// Opens the database for writing, creating it if needed.
     pub(in crate::db) fn open(sums: &PageSums) -> Result<Self, Fault> {
-        let (path, watch, files) = (sums.database(), Watch::new(sums), Clock::register());
+        let (path, watch, files) = (sums.database(), ChecksumRegistration::new(sums), WriterVfs::register());
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
@@ -236,7 +236,7 @@ impl Base {
     /// Makes reads use the files as the last commit has left them, in place of the older pages.
     pub(in crate::db) fn show_commit(&mut self, pages: u32) -> Result<(), Fault> {
         let stored = self.cache.version().stored.after(pages).map_err(|error| {
-            Fault::final_trouble(format!("the WAL index cannot be read after a commit: {error}"))
+            Fault::fatal(format!("the WAL index cannot be read after a commit: {error}"))
         })?;
         (self.pages, self.has_stale_count) = (pages, false);
         let (old, _flushed) = self.cache.publish(|version| {
@@ -297,7 +297,7 @@ impl Files for Base {
     fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
         self.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
         let mut insert = self.connection.prepare_cached(INSERT)?;
-        checked::overwriting(number, || insert.execute((number, page))).map(drop)
+        checksum_vfs::overwriting(number, || insert.execute((number, page))).map(drop)
     }
 }
 

@@ -13,11 +13,11 @@ use serde_json::json;
 
 use super::apply::{Applied, Applier, Committed};
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
-use crate::db::run::connection::{Writer, without_foreign_keys};
-use crate::db::run::execute::{RowsOf, Run, Stop};
+use crate::db::run::connection::{WriteConnection, without_foreign_keys};
+use crate::db::run::execute::{RowsOf, Executor, ExecError};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
-use crate::db::run::stepping::Results;
+use crate::db::run::session_step::ResultBudget;
 use crate::db::session::{SessionContext, SessionStepResult, StepError, SessionStep, TempDatabase};
 use crate::db::sql::class::Class;
 use crate::db::sql::scan;
@@ -38,7 +38,7 @@ pub(crate) struct Call {
     pub(crate) continues: bool,
     /// The limit of each statement; 0 means the default.
     pub(crate) instructions_max: u64,
-    pub(crate) results: Results,
+    pub(crate) results: ResultBudget,
     pub(crate) is_gone: IsGone,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Called {
     /// At least one.
     pub(crate) done: Vec<SessionStepResult>,
     pub(crate) context: SessionContext,
-    pub(crate) results: Results,
+    pub(crate) results: ResultBudget,
     pub(crate) end: End,
     /// The statements for the log entry.
     pub(crate) asked: Asked,
@@ -131,11 +131,11 @@ impl Applier {
             return Err(Fault::stopped("the draft belongs to another transaction"));
         }
         let entered = if call.continues { Ok(()) } else { self.enter(call, stamp) };
-        self.writer.clock.set(stamp.unix_milliseconds);
+        self.writer.vfs.set_time(stamp.unix_milliseconds);
         match entered {
             Ok(()) => self.run_steps(call, &mut called)?,
-            Err(Stop::Failed(message)) => {
-                let failure = StepError::of_sqlite(self.writer.guard.take_code(), message);
+            Err(ExecError::Failed(message)) => {
+                let failure = StepError::of_sqlite(self.writer.authorizer.take_code(), message);
                 called.done.push(SessionStepResult::Failed(failure));
                 called.end = if call.opening.is_empty() { End::Committed } else { End::Aborted };
             }
@@ -178,21 +178,21 @@ impl Applier {
     }
 
     /// Makes the connection the session's.
-    fn enter(&mut self, call: &Call, stamp: Stamp) -> Result<(), Stop> {
-        self.limit_growth(stamp).map_err(Stop::Fault)?;
+    fn enter(&mut self, call: &Call, stamp: Stamp) -> Result<(), ExecError> {
+        self.limit_growth(stamp).map_err(ExecError::Fault)?;
         self.start(stamp);
         self.served = Served::default();
         if let Some(temporary) = &call.context.temporary {
-            self.writer.guard.session_state.set(true);
+            self.writer.authorizer.session_state.set(true);
             self.writer.meter.start(0);
-            let Writer { connection, guard, .. } = &mut self.writer;
-            let put = guard.trusting(|| temporary.put_on(connection.exclusively()));
-            put.map_err(|error| Stop::Fault(Fault::of(&error)))?;
+            let WriteConnection { connection, authorizer: guard, .. } = &mut self.writer;
+            let put = guard.as_trusted(|| temporary.put_on(connection.exclusively()));
+            put.map_err(|error| ExecError::Fault(Fault::of(&error)))?;
         }
         self.run(RowsOf::All, false).set_pragmas(&call.context)?;
         for sql in &call.opening {
             let statement = Statement::plain(sql);
-            Run { trail: Some(&self.trail), ..self.run(RowsOf::All, false) }.text(&statement)?;
+            Executor { effects: Some(&self.trail), ..self.run(RowsOf::All, false) }.execute(&statement)?;
             self.end_text(&statement, true);
             self.served.note(&statement, Some(0));
         }
@@ -213,9 +213,9 @@ impl Applier {
             let done = if is_due {
                 // Nobody would get the rows, or commit. Other writes must not wait for that.
                 let is_for_client = was_open || step.class().may_read();
-                self.writer.meter.serve(is_for_client.then(|| Arc::clone(&call.is_gone)));
+                self.writer.meter.watch_client(is_for_client.then(|| Arc::clone(&call.is_gone)));
                 let done = self.run_step(step, call.limit_of(step), called);
-                self.writer.meter.serve(None);
+                self.writer.meter.watch_client(None);
                 done?
             } else {
                 SessionStepResult::Skipped
@@ -246,11 +246,11 @@ impl Applier {
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
-        let run = Run {
+        let run = Executor {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
             before_each: &|| self.writer.meter.start(limit),
-            trail: Some(&self.trail),
+            effects: Some(&self.trail),
             ..self.run(RowsOf::All, false)
         };
         let Called { context, results, .. } = called;
@@ -263,7 +263,7 @@ impl Applier {
         };
         let done = match done {
             Ok(done) => done,
-            Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
+            Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
                 SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
             }
             Err(stop) => return Err(stop.into_fault()),
@@ -303,7 +303,7 @@ impl Applier {
             let is_deferred = self.unguarded(ask).map_err(fault)?;
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
-        if self.writer.guard.session_state.get() {
+        if self.writer.authorizer.session_state.get() {
             context.temporary = self.unguarded(TempDatabase::of).map_err(fault)?;
         }
         let served = std::mem::take(&mut self.served);

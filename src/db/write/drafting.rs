@@ -16,7 +16,7 @@ use crate::db::capture::{ChangeRecorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
-use crate::db::run::trail::Trail;
+use crate::db::run::effects::RequestEffects;
 use crate::db::state_machine::StateMachine;
 use crate::memory::{self, Job, Short};
 use crate::os;
@@ -54,7 +54,7 @@ pub struct Drafted {
     /// One result per request run. Later requests are not run once the entry is large enough.
     pub applied: Vec<Applied>,
     /// One for each of `applied`. It is `None` if all values of the request were written.
-    pub(crate) trails: Vec<Option<Box<Trail>>>,
+    pub(crate) trails: Vec<Option<Box<RequestEffects>>>,
     /// The checksums of the database before and after.
     pub checksums: (u64, u64),
     /// Whether anything has changed.
@@ -358,7 +358,7 @@ impl Drafting {
     }
 
     pub(in crate::db) fn is_legacy(&self) -> bool {
-        self.applier.writer.guard.is_legacy()
+        self.applier.writer.authorizer.is_legacy()
     }
 }
 

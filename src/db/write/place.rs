@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::draft;
 use crate::db::capture::ChangeRecorder;
 use crate::db::run::authorizer::Dialect;
-use crate::db::run::connection::{self, Writer, WriterSettings};
+use crate::db::run::connection::{self, WriteConnection, WriterSettings};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::Interrupter;
 
@@ -24,7 +24,7 @@ impl Place {
         &self,
         settings: WriterSettings,
         interrupter: Interrupter,
-    ) -> Result<Writer, Fault> {
+    ) -> Result<WriteConnection, Fault> {
         let mut writer = match self {
             Self::File(path) => connection::open_writer(path, settings, interrupter)?,
             Self::Draft(files, _) | Self::Legacy(files) => {

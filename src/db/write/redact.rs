@@ -11,7 +11,7 @@ use serde_json::{Deserializer, Value, json};
 
 use crate::command::history::LEFT_OUT;
 use crate::command::split_user;
-use crate::db::run::trail::{Fate, Trail};
+use crate::db::run::effects::{TextEffects, RequestEffects};
 use crate::db::sql::class::Class;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
@@ -27,14 +27,14 @@ pub(crate) fn set_keeps_parameters(keeps: bool) {
 }
 
 /// Redacts a recorded request, which may be cut short. Without `effects`, all of it was written.
-pub(crate) fn request(payload: Vec<u8>, trail: Option<&Trail>) -> Vec<u8> {
+pub(crate) fn request(payload: Vec<u8>, trail: Option<&RequestEffects>) -> Vec<u8> {
     let keeps = KEEPS_PARAMETERS.load(Ordering::Relaxed);
     if keeps && trail.is_none() {
         return payload;
     }
     let (json, user) = payload.split_at(split_user(&payload).0.len());
     let fate = |place| {
-        let mut fate = trail.map_or(Fate::WRITTEN, |trail| trail.fate(place));
+        let mut fate = trail.map_or(TextEffects::WRITTEN, |trail| trail.of_text(place));
         fate.taken = if keeps { fate.taken } else { 0 };
         fate
     };
@@ -54,7 +54,7 @@ pub(crate) fn script(sql: &str) -> String {
 }
 
 /// Copies what stands between the texts, because it tells queued requests apart.
-fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> Fate<'t>) -> Vec<u8> {
+fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8> {
     let (mut redacted, mut place) = (Vec::with_capacity(rest.len()), 0);
     while let [b'[' | b',', element @ ..] = rest.trim_ascii_start()
         && !element.starts_with(b"]")
@@ -69,7 +69,7 @@ fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> Fate<'t>) -> Vec<u8> {
         let (whole, behind) = element.split_at(values.byte_offset());
         let sql = parts.first().and_then(Value::as_str).unwrap_or_default();
         // An empty text is dropped before the request runs.
-        let own = if sql.is_empty() { Fate::default() } else { fate(place) };
+        let own = if sql.is_empty() { TextEffects::default() } else { fate(place) };
         place += usize::from(!sql.is_empty());
         match text(sql, parts.get(1..).unwrap_or_default(), own) {
             Some(text) => redacted.extend(text.to_string().into_bytes()),
@@ -82,14 +82,14 @@ fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> Fate<'t>) -> Vec<u8> {
 }
 
 /// Returns `None` if nothing is left out.
-fn text(sql: &str, parameters: &[Value], fate: Fate<'_>) -> Option<Value> {
+fn text(sql: &str, parameters: &[Value], fate: TextEffects<'_>) -> Option<Value> {
     let mut taken = fate.taken;
     let shown = without_literals(sql, |place, piece| {
         // Several statements may share a value, so one without an effect redacts all values.
-        if fate.is_idle(place) && Tokens::of(piece).any(is_variable) {
+        if fate.is_no_op(place) && Tokens::of(piece).any(is_variable) {
             taken = 0;
         }
-        fate.is_idle(place)
+        fate.is_no_op(place)
     });
     let kept = bound(sql, parameters, taken);
     (shown != sql || kept != parameters)
@@ -117,10 +117,10 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
 }
 
 /// Redacts the text in which the record ends. It keeps no parameters.
-fn cut_text(element: &[u8], fate: Fate<'_>) -> Vec<u8> {
+fn cut_text(element: &[u8], fate: TextEffects<'_>) -> Vec<u8> {
     let element = element.trim_ascii_start();
     let string = element.strip_prefix(b"[").unwrap_or(element);
-    let shown = |sql: &str| without_literals(sql, |place, _| fate.is_idle(place));
+    let shown = |sql: &str| without_literals(sql, |place, _| fate.is_no_op(place));
     if let Some(Ok(sql)) = Deserializer::from_slice(string).into_iter::<String>().next() {
         return json!([shown(&sql), [LEFT_OUT]]).to_string().into_bytes();
     }
@@ -169,7 +169,7 @@ mod tests {
     fn a_request_that_is_cut_anywhere_keeps_no_value() {
         let json = r#" [ "SELECT 'QQ\ud83d\ude00QQ', 77", ["", "QQ"], ["a ?", "QQ", {"b": 77}]]"#;
         for length in 0..=json.len() {
-            let redacted = array(&json.as_bytes()[..length], |_| Fate::default());
+            let redacted = array(&json.as_bytes()[..length], |_| TextEffects::default());
             assert!(!redacted.iter().any(|byte| b"Q7".contains(byte)), "{length}");
             let is_whole = serde_json::from_slice::<Value>(&redacted).is_ok();
             assert_eq!(is_whole, length == json.len(), "{length}");
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn queued_requests_stay_apart() {
-        let redacted = array(b"[\"a\"\r,[\"b ?\",1]\r, \"c\"]", |_| Fate::default());
+        let redacted = array(b"[\"a\"\r,[\"b ?\",1]\r, \"c\"]", |_| TextEffects::default());
         assert_eq!(redacted, b"[\"a\"\r,[\"b ?\",[\"left out\"]]\r, \"c\"]");
     }
 

@@ -15,10 +15,10 @@ use crate::command::{Stamp, Statement};
 use crate::db::export::dump::{LoosenedTable, VirtualModule};
 use crate::db::legacy::rules;
 use crate::db::run::connection::without_foreign_keys;
-use crate::db::run::execute::{RowsOf, Run, Stop};
+use crate::db::run::execute::{RowsOf, Executor, ExecError};
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, StatementResult};
-use crate::db::run::refusal::Refusal;
+use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::{authorizer, raw, schema};
 use crate::db::sql::class::Class;
 use crate::db::sql::foreign_keys::ForeignKeys;
@@ -59,16 +59,16 @@ impl Applier {
         // The authorizer would refuse some of a script's statements in a request.
         self.writer.connection.forget_compiled();
         self.rollback()?;
-        self.defend(self.writer.guard.is_legacy())?;
+        self.defend(self.writer.authorizer.is_legacy())?;
         self.enforce_foreign_keys(foreign_keys)?;
         let result = match result {
             Ok(result) => result,
-            Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Lost(why)) => {
+            Err(ExecError::Failed(message)) => StatementResult::Failed(message),
+            Err(ExecError::TransactionLost(why)) => {
                 let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 StatementResult::Failed(format!("the script was rolled back{why}"))
             }
-            Err(Stop::Interrupted) if self.writer.meter.take_exceeded() => {
+            Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
                 StatementResult::Failed("execute timeout".to_owned())
             }
             Err(stop) => return Err(stop.into_fault()),
@@ -76,10 +76,10 @@ impl Applier {
         Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
     }
 
-    fn script(&mut self, stamp: Stamp, source: &mut dyn Read) -> Result<StatementResult, Stop> {
+    fn script(&mut self, stamp: Stamp, source: &mut dyn Read) -> Result<StatementResult, ExecError> {
         self.start(stamp);
-        self.limit_growth(stamp).map_err(Stop::Fault)?;
-        let is_legacy = self.writer.guard.is_legacy();
+        self.limit_growth(stamp).map_err(ExecError::Fault)?;
+        let is_legacy = self.writer.authorizer.is_legacy();
         if !is_legacy {
             raw::set_changes(&self.writer.connection, 0);
         }
@@ -93,7 +93,7 @@ impl Applier {
         while let Some(sql) = next(&mut statements)? {
             number += 1;
             if !is_legacy {
-                self.enforce_foreign_keys(keys.follow(&sql)).map_err(Stop::Fault)?;
+                self.enforce_foreign_keys(keys.follow(&sql)).map_err(ExecError::Fault)?;
             }
             match if is_legacy { rules::part_of(&sql) } else { Part::of(&sql) } {
                 Part::Begin => is_open = true,
@@ -102,12 +102,12 @@ impl Applier {
                     self.lay_out(sql, stamp)?;
                 }
                 Part::ForeignKeys(on) if is_legacy && !begun => {
-                    self.enforce_foreign_keys(on).map_err(Stop::Fault)?;
+                    self.enforce_foreign_keys(on).map_err(ExecError::Fault)?;
                 }
                 Part::PassedOver | Part::ForeignKeys(_) => {}
                 part => {
                     if !begun {
-                        self.begin().map_err(Stop::Fault)?;
+                        self.begin().map_err(ExecError::Fault)?;
                         begun = true;
                     }
                     if let Part::VirtualTable { name, sql } = &part {
@@ -117,7 +117,7 @@ impl Applier {
                         self.define(&mut loosened, name, sql, number)?;
                         has_added = true;
                     } else if part == Part::Counters {
-                        self.unguarded(add_counters).map_err(|error| Stop::of(&error))?;
+                        self.unguarded(add_counters).map_err(|error| ExecError::of(&error))?;
                     } else if let Some(written) =
                         self.script_work(sql, &mut statements, &mut number, &mut checks_keys_last)?
                     {
@@ -127,16 +127,16 @@ impl Applier {
             }
         }
         if is_open {
-            return Err(Stop::Failed(CUT_SHORT.to_owned()));
+            return Err(ExecError::Failed(CUT_SHORT.to_owned()));
         }
         if checks_keys_last {
             self.check_keys()?;
         }
         if has_added {
-            self.raise_schema_version().map_err(|error| Stop::of(&error))?;
+            self.raise_schema_version().map_err(|error| ExecError::of(&error))?;
         }
         if begun {
-            self.commit().map_err(|error| Stop::of(&error))?;
+            self.commit().map_err(|error| ExecError::of(&error))?;
         }
         Ok(last)
     }
@@ -153,17 +153,17 @@ impl Applier {
         statements: &mut Statements<'_>,
         number: &mut u64,
         checks_keys_last: &mut bool,
-    ) -> Result<Option<StatementResult>, Stop> {
+    ) -> Result<Option<StatementResult>, ExecError> {
         let statement = Statement::plain(sql);
         let first = *number;
         let mut run = |number: &mut u64| self.script_statement(&statement, statements, number);
         match Class::of(&statement.sql) {
-            _ if self.writer.guard.is_legacy() => return run(number),
+            _ if self.writer.authorizer.is_legacy() => return run(number),
             Class::Create => {
                 return self
                     .writer
                     .with_short_sorts(|| run(number))
-                    .map_err(|error| Stop::of(&error))?;
+                    .map_err(|error| ExecError::of(&error))?;
             }
             Class::Insert => {}
             _ => return run(number),
@@ -171,17 +171,17 @@ impl Applier {
         if !*checks_keys_last {
             let lacks_parent = |why: &str| LACKS_PARENT.iter().any(|it| why.starts_with(it));
             match run(number) {
-                Err(Stop::Failed(why)) if *number == first && lacks_parent(&why) => {}
+                Err(ExecError::Failed(why)) if *number == first && lacks_parent(&why) => {}
                 other => return other,
             }
             *checks_keys_last = true;
         }
         without_foreign_keys(&self.writer.connection, || run(number))
-            .map_err(|error| Stop::of(&error))?
+            .map_err(|error| ExecError::of(&error))?
     }
 
     /// Fails if any row lacks its parent.
-    fn check_keys(&mut self) -> Result<(), Stop> {
+    fn check_keys(&mut self) -> Result<(), ExecError> {
         let orphan = self.unguarded(|connection| {
             // This forgets SQLite's count of deferred violations, which has missed the later rows.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF")?;
@@ -189,8 +189,8 @@ impl Applier {
                        FROM pragma_foreign_key_check";
             connection.query_row(sql, [], |row| row.get::<_, String>(0)).optional()
         });
-        let Some(orphan) = orphan.map_err(|error| Stop::of(&error))? else { return Ok(()) };
-        Err(Stop::Failed(format!(
+        let Some(orphan) = orphan.map_err(|error| ExecError::of(&error))? else { return Ok(()) };
+        Err(ExecError::Failed(format!(
             "FOREIGN KEY constraint failed: {orphan}; to allow that, begin the text with PRAGMA \
              foreign_keys=OFF"
         )))
@@ -201,38 +201,38 @@ impl Applier {
         statement: &Statement,
         statements: &mut Statements<'_>,
         number: &mut u64,
-    ) -> Result<Option<StatementResult>, Stop> {
-        let run = Run {
+    ) -> Result<Option<StatementResult>, ExecError> {
+        let run = Executor {
             before_each: &|| self.writer.meter.start(0),
             may_write_shadows: true,
             ..self.run(RowsOf::Returning, true)
         };
         let ran = run
-            .text(statement)
+            .execute(statement)
             .and_then(|first| Ok(run.rows_like(statement, statements, number)?.unwrap_or(first)));
         match ran {
             Ok(written @ StatementResult::Written { rows_affected: 1.., .. }) => Ok(Some(written)),
             Ok(_) => Ok(None),
-            Err(Stop::Failed(message)) => Err(failed_at(*number, &message)),
+            Err(ExecError::Failed(message)) => Err(failed_at(*number, &message)),
             Err(stop) => Err(stop),
         }
     }
 
     /// Inserts a virtual table directly into the schema, as sqlite3 dumps do. CREATE would also
     /// create the shadow tables, which the script is about to create itself.
-    fn add_virtual_table(&mut self, name: &str, sql: &str, number: u64) -> Result<(), Stop> {
+    fn add_virtual_table(&mut self, name: &str, sql: &str, number: u64) -> Result<(), ExecError> {
         let failed = |why: String| Err(failed_at(number, &why));
         if VirtualModule::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
-            return failed(Refusal::Internal.to_string());
+            return failed(AuthorizerDenial::Internal.to_string());
         }
         if name.to_ascii_lowercase().starts_with("sqlite_") {
             return failed(format!("object name reserved for internal use: {name}"));
         }
-        if !defines(name, sql).map_err(Stop::Fault)? {
+        if !defines(name, sql).map_err(ExecError::Fault)? {
             return failed(format!("the SQL given for virtual table {name} does not create it"));
         }
         // A rollback would not remove the table from this connection's cached schema.
-        self.writer.guard.session_state.set(true);
+        self.writer.authorizer.session_state.set(true);
         let added = self.unguarded(|connection| {
             let known = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE name=?1 COLLATE NOCASE)";
             if connection.query_row(known, [name], |row| row.get(0))? {
@@ -243,15 +243,15 @@ impl Applier {
         match added {
             Ok(true) => Ok(()),
             Ok(false) => failed(format!("table {name} already exists")),
-            Err(error) => failed(fault::classify(&error).map_err(Stop::Fault)?),
+            Err(error) => failed(fault::classify(&error).map_err(ExecError::Fault)?),
         }
     }
 
     /// Lets a pragma choose the layout of a database that is still empty.
-    fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), Stop> {
-        if schema::is_empty(&self.writer.connection).map_err(|error| Stop::of(&error))? {
-            self.run(RowsOf::Returning, false).text(&Statement::plain(sql))?;
-            self.learn_page_size().and_then(|()| self.limit_growth(stamp)).map_err(Stop::Fault)?;
+    fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), ExecError> {
+        if schema::is_empty(&self.writer.connection).map_err(|error| ExecError::of(&error))? {
+            self.run(RowsOf::Returning, false).execute(&Statement::plain(sql))?;
+            self.learn_page_size().and_then(|()| self.limit_growth(stamp)).map_err(ExecError::Fault)?;
         }
         Ok(())
     }
@@ -263,11 +263,11 @@ impl Applier {
         name: &str,
         sql: &str,
         number: u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ExecError> {
         // A rollback would not undo the change in this connection's cached schema.
-        self.writer.guard.session_state.set(true);
+        self.writer.authorizer.session_state.set(true);
         let is_done = self.unguarded(|connection| loosened.define(connection, name, sql));
-        if is_done.map_err(|error| Stop::of(&error))? {
+        if is_done.map_err(|error| ExecError::of(&error))? {
             return Ok(());
         }
         Err(failed_at(number, "table sqlite_master may not be modified"))
@@ -286,8 +286,8 @@ fn add_counters(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA writable_schema=OFF").and(added)
 }
 
-fn failed_at(number: u64, why: &str) -> Stop {
-    Stop::Failed(format!("{why} (statement {number})"))
+fn failed_at(number: u64, why: &str) -> ExecError {
+    ExecError::Failed(format!("{why} (statement {number})"))
 }
 
 fn sets_layout(pragma: &str) -> bool {
@@ -320,12 +320,12 @@ fn defines(name: &str, sql: &str) -> Result<bool, Fault> {
     }
 }
 
-fn next(statements: &mut Statements<'_>) -> Result<Option<String>, Stop> {
+fn next(statements: &mut Statements<'_>) -> Result<Option<String>, ExecError> {
     statements.next().map_err(|error| {
         let message = error.to_string();
         if error.kind() == io::ErrorKind::InvalidData {
-            return Stop::Failed(message);
+            return ExecError::Failed(message);
         }
-        Stop::Fault(Fault::new(FaultKind::InputOutput, message))
+        ExecError::Fault(Fault::new(FaultKind::InputOutput, message))
     })
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use super::apply::{Applied, Applier, Committed, Request, SWEEPING_ROWS, Task, has_failed};
 use crate::command::{Batch, Statement};
-use crate::db::run::execute::Stop;
+use crate::db::run::execute::ExecError;
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
 use crate::db::sql::scan;
@@ -57,7 +57,7 @@ impl Applier {
     /// Whether the request leaves the transaction alone, and its commit has no work of its own.
     /// Deferred foreign keys are checked at the commit, and some virtual tables write then.
     fn can_share(&self, request: Request<'_>) -> bool {
-        let (guard, cluster) = (&self.writer.guard, self.foreign_keys);
+        let (guard, cluster) = (&self.writer.authorizer, self.foreign_keys);
         let foreign_keys = request.foreign_keys().unwrap_or(cluster);
         let is_plain = |statement: &Statement| !scan::must_run_alone(&statement.sql);
         if foreign_keys != self.lent_foreign_keys.unwrap_or(cluster) {
@@ -96,7 +96,7 @@ impl Applier {
         self.rollback()?;
         self.counts.set(counts);
         // The attempt has changed nothing, so other connections have nothing to learn.
-        self.writer.guard.analyzed.take();
+        self.writer.authorizer.analyzed.take();
         self.clean_up()?;
         ended
     }
@@ -126,7 +126,7 @@ impl Applier {
                 }
             };
             let outcomes = match outcomes {
-                Some(outcomes) if !self.writer.guard.needs_cleanup() => outcomes,
+                Some(outcomes) if !self.writer.authorizer.needs_cleanup() => outcomes,
                 _ => return Ok(Sharing::Refused(place..place + 1)),
             };
             committed.applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });
@@ -152,7 +152,7 @@ impl Applier {
                 Ok(outcome) if !has_failed(&outcome) && (is_first || !self.is_sweeping()) => {
                     outcomes.push(outcome);
                 }
-                Err(Stop::Fault(fault)) => return Err(fault),
+                Err(ExecError::Fault(fault)) => return Err(fault),
                 Ok(_) | Err(_) => return Ok(None),
             }
         }

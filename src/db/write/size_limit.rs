@@ -5,7 +5,7 @@
 //! `max_page_count`. Exceeding it is a statement error that does not depend on the local disk.
 
 use crate::command::BLOCK_BYTES;
-use crate::db::run::connection::Writer;
+use crate::db::run::connection::WriteConnection;
 use crate::db::run::fault::Fault;
 
 /// SQLite's words for it, and for a full disk, which [`crate::db::run::fault`] tells apart.
@@ -23,7 +23,7 @@ pub(super) struct Growth {
 
 impl Growth {
     /// Creates the state for a connection that has no limit yet.
-    pub(super) fn of(writer: &Writer) -> Result<Self, Fault> {
+    pub(super) fn of(writer: &WriteConnection) -> Result<Self, Fault> {
         let found = writer.connection.pragma_query_value(None, "page_size", |row| row.get(0));
         let page_bytes: u32 = found.map_err(|error| Fault::of(&error))?;
         Ok(Self { page_bytes: u64::from(page_bytes), in_force: None })
@@ -31,7 +31,7 @@ impl Growth {
 
     /// Sets the limit, where 0 means none. Returns false if the database is already larger. The
     /// limit is then its current size, which another request may change.
-    pub(super) fn limit(&mut self, writer: &Writer, blocks_max: u64) -> Result<bool, Fault> {
+    pub(super) fn limit(&mut self, writer: &WriteConnection, blocks_max: u64) -> Result<bool, Fault> {
         let pages = match blocks_max {
             0 => PAGES_MAX,
             blocks => (blocks.saturating_mul(BLOCK_BYTES) / self.page_bytes).clamp(1, PAGES_MAX),
@@ -42,7 +42,7 @@ impl Growth {
         writer.meter.start(0);
         let sql = format!("PRAGMA main.max_page_count={pages}");
         let set = || writer.connection.query_row(&sql, [], |row| row.get::<_, i64>(0));
-        let set = writer.guard.trusting(set);
+        let set = writer.authorizer.as_trusted(set);
         let set = set.map_err(|error| Fault::of(&error))?;
         let is_exact = u64::try_from(set) == Ok(pages);
         self.in_force = is_exact.then_some(pages);

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use super::apply::{Applier, has_failed};
 use crate::command::Batch;
-use crate::db::run::execute::Stop;
+use crate::db::run::execute::ExecError;
 use crate::db::run::fault::{self, Fault};
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::sql::foreign_keys::ForeignKeys;
@@ -19,10 +19,10 @@ impl Applier {
     /// Runs a request without `transaction`. The caller rolls back what it leaves open.
     pub(super) fn one_by_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         // SQL from the log must do what its release did.
-        self.uncommitted = (!self.writer.guard.is_legacy()).then(RefCell::default);
+        self.uncommitted = (!self.writer.authorizer.is_legacy()).then(RefCell::default);
         let outcomes = self.until_aborted(batch);
         let uncommitted = self.uncommitted.take().unwrap_or_default().into_inner();
-        let mut outcomes = outcomes.map_err(Stop::into_fault)?;
+        let mut outcomes = outcomes.map_err(ExecError::into_fault)?;
         if uncommitted.is_aborted {
             uncommitted.fail(&mut outcomes, ABORTED);
             let result = StatementResult::Failed(NOT_RUN.to_owned());
@@ -35,7 +35,7 @@ impl Applier {
     }
 
     /// After an abort, the rest of the transaction would commit statement by statement.
-    fn until_aborted(&self, batch: &Batch) -> Result<Vec<Outcome>, Stop> {
+    fn until_aborted(&self, batch: &Batch) -> Result<Vec<Outcome>, ExecError> {
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for statement in &batch.statements {
             outcomes.push(self.outcome(batch, statement, None)?);
@@ -51,8 +51,8 @@ impl Applier {
     /// Runs all statements of a request in one transaction.
     pub(super) fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         self.begin()?;
-        self.writer.guard.grouped.set(true);
-        if !self.writer.guard.is_legacy() {
+        self.writer.authorizer.in_request_transaction.set(true);
+        if !self.writer.authorizer.is_legacy() {
             self.keys = Some(ForeignKeys::of_transaction(self.foreign_keys).into());
         }
         let mut outcomes = Vec::with_capacity(batch.statements.len());
@@ -62,11 +62,11 @@ impl Applier {
                 break;
             }
         }
-        self.writer.guard.grouped.set(false);
+        self.writer.authorizer.in_request_transaction.set(false);
         self.keys = None;
         self.enforce_foreign_keys(self.foreign_keys)?;
-        let outcomes: Result<Vec<Outcome>, Stop> = outcomes.into_iter().collect();
-        let mut outcomes = outcomes.map_err(Stop::into_fault)?;
+        let outcomes: Result<Vec<Outcome>, ExecError> = outcomes.into_iter().collect();
+        let mut outcomes = outcomes.map_err(ExecError::into_fault)?;
         if outcomes.last().is_some_and(has_failed) {
             self.rollback()?;
             self.forget_written();

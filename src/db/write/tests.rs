@@ -16,7 +16,7 @@ use crate::db::export::snapshot::Limits;
 use crate::db::run::connection::WriterSettings;
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
-use crate::db::run::stepping::Results;
+use crate::db::run::session_step::ResultBudget;
 use crate::db::run::vfs;
 use crate::db::session::{self, SessionContext, SessionStepResult, StepError};
 use crate::db::state_machine::{Options, StateMachine};
@@ -320,7 +320,7 @@ fn call(statements: &[&str]) -> Call {
         opening: Vec::new(),
         continues: false,
         instructions_max: 0,
-        results: Results::default(),
+        results: ResultBudget::default(),
         is_gone: std::sync::Arc::new(|| false),
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
 use super::files::mark::Standing;
 use super::run::fault::Fault;
-use super::run::slices::Slices;
+use super::run::sliced_checkpoint::SlicedCheckpoint;
 use super::state_machine::StateMachine;
 use super::write::base::Changed;
 use super::write::caching::Flush;
@@ -76,7 +76,7 @@ enum Stage {
 
 struct Copying {
     draining: Draining,
-    slices: Slices,
+    slices: SlicedCheckpoint,
     since: Instant,
     /// Whether the background thread has had its turn.
     was_aside: bool,
@@ -273,7 +273,7 @@ impl StateMachine {
                 let draining;
                 (self.marked, draining) = aside.wait();
                 let draining = draining.map_err(|error| error.fault())?;
-                let (slices, since) = (Slices::default(), os::now());
+                let (slices, since) = (SlicedCheckpoint::default(), os::now());
                 Some(Stage::Copying(Copying { draining, slices, since, was_aside: false }))
             }
             Stage::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::errand::Sender;
 use crate::db::readers::Gone;
-use crate::db::stepping::Results;
+use crate::db::session_step::ResultBudget;
 use crate::memory::{self, Held, Patience};
 
 /// Smaller results are not charged to the pool.
@@ -19,7 +19,7 @@ pub(crate) struct Visit {
     pub(crate) query_time_max: Option<Duration>,
     /// The limit of a statement in the draft; 0 means the default.
     pub(crate) instructions_max: u64,
-    pub(crate) results: Results,
+    pub(crate) results: ResultBudget,
     /// Whether this node has applied all writes that were acknowledged before the request.
     pub(crate) is_fresh: bool,
     /// Whether the request has committed anything, so that it must not be sent again.

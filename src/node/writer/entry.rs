@@ -11,7 +11,7 @@ use crate::db::apply::Applied;
 use crate::db::drafting::Drafted;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::redact;
-use crate::db::trail::Trail;
+use crate::db::effects::RequestEffects;
 use crate::node::loads::Staged;
 use crate::node::proposals::{Job, Made, Ran, Request};
 
@@ -55,7 +55,7 @@ pub(super) fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept)
 }
 
 /// Summarizes a request and its row counts for people who inspect the log.
-fn asked(request: &Request, applied: &Applied, trail: Option<&Trail>) -> Asked {
+fn asked(request: &Request, applied: &Applied, trail: Option<&RequestEffects>) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
         StatementResult::Written { rows_affected, .. } => Some(*rows_affected),

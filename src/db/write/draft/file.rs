@@ -10,7 +10,7 @@ use std::{io, ptr};
 use rusqlite::ffi;
 
 use super::{Draft, Scratch};
-use crate::db::run::fault::{Damage, note_disk_full};
+use crate::db::run::fault::{PageCorruption, note_disk_full};
 use crate::db::run::{meanwhile, vfs};
 use crate::os;
 
@@ -114,7 +114,7 @@ unsafe extern "C" fn read(
     };
     match read {
         Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
-        Err(error) if Damage::is(&error) => ffi::SQLITE_CORRUPT,
+        Err(error) if PageCorruption::is(&error) => ffi::SQLITE_CORRUPT,
         read => code(read.map(drop), ffi::SQLITE_IOERR_READ),
     }
 }

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::*;
 use crate::chance::Random;
 use crate::db::run::authorizer::Dialect;
-use crate::db::run::connection::{self, Writer, WriterSettings};
+use crate::db::run::connection::{self, WriteConnection, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::write::base::{Base, Changed};
 
@@ -40,14 +40,14 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE f USING fts5(x); CREATE VIRTUAL TABLE r USING rtree(id, x0, x1);
     CREATE TABLE log(x); CREATE TRIGGER tr AFTER INSERT ON t BEGIN INSERT INTO log VALUES(new.a); END";
 
-fn begin(base: &Base, folder: &Path, chain: Chain) -> (Writer, Arc<Mutex<Draft>>) {
+fn begin(base: &Base, folder: &Path, chain: Chain) -> (WriteConnection, Arc<Mutex<Draft>>) {
     let draft = Draft::new(base.cache.clone(), folder, chain);
     let draft = Arc::new(Mutex::new(draft));
     let files = Files { draft: Arc::clone(&draft), folder: folder.to_owned() };
     let settings = WriterSettings::default();
     let writer =
         connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
-    writer.guard.trusted.set(true);
+    writer.authorizer.trusted.set(true);
     writer.connection.execute_batch("PRAGMA cache_size=20").unwrap();
     (writer, draft)
 }

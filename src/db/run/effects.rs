@@ -9,21 +9,21 @@ use crate::db::sql::class::{self, Class};
 
 /// What became of the texts of one request.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trail {
+pub(crate) struct RequestEffects {
     /// For each statement that has succeeded, whether it has had an effect that lasts.
     effects: Vec<bool>,
-    texts: Vec<Text>,
+    texts: Vec<TextEnd>,
     /// The parameters that the statements of the running text have taken.
     taken: usize,
     /// The statements before this position are committed.
-    settled: usize,
+    committed: usize,
     /// The open savepoints, each with its position among the statements.
     savepoints: Vec<(String, usize)>,
-    has_idle: bool,
+    has_no_op: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Text {
+struct TextEnd {
     /// The position behind its last statement.
     end: usize,
     taken: usize,
@@ -32,31 +32,31 @@ struct Text {
 
 /// What became of one text. The default stands for a text that never ran.
 #[derive(Clone, Copy, Default)]
-pub(in crate::db) struct Fate<'t> {
+pub(in crate::db) struct TextEffects<'t> {
     effects: &'t [bool],
     has_succeeded: bool,
     /// How many values its statements have taken.
     pub(in crate::db) taken: usize,
 }
 
-impl Fate<'_> {
+impl TextEffects<'_> {
     /// Every statement has had an effect.
     pub(in crate::db) const WRITTEN: Self =
         Self { effects: &[], has_succeeded: true, taken: usize::MAX };
 
     /// Whether the statement at this position of the text has left nothing in the database.
-    pub(in crate::db) fn is_idle(self, place: usize) -> bool {
-        !self.effects.get(place).unwrap_or(&self.has_succeeded)
+    pub(in crate::db) fn is_no_op(self, position: usize) -> bool {
+        !self.effects.get(position).unwrap_or(&self.has_succeeded)
     }
 }
 
-impl Trail {
+impl RequestEffects {
     /// Begins a request, and keeps the memory.
     pub(in crate::db) fn start(&mut self) {
         self.effects.clear();
         self.texts.clear();
         self.savepoints.clear();
-        (self.taken, self.settled, self.has_idle) = (0, 0, false);
+        (self.taken, self.committed, self.has_no_op) = (0, 0, false);
     }
 
     /// Notes a statement that has succeeded, and has taken this many values.
@@ -89,20 +89,20 @@ impl Trail {
     }
 
     /// Notes that no transaction is open after a statement that has succeeded.
-    pub(super) fn settle(&mut self) {
-        self.settled = self.effects.len();
+    pub(super) fn note_commit(&mut self) {
+        self.committed = self.effects.len();
         self.savepoints.clear();
     }
 
     /// Notes that whatever was not committed is gone.
     pub(in crate::db) fn roll_back(&mut self) {
-        self.undo_from(self.settled);
-        self.settle();
+        self.undo_from(self.committed);
+        self.note_commit();
     }
 
-    fn undo_from(&mut self, place: usize) {
-        let undone = self.effects.get_mut(place..).unwrap_or_default();
-        self.has_idle |= !undone.is_empty();
+    fn undo_from(&mut self, position: usize) {
+        let undone = self.effects.get_mut(position..).unwrap_or_default();
+        self.has_no_op |= !undone.is_empty();
         undone.fill(false);
     }
 
@@ -115,24 +115,24 @@ impl Trail {
         let (names, values) = statement.parameters.parts();
         let given = names.len() + values.len();
         let effects = &self.effects[self.start_of(self.texts.len())..];
-        self.has_idle |= !has_succeeded || given > taken || effects.contains(&false);
-        self.texts.push(Text { end: self.effects.len(), taken, has_succeeded });
+        self.has_no_op |= !has_succeeded || given > taken || effects.contains(&false);
+        self.texts.push(TextEnd { end: self.effects.len(), taken, has_succeeded });
     }
 
     /// Ends a text that the entry does not record.
     pub(in crate::db) fn skip_text(&mut self) {
         self.effects.truncate(self.start_of(self.texts.len()));
-        (self.taken, self.settled) = (0, self.settled.min(self.effects.len()));
+        (self.taken, self.committed) = (0, self.committed.min(self.effects.len()));
     }
 
     /// Ends a request. Returns `None` if every value of it has gone into a lasting write.
     pub(in crate::db) fn finish(&mut self) -> Option<Box<Self>> {
-        self.has_idle.then(|| Box::new(std::mem::take(self)))
+        self.has_no_op.then(|| Box::new(std::mem::take(self)))
     }
 
-    pub(in crate::db) fn fate(&self, place: usize) -> Fate<'_> {
-        self.texts.get(place).map_or_else(Fate::default, |&Text { end, taken, has_succeeded }| {
-            Fate { effects: &self.effects[self.start_of(place)..end], has_succeeded, taken }
+    pub(in crate::db) fn of_text(&self, position: usize) -> TextEffects<'_> {
+        self.texts.get(position).map_or_else(TextEffects::default, |&TextEnd { end, taken, has_succeeded }| {
+            TextEffects { effects: &self.effects[self.start_of(position)..end], has_succeeded, taken }
         })
     }
 

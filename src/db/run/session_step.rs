@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::time::Instant;
 
-use super::counters::{Carried, Counters};
-use super::execute::{Counts, Run, Stop};
+use super::counters::{SessionTotals, ChangeCounters};
+use super::execute::{RowCounts, Executor, ExecError};
 use super::outcome::{Columns, Rows};
-use super::rows::{Enough, Fetched, Held, Sink};
+use super::rows::{SinkError, FetchedRow, RowBuffer, RowSink};
 use super::{compile, raw};
 use crate::command::Statement;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
@@ -16,7 +16,7 @@ use crate::db::sql::redefinition::Redefinition;
 
 /// The size of a request's results, and the limits of its reads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Results {
+pub(crate) struct ResultBudget {
     /// The bytes of its rows so far.
     pub(crate) bytes: u64,
     /// The limit for the rows of one read; 0 means none.
@@ -25,14 +25,14 @@ pub(crate) struct Results {
     pub(crate) read_instructions_max: u64,
 }
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Sets the session's pragmas. The authorizer checks them again, because the schema may have
     /// changed.
-    pub(in crate::db) fn set_pragmas(&self, context: &SessionContext) -> Result<(), Stop> {
+    pub(in crate::db) fn set_pragmas(&self, context: &SessionContext) -> Result<(), ExecError> {
         for (name, value) in &context.pragmas {
             if pragmas::is_of_session(name) {
                 let sql = format!("PRAGMA {name}='{}'", value.replace('\'', "''"));
-                self.text(&Statement::plain(sql))?;
+                self.execute(&Statement::plain(sql))?;
             }
         }
         Ok(())
@@ -43,18 +43,18 @@ impl Run<'_> {
         &self,
         step: &SessionStep,
         context: &mut SessionContext,
-        counters: &Counters,
-        results: &mut Results,
-    ) -> Result<SessionStepResult, Stop> {
-        self.guard.take_code();
+        counters: &ChangeCounters,
+        results: &mut ResultBudget,
+    ) -> Result<SessionStepResult, ExecError> {
+        self.authorizer.take_code();
         let done = match &step.kind {
             StepAction::Invalid(failure) => return Ok(SessionStepResult::Failed(failure.clone())),
             StepAction::Describe => self.describe(&step.statement.sql).map(SessionStepResult::Described),
             StepAction::Run(_) => self.run_step(step, context, counters, results).map(SessionStepResult::Ran),
         };
         match done {
-            Err(Stop::Failed(message)) => {
-                Ok(SessionStepResult::Failed(StepError::of_sqlite(self.guard.take_code(), message)))
+            Err(ExecError::Failed(message)) => {
+                Ok(SessionStepResult::Failed(StepError::of_sqlite(self.authorizer.take_code(), message)))
             }
             done => done,
         }
@@ -64,27 +64,27 @@ impl Run<'_> {
         &self,
         step: &SessionStep,
         context: &mut SessionContext,
-        counters: &Counters,
-        results: &mut Results,
-    ) -> Result<StepOutput, Stop> {
+        counters: &ChangeCounters,
+        results: &mut ResultBudget,
+    ) -> Result<StepOutput, ExecError> {
         let (connection, started) = (self.connection, Instant::now());
         let (class, total_before) = (step.class(), connection.total_changes());
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let SessionContext { changes, total_changes, .. } = *context;
         raw::set_changes(connection, changes);
-        counters.carry(Some(Carried { total_changes, total_before }));
-        self.guard.has_run.take();
-        let counts = Cell::new(Counts::NONE);
+        counters.set_session_totals(Some(SessionTotals { total_changes, total_before }));
+        self.authorizer.has_run.take();
+        let counts = Cell::new(RowCounts::NONE);
         let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
         let mut sink =
-            Wanted { held: Held::after(results.bytes), step, left: bytes_max, bytes_max };
-        let result = Run { counts: &counts, ..*self }.text_into(&step.statement, &mut sink);
-        counters.carry(None);
-        context.pragmas.extend(self.guard.take_pragmas());
+            StepSink { buffer: RowBuffer::after(results.bytes), step, left: bytes_max, bytes_max };
+        let result = Executor { counts: &counts, ..*self }.execute_into(&step.statement, &mut sink);
+        counters.set_session_totals(None);
+        context.pragmas.extend(self.authorizer.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();
         // A statement that fails on its way sets the counts too.
-        let has_failed = result.is_err() && self.guard.has_run.take() && class.changes_rows();
+        let has_failed = result.is_err() && self.authorizer.has_run.take() && class.changes_rows();
         if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
             context.total_changes = total_changes.saturating_add(added);
@@ -92,26 +92,26 @@ impl Run<'_> {
             context.last_insert_id = connection.last_insert_rowid();
         }
         result?;
-        results.bytes = sink.held.bytes;
+        results.bytes = sink.buffer.bytes;
         if connection.is_autocommit() {
             context.follow_pragma(step);
         }
         Ok(StepOutput {
-            rows: sink.held.into_rows(),
+            rows: sink.buffer.into_rows(),
             rows_changed: rows_changed.unwrap_or(0),
             last_insert_id: (class == Class::Insert).then_some(context.last_insert_id),
             time: started.elapsed(),
         })
     }
 
-    fn describe(&self, sql: &str) -> Result<StatementDescription, Stop> {
+    fn describe(&self, sql: &str) -> Result<StatementDescription, ExecError> {
         if Redefinition::of(sql).is_some() {
             return Ok(StatementDescription::default());
         }
         (self.before_each)();
-        let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error));
-        self.guard.take_concern();
-        self.guard.take_pragmas();
+        let compiled = compile::one(self.connection, sql).map_err(|error| self.exec_error(&error));
+        self.authorizer.take_event();
+        self.authorizer.take_pragmas();
         let Some(compiled) = compiled? else { return Ok(StatementDescription::default()) };
         let name = |place| compiled.parameter_name(place).map(str::to_owned);
         let Columns { names, declared } = self.columns(&compiled);
@@ -125,31 +125,31 @@ impl Run<'_> {
 }
 
 /// Buffers the rows if the step wants them.
-struct Wanted<'s> {
-    held: Held,
+struct StepSink<'s> {
+    buffer: RowBuffer,
     step: &'s SessionStep,
     left: u64,
     /// 0: no limit.
     bytes_max: u64,
 }
 
-impl Sink for Wanted<'_> {
+impl RowSink for StepSink<'_> {
     fn begin(&mut self, is_last: bool) {
-        self.held.begin(is_last);
+        self.buffer.begin(is_last);
     }
 
     fn columns(&mut self, columns: Columns) {
-        self.held.columns(columns);
+        self.buffer.columns(columns);
     }
 
-    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
+    fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError> {
         if !self.step.wants_rows {
             return Ok(());
         }
         if self.bytes_max != 0 {
             let left = self.left.checked_sub(row.encoded_bytes());
-            self.left = left.ok_or(Enough::TooLarge(self.bytes_max))?;
+            self.left = left.ok_or(SinkError::TooLarge(self.bytes_max))?;
         }
-        self.held.row(row)
+        self.buffer.row(row)
     }
 }

@@ -4,7 +4,7 @@ use crate::db::legacy::rules;
 
 /// Why a statement is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::db) enum Refusal {
+pub(in crate::db) enum AuthorizerDenial {
     #[error("not authorized: ATTACH, DETACH and VACUUM INTO are not available")]
     Attach,
     #[error("disallowed pragma")]

@@ -2,33 +2,33 @@
 
 use rusqlite::{Error, ffi};
 
-use super::authorizer::Access;
+use super::authorizer::ConnectionMode;
 use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
-use super::execute::{Run, Stop};
+use super::execute::{Executor, ExecError};
 use super::fault::{self, Fault};
 use crate::error_code::ErrorCode;
 use crate::memory::{self, Short};
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Without memory, SQLite may roll back the whole open transaction. The request's next
     /// statements would then commit one by one, so the request fails as a whole instead.
-    pub(super) fn after_step<T>(&self, result: Result<T, Stop>, was_open: bool) -> Result<T, Stop> {
+    pub(super) fn after_step<T>(&self, result: Result<T, ExecError>, was_open: bool) -> Result<T, ExecError> {
         memory::next_statement();
         // A request with `transaction` ends at its first failure anyway.
-        let is_lost = was_open && self.connection.is_autocommit() && !self.guard.grouped.get();
+        let is_lost = was_open && self.connection.is_autocommit() && !self.authorizer.in_request_transaction.get();
         if is_lost && let Some(uncommitted) = self.uncommitted {
-            if result.is_err() && self.guard.has_met_limit() {
+            if result.is_err() && self.authorizer.has_met_limit() {
                 uncommitted.borrow_mut().is_aborted = true;
             } else {
                 // The SQL has ended it, perhaps with OR ROLLBACK or RAISE.
-                uncommitted.borrow_mut().settle();
+                uncommitted.borrow_mut().end_transaction();
             }
         }
         match &result {
-            Err(Stop::Failed(why)) if is_lost && self.access == Access::Write => {
+            Err(ExecError::Failed(why)) if is_lost && self.access == ConnectionMode::Write => {
                 match ErrorCode::of_message(why) {
-                    Some(ErrorCode::MemoryLimit) => Err(Stop::Fault(Fault::short_of(Short::Never))),
-                    Some(ErrorCode::MemoryBusy) => Err(Stop::Fault(Fault::short_of(Short::Now))),
+                    Some(ErrorCode::MemoryLimit) => Err(ExecError::Fault(Fault::short_of(Short::Never))),
+                    Some(ErrorCode::MemoryBusy) => Err(ExecError::Fault(Fault::short_of(Short::Now))),
                     _ => result,
                 }
             }
@@ -37,11 +37,11 @@ impl Run<'_> {
     }
 
     /// Explains an error with this primary code, if the budget has caused it.
-    pub(super) fn beyond_budget(&self, code: i32, error: &Error) -> Option<Stop> {
+    pub(super) fn beyond_budget(&self, code: i32, error: &Error) -> Option<ExecError> {
         let bytes_max = written_bytes_max();
-        let is_limited = self.access == Access::Write && !self.guard.is_legacy();
+        let is_limited = self.access == ConnectionMode::Write && !self.authorizer.is_legacy();
         if code == ffi::SQLITE_TOOBIG && is_limited && bytes_max < VALUE_BYTES_MAX {
-            return Some(Stop::Failed(format!(
+            return Some(ExecError::Failed(format!(
                 "{}: this node writes values and rows of up to {bytes_max} bytes, raise \
                  -memory-max for larger ones",
                 fault::message(error)
@@ -51,22 +51,22 @@ impl Run<'_> {
         memory::next_statement();
         let short = memory::shortage()?;
         match code {
-            ffi::SQLITE_NOMEM => Some(Stop::short_of(short)),
-            ffi::SQLITE_INTERRUPT | ffi::SQLITE_ERROR if is_refused => Some(Stop::short_of(short)),
+            ffi::SQLITE_NOMEM => Some(ExecError::short_of(short)),
+            ffi::SQLITE_INTERRUPT | ffi::SQLITE_ERROR if is_refused => Some(ExecError::short_of(short)),
             // The draft's file reports a refusal in this way.
-            ffi::SQLITE_IOERR if is_refused => Some(Stop::Fault(Fault::short_of(short))),
+            ffi::SQLITE_IOERR if is_refused => Some(ExecError::Fault(Fault::short_of(short))),
             _ => None,
         }
     }
 }
 
-impl Stop {
+impl ExecError {
     /// A statement that can never fit fails by itself. One that could fit fails its whole request,
     /// which the client may send again.
     pub(super) fn short_of(short: Short) -> Self {
         match short {
-            Short::Never => Stop::Failed(short.to_string()),
-            Short::Now => Stop::Fault(Fault::short_of(short)),
+            Short::Never => ExecError::Failed(short.to_string()),
+            Short::Now => ExecError::Fault(Fault::short_of(short)),
         }
     }
 }

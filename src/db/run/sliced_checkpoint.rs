@@ -9,12 +9,12 @@ use std::cell::RefCell;
 use crate::db::files::wal::FRAME_HEADER_BYTES;
 
 thread_local! {
-    static ACTIVE: RefCell<Option<Slices>> = const { RefCell::new(None) };
+    static ACTIVE: RefCell<Option<SlicedCheckpoint>> = const { RefCell::new(None) };
 }
 
 /// The progress of one checkpoint. No transaction may write the WAL until it has ended.
 #[derive(Default)]
-pub(in crate::db) struct Slices {
+pub(in crate::db) struct SlicedCheckpoint {
     /// For each frame, whether it was copied.
     done: Vec<bool>,
     /// Pages that this attempt may still copy.
@@ -26,13 +26,13 @@ pub(in crate::db) struct Slices {
 
 /// What becomes of a read of the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reading {
-    Done,
+pub(super) enum FrameRead {
+    Allowed,
     Skipped,
     Refused,
 }
 
-impl Slices {
+impl SlicedCheckpoint {
     /// Runs a checkpoint that copies `pages` at most. Also returns whether that limit has ended it.
     /// After an error, the progress is unknown and must be dropped.
     pub(in crate::db) fn attempt<T>(
@@ -56,18 +56,18 @@ impl Slices {
         self.done[frame as usize] = true;
     }
 
-    fn read(&mut self, frame: u32) -> Reading {
+    fn read(&mut self, frame: u32) -> FrameRead {
         self.skips_write = self.is_done(frame);
         if self.skips_write {
-            return Reading::Skipped;
+            return FrameRead::Skipped;
         }
         self.is_cut = self.left == 0;
         if self.is_cut {
-            return Reading::Refused;
+            return FrameRead::Refused;
         }
         self.left -= 1;
         self.note_done(frame);
-        Reading::Done
+        FrameRead::Allowed
     }
 }
 
@@ -77,12 +77,12 @@ pub(super) fn set_copying(is_copying: bool) {
 }
 
 /// Decides about a read of `length` bytes of the WAL.
-pub(super) fn before_read(offset: u64, length: usize) -> Reading {
+pub(super) fn before_read(offset: u64, length: usize) -> FrameRead {
     ACTIVE.with_borrow_mut(|active| {
         let frame = u32::try_from(offset / (length + FRAME_HEADER_BYTES) as u64);
         match (active, frame) {
             (Some(slices), Ok(frame)) if slices.is_copying => slices.read(frame),
-            _ => Reading::Done,
+            _ => FrameRead::Allowed,
         }
     })
 }

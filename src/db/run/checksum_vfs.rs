@@ -14,7 +14,7 @@ use std::{fs, ptr, slice};
 
 use rusqlite::ffi;
 
-use super::fault::{Damage, note_disk_full};
+use super::fault::{PageCorruption, note_disk_full};
 use super::vfs;
 use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::page_sums::{PageLocation, PageSums};
@@ -30,13 +30,13 @@ const IOCAP_SUBPAGE_READ: c_int = 0x8000;
 /// The page size in the database's header (SQLite: fileformat2.html, section 1.3.2).
 const PAGE_SIZE_AT: usize = 16;
 
-type Methods = ffi::sqlite3_io_methods;
+type IoMethods = ffi::sqlite3_io_methods;
 
 /// The databases that are checked, the latest last.
-static WATCHED: Mutex<Vec<(PathBuf, PageSums)>> = Mutex::new(Vec::new());
+static CHECKED_DATABASES: Mutex<Vec<(PathBuf, PageSums)>> = Mutex::new(Vec::new());
 
 /// Our methods for each of SQLite's tables of methods.
-static METHODS: Mutex<Vec<(&'static Methods, &'static Methods)>> = Mutex::new(Vec::new());
+static METHODS: Mutex<Vec<(&'static IoMethods, &'static IoMethods)>> = Mutex::new(Vec::new());
 
 thread_local! {
     /// The page that this thread overwrites as a whole, or 0.
@@ -44,26 +44,26 @@ thread_local! {
 }
 
 /// Connections that open a database through this VFS are checked, until this is dropped.
-pub(in crate::db) struct Watch(PathBuf);
+pub(in crate::db) struct ChecksumRegistration(PathBuf);
 
 /// What follows SQLite's own state of an open file.
-struct Tail {
-    default: &'static Methods,
+struct CheckedFile {
+    default: &'static IoMethods,
     sums: PageSums,
     is_wal: bool,
 }
 
-impl Watch {
+impl ChecksumRegistration {
     pub(in crate::db) fn new(sums: &PageSums) -> Self {
         let path = canonical(sums.database());
-        os::lock(&WATCHED).push((path.clone(), sums.clone()));
+        os::lock(&CHECKED_DATABASES).push((path.clone(), sums.clone()));
         Self(path)
     }
 }
 
-impl Drop for Watch {
+impl Drop for ChecksumRegistration {
     fn drop(&mut self) {
-        let mut watched = os::lock(&WATCHED);
+        let mut watched = os::lock(&CHECKED_DATABASES);
         let _oldest =
             watched.iter().position(|(path, _)| *path == self.0).map(|at| watched.remove(at));
     }
@@ -83,7 +83,7 @@ pub(in crate::db) fn name() -> &'static CStr {
     REGISTERED.get_or_init(|| {
         // SAFETY: the default VFS is static, and is plain data that may be copied.
         let mut ours = unsafe { *vfs::default() };
-        ours.szOsFile = c_int::try_from(tail_at() + size_of::<Tail>()).expect("it is small");
+        ours.szOsFile = c_int::try_from(tail_at() + size_of::<CheckedFile>()).expect("it is small");
         (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
         ours.xOpen = Some(open);
         // SAFETY: the structure is never freed. Registering only links a list.
@@ -102,7 +102,7 @@ fn tail_at() -> usize {
     static AT: OnceLock<usize> = OnceLock::new();
     // SAFETY: the default VFS is static.
     let own = || unsafe { (*vfs::default()).szOsFile }.unsigned_abs() as usize;
-    *AT.get_or_init(|| own().next_multiple_of(align_of::<Tail>()))
+    *AT.get_or_init(|| own().next_multiple_of(align_of::<CheckedFile>()))
 }
 
 /// The file itself need not exist yet.
@@ -113,17 +113,17 @@ fn canonical(path: &Path) -> PathBuf {
 
 /// # Safety
 /// `file` must have the size that this VFS asks for. SQLite aligns it to 8 bytes.
-unsafe fn tail(file: *mut ffi::sqlite3_file) -> *mut Tail {
+unsafe fn tail(file: *mut ffi::sqlite3_file) -> *mut CheckedFile {
     // SAFETY: the caller guarantees the space.
     unsafe { file.byte_add(tail_at()).cast() }
 }
 
-fn methods_over(default: &'static Methods) -> &'static Methods {
+fn methods_over(default: &'static IoMethods) -> &'static IoMethods {
     let mut known = os::lock(&METHODS);
     if let Some((_, ours)) = known.iter().find(|(other, _)| ptr::eq(*other, default)) {
         return ours;
     }
-    let ours = Box::leak(Box::new(Methods {
+    let ours = Box::leak(Box::new(IoMethods {
         // Later versions may map the file into memory.
         iVersion: default.iVersion.min(2),
         xClose: Some(close),
@@ -157,9 +157,9 @@ unsafe extern "C" fn open(
         }
         let database = CStr::from_ptr(ffi::sqlite3_filename_database(name)).to_bytes();
         let database = canonical(Path::new(OsStr::from_bytes(database)));
-        if let Some((_, sums)) = os::lock(&WATCHED).iter().rfind(|(path, _)| *path == database) {
+        if let Some((_, sums)) = os::lock(&CHECKED_DATABASES).iter().rfind(|(path, _)| *path == database) {
             let default = &*(*file).pMethods;
-            tail(file).write(Tail { default, sums: sums.clone(), is_wal });
+            tail(file).write(CheckedFile { default, sums: sums.clone(), is_wal });
             (*file).pMethods = methods_over(default);
         }
         code
@@ -195,7 +195,7 @@ unsafe extern "C" fn read(
         };
         (tail, code, bytes)
     };
-    let Some(place) = tail.place(at.cast_unsigned(), bytes.len()) else {
+    let Some(location) = tail.location(at.cast_unsigned(), bytes.len()) else {
         // SQLite takes the page size from a read of the header alone. A wrong one would make all
         // later reads miss the pages.
         if !tail.is_wal
@@ -211,16 +211,16 @@ unsafe extern "C" fn read(
     };
     let overwritten = OVERWRITTEN.get();
     let is_overwritten = |id: Option<PageId>| id.is_some_and(|id| id.page == overwritten);
-    if overwritten > 1 && tail.sums.at(place).is_ok_and(is_overwritten) {
+    if overwritten > 1 && tail.sums.at(location).is_ok_and(is_overwritten) {
         return ffi::SQLITE_OK;
     }
-    tail.sums.check(place, bytes).map_or_else(|error| code_of(&error), |()| ffi::SQLITE_OK)
+    tail.sums.check(location, bytes).map_or_else(|error| code_of(&error), |()| ffi::SQLITE_OK)
 }
 
 /// The result code for a page that could not be read.
 pub(in crate::db) fn code_of(error: &std::io::Error) -> c_int {
     // SQLite would end the transaction after an I/O error, and so after each damaged page.
-    if Damage::is(error) { ffi::SQLITE_CORRUPT } else { ffi::SQLITE_IOERR_READ }
+    if PageCorruption::is(error) { ffi::SQLITE_CORRUPT } else { ffi::SQLITE_IOERR_READ }
 }
 
 unsafe extern "C" fn write(
@@ -265,16 +265,16 @@ unsafe extern "C" fn characteristics(file: *mut ffi::sqlite3_file) -> c_int {
     }
 }
 
-impl Tail {
+impl CheckedFile {
     /// The page that these bytes of the file are, if they are exactly one.
-    fn place(&self, at: u64, length: usize) -> Option<PageLocation> {
+    fn location(&self, at: u64, length: usize) -> Option<PageLocation> {
         let page_bytes = self.sums.page_bytes();
-        let place = if self.is_wal {
+        let location = if self.is_wal {
             PageLocation::Frame(wal::frame_at(page_bytes, at)?)
         } else {
             PageLocation::Main(u32::try_from(at / u64::from(page_bytes) + 1).ok()?)
         };
-        (length == page_bytes as usize && self.sums.offset(place) == at).then_some(place)
+        (length == page_bytes as usize && self.sums.offset(location) == at).then_some(location)
     }
 
     /// SQLite writes the WAL's header, each frame's header and each page in one call of its own.
@@ -282,7 +282,7 @@ impl Tail {
         let Self { sums, is_wal, .. } = self;
         let frame = wal::frame_at(sums.page_bytes(), at);
         let begins = |frame: &u32| wal::frame_offset(sums.page_bytes(), *frame) == at;
-        match self.place(at, bytes.len()) {
+        match self.location(at, bytes.len()) {
             Some(PageLocation::Main(page)) => return sums.note_page(page, bytes),
             Some(PageLocation::Frame(frame)) => sums.note_frame_page(frame, bytes),
             None if !is_wal => {}

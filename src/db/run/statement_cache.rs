@@ -13,7 +13,7 @@ use std::rc::Rc;
 use rusqlite::{Connection, PrepFlags, Result, Statement};
 
 /// Field order matters: the statements must drop before the connection.
-pub(in crate::db) struct Keeping {
+pub(in crate::db) struct CachingConnection {
     /// The one that was used last is at the end.
     statements: RefCell<Vec<(Box<str>, Statement<'static>)>>,
     statements_max: usize,
@@ -22,9 +22,9 @@ pub(in crate::db) struct Keeping {
 }
 
 // SAFETY: a connection may move between threads, and all that refers to this one moves with it.
-unsafe impl Send for Keeping {}
+unsafe impl Send for CachingConnection {}
 
-impl Keeping {
+impl CachingConnection {
     pub(in crate::db) fn new(connection: Connection, statements_max: usize) -> Self {
         Self { statements: RefCell::default(), statements_max, connection: Rc::new(connection) }
     }
@@ -38,9 +38,9 @@ impl Keeping {
         work: impl for<'c> FnOnce(&mut Statement<'c>) -> (T, bool),
     ) -> Result<T> {
         let sql = sql.trim();
-        let place = self.statements.borrow().iter().rposition(|(text, _)| **text == *sql);
-        let (text, mut compiled) = match place {
-            Some(place) => self.statements.borrow_mut().remove(place),
+        let position = self.statements.borrow().iter().rposition(|(text, _)| **text == *sql);
+        let (text, mut compiled) = match position {
+            Some(position) => self.statements.borrow_mut().remove(position),
             None => (sql.into(), self.compile(sql)?),
         };
         let (result, keeps) = work(&mut compiled);
@@ -74,7 +74,7 @@ impl Keeping {
     }
 }
 
-impl Deref for Keeping {
+impl Deref for CachingConnection {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
@@ -90,19 +90,19 @@ mod tests {
 
     #[test]
     fn a_statement_is_not_compiled_again_for_each_value() {
-        let keeping = Keeping::new(Connection::open_in_memory().unwrap(), 2);
-        keeping.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES(5), (6), (6)").unwrap();
+        let connection = CachingConnection::new(Connection::open_in_memory().unwrap(), 2);
+        connection.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES(5), (6), (6)").unwrap();
         let count = |value: i64| {
             let run = |compiled: &mut Statement<'_>| {
                 let rows: i64 = compiled.query_row([value], |row| row.get(0)).unwrap();
                 let counts = [StatementStatus::Run, StatementStatus::RePrepare];
                 ((rows, counts.map(|what| compiled.get_status(what))), true)
             };
-            keeping.with_compiled("SELECT count(*) FROM t WHERE a = ?", run).unwrap()
+            connection.with_compiled("SELECT count(*) FROM t WHERE a = ?", run).unwrap()
         };
         assert_eq!([count(5), count(6), count(7)], [(1, [1, 0]), (2, [2, 0]), (0, [3, 0])]);
         for other in ["SELECT 1", "SELECT 2"] {
-            keeping.with_compiled(other, |_| ((), true)).unwrap();
+            connection.with_compiled(other, |_| ((), true)).unwrap();
         }
         assert_eq!(count(5), (1, [1, 0]), "it has made room for the others");
     }

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
 
-use super::schema::Schema;
+use super::schema::SchemaSummary;
 use super::{compile, raw};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 
 /// The name of the savepoint, and of the temporary table.
-const PARKED: &str = "quorlite_redefined";
+const STAGING: &str = "quorlite_redefined";
 
 const TABLE: &str = "SELECT name, sql, rootpage = 0 OR name LIKE 'sqlite!_%' ESCAPE '!'
     FROM main.sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
@@ -47,7 +47,7 @@ const IS_UNIQUE: &str = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main
 
 /// A foreign key. `to` has `None` where the parent lacks the column.
 #[derive(PartialEq)]
-struct Key {
+struct KeyColumns {
     child: String,
     parent: String,
     from: Vec<String>,
@@ -55,81 +55,81 @@ struct Key {
 }
 
 /// The foreign keys that have a column at either end.
-struct Keys {
+struct AffectedKeys {
     column: String,
     is_unique: bool,
     /// Each key with the number of its rows that have no parent.
-    orphans: Vec<(Key, i64)>,
+    orphans: Vec<(KeyColumns, i64)>,
 }
 
-struct Column {
+struct ColumnFlags {
     name: String,
     is_key: bool,
     is_generated: bool,
 }
 
 /// Changes the column, or nothing. Foreign keys must be off. `renew` gives a new time limit.
-pub(super) fn run(connection: &Connection, wish: &Redefinition, renew: &dyn Fn()) -> Result<()> {
+pub(super) fn run(connection: &Connection, redefinition: &Redefinition, renew: &dyn Fn()) -> Result<()> {
     let (was_open, row_id) = (!connection.is_autocommit(), connection.last_insert_rowid());
-    connection.execute_batch(&format!("SAVEPOINT {PARKED}"))?;
+    connection.execute_batch(&format!("SAVEPOINT {STAGING}"))?;
     let changes = connection.changes();
-    let done = rebuild(connection, wish);
+    let done = rebuild(connection, redefinition);
     raw::set_changes(connection, changes);
     raw::set_last_insert_rowid(connection, row_id);
     renew();
-    let done = done.and_then(|()| connection.execute_batch(&format!("RELEASE {PARKED}")));
+    let done = done.and_then(|()| connection.execute_batch(&format!("RELEASE {STAGING}")));
     // After some errors, SQLite has rolled back the whole transaction.
     if done.is_err() && !connection.is_autocommit() {
-        let undo = format!("ROLLBACK TO {PARKED}; RELEASE {PARKED}");
+        let undo = format!("ROLLBACK TO {STAGING}; RELEASE {STAGING}");
         connection.execute_batch(if was_open { &undo } else { "ROLLBACK" })?;
     }
     done
 }
 
-fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
-    let (table, sql) = find_table(connection, wish)?;
+fn rebuild(connection: &Connection, redefinition: &Redefinition) -> Result<()> {
+    let (table, sql) = find_table(connection, redefinition)?;
     let (quoted, old) = (format!("main.{}", quote_name(&table)), columns(connection, &table)?);
-    let place = old.iter().position(|column| column.name.eq_ignore_ascii_case(&wish.column));
-    let place = place.ok_or_else(|| refusal(format!("no such column: {table}.{}", wish.column)))?;
+    let position = old.iter().position(|column| column.name.eq_ignore_ascii_case(&redefinition.column));
+    let position = position.ok_or_else(|| refusal(format!("no such column: {table}.{}", redefinition.column)))?;
     let mut others = connection.prepare(INDEXES_AND_TRIGGERS)?;
     let others = others.query_map([&table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
     let counter = counter(connection, &table, &sql)?;
-    let values = count(connection, &quoted, &old[place])?;
-    let keys = Keys::of(connection, &table, &old[place].name)?;
+    let values = count(connection, &quoted, &old[position])?;
+    let keys = AffectedKeys::of(connection, &table, &old[position].name)?;
 
-    let mut parked: Vec<String> = (0..old.len()).map(|place| format!("c{place}")).collect();
-    connection.execute_batch(&format!("CREATE TEMP TABLE {PARKED}({})", parked.join(",")))?;
+    let mut staged: Vec<String> = (0..old.len()).map(|position| format!("c{position}")).collect();
+    connection.execute_batch(&format!("CREATE TEMP TABLE {STAGING}({})", staged.join(",")))?;
     let mut names: Vec<String> = old.iter().map(|column| quote_name(&column.name)).collect();
     let is_free = |name: &&str| !old.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     let row_id = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
     let has_row_ids: bool = connection.query_row(HAS_ROW_IDS, [&table], |row| row.get(0))?;
     if has_row_ids && let Some(row_id) = row_id {
-        parked.push("rowid".to_owned());
+        staged.push("rowid".to_owned());
         names.push(row_id.to_owned());
     }
-    let (into, from) = (parked.join(","), names.join(","));
+    let (into, from) = (staged.join(","), names.join(","));
     connection.execute_batch(&format!(
-        "INSERT INTO temp.{PARKED}({into}) SELECT {from} FROM {quoted}; DROP TABLE {quoted}"
+        "INSERT INTO temp.{STAGING}({into}) SELECT {from} FROM {quoted}; DROP TABLE {quoted}"
     ))?;
 
-    let sql = wish.put_into(&sql, place);
+    let sql = redefinition.put_into(&sql, position);
     execute_one(connection, &sql)?;
     let new = columns(connection, &table)?;
-    check_change(&old, &new, place)?;
+    check_change(&old, &new, position)?;
     let keeps_row_ids = connection.query_row(HAS_OWN_ROW_IDS, [&table], |row| row.get(0))?;
-    let is_stored = |place: &usize| new.get(*place).map_or(keeps_row_ids, |it| !it.is_generated);
+    let is_stored = |position: &usize| new.get(*position).map_or(keeps_row_ids, |it| !it.is_generated);
     let list = |all: &[String]| {
         (0..all.len()).filter(is_stored).map(|at| all[at].as_str()).collect::<Vec<_>>().join(",")
     };
-    let (into, from) = (list(&names), list(&parked));
+    let (into, from) = (list(&names), list(&staged));
     // A conflict clause of the new definition must not drop or change rows.
     connection.execute_batch(&format!(
-        "INSERT OR ABORT INTO {quoted}({into}) SELECT {from} FROM temp.{PARKED} ORDER BY rowid;
-         DROP TABLE temp.{PARKED}"
+        "INSERT OR ABORT INTO {quoted}({into}) SELECT {from} FROM temp.{STAGING} ORDER BY rowid;
+         DROP TABLE temp.{STAGING}"
     ))?;
     // An INTEGER PRIMARY KEY makes up a number for NULL.
-    if new[place].is_key && count(connection, &quoted, &new[place])? != values {
-        let message = format!("NOT NULL constraint failed: {table}.{}", new[place].name);
+    if new[position].is_key && count(connection, &quoted, &new[position])? != values {
+        let message = format!("NOT NULL constraint failed: {table}.{}", new[position].name);
         return Err(failure(ffi::SQLITE_CONSTRAINT_NOTNULL, message));
     }
     others.iter().try_for_each(|sql| execute_one(connection, sql))?;
@@ -139,11 +139,11 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
         connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [&table])?;
         connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (&table, counter))?;
     }
-    let is_restated = scan::has_word(&wish.definition, "REFERENCES");
-    Keys::of(connection, &table, &new[place].name)?.check(&keys, &table, is_restated)
+    let is_restated = scan::has_word(&redefinition.definition, "REFERENCES");
+    AffectedKeys::of(connection, &table, &new[position].name)?.check(&keys, &table, is_restated)
 }
 
-impl Keys {
+impl AffectedKeys {
     fn of(connection: &Connection, table: &str, column: &str) -> Result<Self> {
         let is_unique = connection.query_row(IS_UNIQUE, [table, column], |row| row.get(0))?;
         let orphans = count_orphans(connection, table, column)?;
@@ -155,7 +155,7 @@ impl Keys {
     fn check(&self, before: &Self, table: &str, is_restated: bool) -> Result<()> {
         let column = &self.column;
         for (key, count) in &self.orphans {
-            let Key { child, parent, from, to } = key;
+            let KeyColumns { child, parent, from, to } = key;
             let is_parent = parent.eq_ignore_ascii_case(table) && *to == [Some(column.clone())];
             if is_parent && before.is_unique && !self.is_unique {
                 return Err(refusal(format!(
@@ -178,8 +178,8 @@ impl Keys {
 }
 
 /// Returns the table's own spelling of its name, and its SQL.
-fn find_table(connection: &Connection, wish: &Redefinition) -> Result<(String, String)> {
-    let name = &wish.table;
+fn find_table(connection: &Connection, redefinition: &Redefinition) -> Result<(String, String)> {
+    let name = &redefinition.table;
     let has_temporary = "SELECT 1 FROM temp.sqlite_schema WHERE tbl_name = ?1 COLLATE NOCASE";
     if connection.prepare(has_temporary)?.exists([name])? {
         return Err(refusal(format!(
@@ -190,27 +190,27 @@ fn find_table(connection: &Connection, wish: &Redefinition) -> Result<(String, S
     let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
     let found: Option<(String, String, bool)> =
         connection.query_row(TABLE, [name], read).optional()?;
-    let is_main = wish.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
+    let is_main = redefinition.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
     let (table, sql, is_special) = match found {
         Some(found) if is_main => found,
         _ => return Err(refusal(format!("no such table: {name}"))),
     };
-    if is_special || Schema::read(connection)?.has_shadow(&table) {
+    if is_special || SchemaSummary::read(connection)?.has_shadow(&table) {
         return Err(refusal(format!("table {table} may not be altered")));
     }
     Ok((table, sql))
 }
 
-fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>> {
+fn columns(connection: &Connection, table: &str) -> Result<Vec<ColumnFlags>> {
     let sql = "SELECT name, pk > 0, hidden > 0 FROM pragma_table_xinfo(?1, 'main') ORDER BY cid";
     let read = |row: &rusqlite::Row<'_>| {
-        Ok(Column { name: row.get(0)?, is_key: row.get(1)?, is_generated: row.get(2)? })
+        Ok(ColumnFlags { name: row.get(0)?, is_key: row.get(1)?, is_generated: row.get(2)? })
     };
     connection.prepare(sql)?.query_map([table], read)?.collect()
 }
 
 /// Counts the values that are not NULL.
-fn count(connection: &Connection, table: &str, column: &Column) -> Result<i64> {
+fn count(connection: &Connection, table: &str, column: &ColumnFlags) -> Result<i64> {
     let sql = format!("SELECT count({}) FROM {table}", quote_name(&column.name));
     connection.query_row(&sql, [], |row| row.get(0))
 }
@@ -224,9 +224,9 @@ fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64
 }
 
 /// Refuses what tools ask for only by mistake, and what would lose the column's values.
-fn check_change(old: &[Column], new: &[Column], place: usize) -> Result<()> {
-    let (name, old_column) = (&old[place].name, &old[place]);
-    let new_column = if new.len() == old.len() { new.get(place) } else { None };
+fn check_change(old: &[ColumnFlags], new: &[ColumnFlags], position: usize) -> Result<()> {
+    let (name, old_column) = (&old[position].name, &old[position]);
+    let new_column = if new.len() == old.len() { new.get(position) } else { None };
     let why = match new_column {
         Some(it) if !it.name.eq_ignore_ascii_case(name) => {
             "rename it: repeat its name after TO, or use RENAME COLUMN"
@@ -245,22 +245,22 @@ fn check_change(old: &[Column], new: &[Column], place: usize) -> Result<()> {
 
 /// Counts the rows without a parent, for each foreign key that has the column at either end.
 /// `PRAGMA foreign_key_check` would fail while drizzle-kit has dropped the unique indexes.
-fn count_orphans(connection: &Connection, table: &str, column: &str) -> Result<Vec<(Key, i64)>> {
-    let mut keys: BTreeMap<(String, i64), Key> = BTreeMap::new();
+fn count_orphans(connection: &Connection, table: &str, column: &str) -> Result<Vec<(KeyColumns, i64)>> {
+    let mut keys: BTreeMap<(String, i64), KeyColumns> = BTreeMap::new();
     let mut select = connection.prepare(KEYS)?;
     let mut rows = select.query([table])?;
     while let Some(row) = rows.next()? {
-        let new = Key { child: row.get(0)?, parent: row.get(2)?, from: Vec::new(), to: Vec::new() };
+        let new = KeyColumns { child: row.get(0)?, parent: row.get(2)?, from: Vec::new(), to: Vec::new() };
         let key = keys.entry((new.child.clone(), row.get(1)?)).or_insert(new);
         key.from.push(row.get(3)?);
         key.to.push(row.get(4)?);
     }
-    let has_column = |Key { child, parent, from, to }: &Key| {
+    let has_column = |KeyColumns { child, parent, from, to }: &KeyColumns| {
         let is_it = |name: &String| name.eq_ignore_ascii_case(column);
         (child == table && from.iter().any(is_it))
             || (parent.eq_ignore_ascii_case(table) && to.iter().flatten().any(is_it))
     };
-    let count = |key: Key| {
+    let count = |key: KeyColumns| {
         let from = key.from.iter().map(|name| format!("c.{}", quote_name(name)));
         let mut terms: Vec<String> = from.clone().map(|from| format!("{from} NOT NULL")).collect();
         let to = key.to.iter().map(|name| Some(format!("p.{}", quote_name(name.as_ref()?))));
