@@ -15,15 +15,15 @@ use super::rows::{self, Counts};
 use crate::db::check::load;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::{Element, Partners, Schema, Table};
+use crate::db::schema::{SchemaObject, RowPairs, FileSchema, TableInfo};
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
 /// Two open files and their differences.
 pub struct Comparison {
-    pub(in crate::db) old: Schema,
-    pub(in crate::db) new: Schema,
+    pub(in crate::db) old: FileSchema,
+    pub(in crate::db) new: FileSchema,
     pub(in crate::db) purpose: Purpose,
     pub(in crate::db) restore: RestoreDecisions,
     /// The elements that differ, sorted by their table and with the table first.
@@ -37,7 +37,7 @@ pub struct Comparison {
 /// What a restore has decided of its tables. All names are in lower case.
 #[derive(Default)]
 pub(in crate::db) struct RestoreDecisions {
-    pub(in crate::db) row_pairs: BTreeMap<String, Partners>,
+    pub(in crate::db) row_pairs: BTreeMap<String, RowPairs>,
     /// The tables whose rows must get the file's row ids, because an index from the file has them.
     pub(in crate::db) by_rowid: BTreeSet<String>,
     /// The indexes that come whole from the file.
@@ -56,10 +56,10 @@ enum ListRank {
 }
 
 /// An element in the first and in the second file.
-type ObjectPair<'s> = [Option<&'s Element>; 2];
+type ObjectPair<'s> = [Option<&'s SchemaObject>; 2];
 
 /// The same for a table that was read.
-type TablePair<'s> = (Option<Table<'s>>, Option<Table<'s>>);
+type TablePair<'s> = (Option<TableInfo<'s>>, Option<TableInfo<'s>>);
 
 /// What the SQL of a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,11 +159,11 @@ impl Comparison {
         &self,
         tables: &[String],
     ) -> Result<Vec<Difference>, DiffError> {
-        let is_selected = |object: &&Element| {
+        let is_selected = |object: &&SchemaObject| {
             tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&object.owner))
         };
         let mut seen = BTreeSet::new();
-        let both = self.new.elements.iter().chain(&self.old.elements).filter(is_selected);
+        let both = self.new.objects.iter().chain(&self.old.objects).filter(is_selected);
         let mut elements: Vec<_> =
             both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
         crate::sorting::by_key(&mut elements, |one| {
@@ -181,7 +181,7 @@ impl Comparison {
 
     fn compare(
         &self,
-        object: &Element,
+        object: &SchemaObject,
         [old, new]: ObjectPair<'_>,
     ) -> Result<Option<Difference>, DiffError> {
         let mut counter = Number::default();
@@ -210,7 +210,7 @@ impl Comparison {
     }
 
     /// A full-text index without content can be compared only as it is stored.
-    pub(in crate::db) fn shadows_differ(&self, index: &Element) -> Result<bool, DiffError> {
+    pub(in crate::db) fn shadows_differ(&self, index: &SchemaObject) -> Result<bool, DiffError> {
         for shadow in index.shadows() {
             if self.count([Some(&shadow); 2])? != Some(Counts::default()) {
                 return Ok(true);
@@ -220,8 +220,8 @@ impl Comparison {
     }
 
     /// Whether this index can be compared and copied only as it is stored.
-    pub(in crate::db) fn is_opaque(&self, index: &Element) -> bool {
-        match index.rows() {
+    pub(in crate::db) fn is_opaque(&self, index: &SchemaObject) -> bool {
+        match index.storage() {
             RowStorage::Contentless => true,
             RowStorage::External(_) => self.restore.copied.contains(&index.owner),
             RowStorage::Own | RowStorage::None | RowStorage::Unknown => false,
@@ -230,10 +230,10 @@ impl Comparison {
 
     /// Reads both sides of a table, set up to be paired.
     fn read_pair(&self, [old, new]: ObjectPair<'_>) -> Result<TablePair<'_>, DiffError> {
-        let read = |schema, side: Option<&Element>, is_second| -> Result<_, DiffError> {
-            let Some(side) = side.filter(|side| side.rows() == RowStorage::Own) else { return Ok(None) };
-            let mut table = Table::read(schema, side)?;
-            table.partners = self.restore.row_pairs.get(&side.owner).map(|all| (all, is_second));
+        let read = |schema, side: Option<&SchemaObject>, is_second| -> Result<_, DiffError> {
+            let Some(side) = side.filter(|side| side.storage() == RowStorage::Own) else { return Ok(None) };
+            let mut table = TableInfo::read(schema, side)?;
+            table.row_pairs = self.restore.row_pairs.get(&side.owner).map(|all| (all, is_second));
             if table.rowid.is_some() && self.restore.by_rowid.contains(&side.owner) {
                 table.key.clear();
             }
@@ -282,7 +282,7 @@ impl Comparison {
     pub(in crate::db) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
         for kind in ["trigger", "view", "index", "table"] {
-            let elements = self.old.elements.iter().filter(|object| object.kind == kind);
+            let elements = self.old.objects.iter().filter(|object| object.kind == kind);
             for object in elements.filter(|object| self.recreates(object, Change::Removed)) {
                 writeln!(out, "DROP {} {};", kind.to_uppercase(), quote_name(&object.name))?;
             }
@@ -291,7 +291,7 @@ impl Comparison {
             self.write_table(table, out).map_err(|error| error.at(&table.name))?;
         }
         for kind in ["index", "view", "trigger"] {
-            let elements = self.new.elements.iter().filter(|object| object.kind == kind);
+            let elements = self.new.objects.iter().filter(|object| object.kind == kind);
             for object in elements.filter(|object| self.recreates(object, Change::Added)) {
                 writeln!(out, "{};", object.sql)?;
             }
@@ -306,7 +306,7 @@ impl Comparison {
     }
 
     /// Whether the script drops an old element (`Removed`) or creates a new one (`Added`).
-    fn recreates(&self, object: &Element, way: Change) -> bool {
+    fn recreates(&self, object: &SchemaObject, way: Change) -> bool {
         let is_replaced = |kind: &str, name: &str| {
             self.find(kind, name)
                 .is_some_and(|one| [way, Change::Redefined].contains(&one.change()))
@@ -318,9 +318,9 @@ impl Comparison {
     }
 
     /// The elements that exist after the script.
-    fn resulting(&self) -> impl Iterator<Item = &Element> {
-        let kept = self.old.elements.iter().filter(|one| !self.recreates(one, Change::Removed));
-        kept.chain(self.new.elements.iter().filter(|one| self.recreates(one, Change::Added)))
+    fn resulting(&self) -> impl Iterator<Item = &SchemaObject> {
+        let kept = self.old.objects.iter().filter(|one| !self.recreates(one, Change::Removed));
+        kept.chain(self.new.objects.iter().filter(|one| self.recreates(one, Change::Added)))
     }
 
     fn write_table(&self, table: &Difference, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -330,7 +330,7 @@ impl Comparison {
             writeln!(out, "{};", new.sql)?;
         }
         let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
-        match new.rows() {
+        match new.storage() {
             RowStorage::Own => {
                 if let (old, Some(new)) = self.read_pair([kept, Some(new)])? {
                     rows::write(old.as_ref(), &new, out)?;
@@ -358,8 +358,8 @@ impl Comparison {
     }
 
     /// Whether this is a full-text index of content that the script may change.
-    fn is_outdated(&self, index: &Element) -> bool {
-        let RowStorage::External(content) = index.rows() else { return false };
+    fn is_outdated(&self, index: &SchemaObject) -> bool {
+        let RowStorage::External(content) = index.storage() else { return false };
         let is_touched = |table: &str| self.find("table", table).is_some();
         let mut named = self.resulting().filter(|one| one.name.eq_ignore_ascii_case(&content));
         named.any(|source| match source.kind.as_str() {
@@ -374,9 +374,9 @@ const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables can
                         restore a whole file, or correct what quorlite schema shows with U+FFFD";
 
 /// Opens a file that must not change meanwhile.
-pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
+pub(in crate::db) fn open(path: &Path) -> Result<FileSchema, DiffError> {
     let opened = load::open_untrusted(path);
-    match Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
+    match FileSchema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
         Err(rusqlite::Error::Utf8Error(..)) => Err(DiffError::Unreadable(NOT_UTF8.to_owned())),
         read => Ok(read?),
     }

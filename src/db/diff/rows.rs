@@ -10,7 +10,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::DiffError;
 use crate::db::export::dump::literal::literal_of;
-use crate::db::schema::{KeyPart, Table};
+use crate::db::schema::{KeyPart, TableInfo};
 
 /// Keys kept as examples of each kind of difference. They fit on a line or two.
 const KEYS_MAX: usize = 5;
@@ -41,8 +41,8 @@ pub struct Tally {
 /// A pass over one table. Its rows hold the key, then `columns`, then the row id or NULL, then
 /// `extra`.
 struct DiffScan<'t> {
-    table: &'t Table<'t>,
-    other: Option<&'t Table<'t>>,
+    table: &'t TableInfo<'t>,
+    other: Option<&'t TableInfo<'t>>,
     key: Vec<KeyPart>,
     columns: Vec<&'t String>,
     extra: &'t [String],
@@ -50,8 +50,8 @@ struct DiffScan<'t> {
 
 /// Counts the differences. A missing table has no rows.
 pub(in crate::db) fn count(
-    old: Option<&Table<'_>>,
-    new: Option<&Table<'_>>,
+    old: Option<&TableInfo<'_>>,
+    new: Option<&TableInfo<'_>>,
 ) -> Result<Counts, DiffError> {
     let mut counts = Counts::default();
     if let Some(scan) = old.map(|old| DiffScan::new(old, new)) {
@@ -79,8 +79,8 @@ pub(in crate::db) fn count(
 
 /// Writes the statements that turn `old` into `new`.
 pub(in crate::db) fn write(
-    old: Option<&Table<'_>>,
-    new: &Table<'_>,
+    old: Option<&TableInfo<'_>>,
+    new: &TableInfo<'_>,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
     if let Some(scan) = old.map(|old| DiffScan::new(old, Some(new))) {
@@ -108,8 +108,8 @@ pub(in crate::db) fn write(
 /// Visits the rows of `table` that `other` lacks or has with other values. The visitor gets the
 /// values of the expressions `list`, and the row of `other`, which begins with its key.
 pub(in crate::db) fn visit(
-    table: &Table<'_>,
-    other: Option<&Table<'_>>,
+    table: &TableInfo<'_>,
+    other: Option<&TableInfo<'_>>,
     list: &[String],
     mut visit: impl FnMut(Vec<ValueRef<'_>>, Option<&Row<'_>>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
@@ -125,8 +125,8 @@ pub(in crate::db) fn visit(
 
 /// The key of the first changed row that no unchanged row follows.
 pub(in crate::db) fn first_of_last_changes(
-    old: &Table<'_>,
-    new: &Table<'_>,
+    old: &TableInfo<'_>,
+    new: &TableInfo<'_>,
 ) -> Result<Option<String>, DiffError> {
     let (scan, mut first) = (DiffScan::new(new, Some(old)), None);
     scan.run(|row, pair| {
@@ -141,7 +141,7 @@ pub(in crate::db) fn first_of_last_changes(
 }
 
 impl<'t> DiffScan<'t> {
-    fn new(table: &'t Table<'t>, other: Option<&'t Table<'t>>) -> Self {
+    fn new(table: &'t TableInfo<'t>, other: Option<&'t TableInfo<'t>>) -> Self {
         let other = other.filter(|other| !table.key_towards(other).is_empty());
         let towards = other.unwrap_or(table);
         let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
@@ -167,7 +167,7 @@ impl<'t> DiffScan<'t> {
                 visit(row, None)?;
                 continue;
             };
-            if let Some((row_pairs, is_second)) = self.table.partners {
+            if let Some((row_pairs, is_second)) = self.table.row_pairs {
                 let id = row_pairs.find(is_second, row.get(0)?)?;
                 visit(row, lookup.query([id])?.next()?)?;
                 continue;
@@ -181,7 +181,7 @@ impl<'t> DiffScan<'t> {
         Ok(())
     }
 
-    fn select(&self, table: &Table<'_>, key: &[KeyPart], rest: &[String]) -> String {
+    fn select(&self, table: &TableInfo<'_>, key: &[KeyPart], rest: &[String]) -> String {
         let columns = key.iter().map(|part| &part.column).chain(self.columns.iter().copied());
         let list = columns.map(String::as_str).chain([table.rowid.unwrap_or("NULL")]);
         let list = list.chain(rest.iter().map(String::as_str));
@@ -201,7 +201,7 @@ impl<'t> DiffScan<'t> {
     }
 
     fn insert(&self, row: &Row<'_>) -> String {
-        let Table { name, rowid, resolves_conflicts, .. } = self.table;
+        let TableInfo { name, rowid, resolves_conflicts, .. } = self.table;
         let end = self.key.len() + self.columns.len();
         let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
         let mut values: Vec<String> = (self.key.len()..end).map(|at| literal(row, at)).collect();

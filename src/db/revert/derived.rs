@@ -14,17 +14,17 @@ use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Counts, DiffError, rows};
 use crate::db::schema::{
-    Element, Formula, RowLink, Schema, Step, Trigger, TriggerScope, WriteVerb, name_of,
+    SchemaObject, Formula, RowLink, FileSchema, WriteStatement, Trigger, TriggerScope, WriteVerb, name_of,
 };
 use crate::db::sql::lexer::Token;
 
 /// A column, or a whole table, that one statement of a trigger maintains. Columns are quoted.
 pub(super) struct DerivedColumn<'s> {
-    pub(super) trigger: &'s Element,
+    pub(super) trigger: &'s SchemaObject,
     pub(super) event: WriteVerb,
     /// The table that it writes to, in lower case.
     pub(super) target: String,
-    /// `None` if it adds whole rows there. With [`Formula::Given`], several rows share one of them.
+    /// `None` if it adds whole rows there. With [`Formula::Input`], several rows share one of them.
     pub(super) column: Option<String>,
     pub(super) formula: Formula,
     /// The columns of the trigger's own table that it may read.
@@ -48,7 +48,7 @@ pub(super) enum MergeRule {
 }
 
 impl<'s> DerivedColumn<'s> {
-    pub(super) fn all(schema: &'s Schema, trigger: &'s Element) -> Vec<Self> {
+    pub(super) fn all(schema: &'s FileSchema, trigger: &'s SchemaObject) -> Vec<Self> {
         let Some(Trigger { event, condition, steps, .. }) = Trigger::of(trigger) else {
             return Vec::new();
         };
@@ -59,7 +59,7 @@ impl<'s> DerivedColumn<'s> {
             own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
         };
         let (mut all, condition) = (Vec::new(), &condition[..]);
-        let mut add = |step: &Step<'_>, column, formula, inputs, link| {
+        let mut add = |step: &WriteStatement<'_>, column, formula, inputs, link| {
             let target = step.target.clone();
             all.push(Self { trigger, event, target, column, formula, inputs, link });
         };
@@ -67,7 +67,7 @@ impl<'s> DerivedColumn<'s> {
             // The triggers of a view do the work, and no one can say for which rows.
             let is_view = schema.find("view", &step.target).is_some();
             let inner: Vec<_> =
-                schema.triggers().filter(|it| is_view && it.element.owner == step.target).collect();
+                schema.triggers().filter(|it| is_view && it.object.owner == step.target).collect();
             let inner = inner.iter().filter(|it| it.event == step.verb).flat_map(|it| &it.steps);
             for own in inner.chain([step]) {
                 if schema.find("table", &own.target).is_none_or(|table| table.module.is_some()) {
@@ -75,10 +75,10 @@ impl<'s> DerivedColumn<'s> {
                 }
                 let is_own = own.target == trigger.owner;
                 let scope = TriggerScope { condition, is_on_target: is_own };
-                let feeders: Vec<_> = schema.feeders_of(&own.target).collect();
+                let feeders: Vec<_> = schema.triggers_writing_to(&own.target).collect();
                 let others = || feeders.iter().flat_map(|it| it.steps_to(&own.target));
                 let kept: Vec<_> =
-                    others().flat_map(Step::assignments).map(|it| it.column).collect();
+                    others().flat_map(WriteStatement::assignments).map(|it| it.column).collect();
                 for one in own.assignments() {
                     let read =
                         if is_view { [&step.rest[..], &[]] } else { [one.value, one.filter] };
@@ -91,7 +91,7 @@ impl<'s> DerivedColumn<'s> {
                     // It follows a column that another statement keeps.
                     let is_kept = |it| it != one.column && !is_link(&it) && kept.contains(&it);
                     if formula != Formula::Clock && one.reads().any(is_kept) {
-                        formula = Formula::Own;
+                        formula = Formula::OldValue;
                     }
                     let link = link.as_ref().map(quoted);
                     add(own, Some(column), formula, inputs, link);
@@ -111,16 +111,16 @@ impl<'s> DerivedColumn<'s> {
 
     /// Whether its result depends on other rows.
     pub(super) fn accumulates(&self) -> bool {
-        matches!(self.formula, Formula::Sum | Formula::Own | Formula::Query)
+        matches!(self.formula, Formula::Sum | Formula::OldValue | Formula::Query)
     }
 
     /// Whether several source rows contribute to a value, or the last of them decides it.
     fn is_shared(&self) -> bool {
         match self.formula {
-            Formula::Sum | Formula::Own | Formula::Query => true,
+            Formula::Sum | Formula::OldValue | Formula::Query => true,
             Formula::Clock => false,
             Formula::Copy if self.column.is_none() => false,
-            Formula::Copy | Formula::Given => !self.stays_in_row(),
+            Formula::Copy | Formula::Input => !self.stays_in_row(),
         }
     }
 
@@ -164,14 +164,14 @@ fn quoted(link: &RowLink) -> RowLink {
 /// How an INSERT derives whole rows, given `all` statements of triggers that write to its table.
 /// `None` for a log, which only grows or is cut by age.
 fn formula_of_rows<'s>(
-    own: &Step<'_>,
-    mut all: impl Iterator<Item = &'s Step<'s>>,
+    own: &WriteStatement<'_>,
+    mut all: impl Iterator<Item = &'s WriteStatement<'s>>,
 ) -> Option<Formula> {
     if own.verb != WriteVerb::Insert {
         return None;
     }
     if own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS") {
-        return Some(Formula::Given);
+        return Some(Formula::Input);
     }
     let is_mirror =
         all.any(|it| it.verb == WriteVerb::Delete && (it.has_word("old") || it.has_word("new")));
@@ -183,7 +183,7 @@ fn formula_of_rows<'s>(
 
 /// How the rows of a table differ between two states, if only these columns count.
 pub(super) fn count_in(
-    [old, new]: [&Schema; 2],
+    [old, new]: [&FileSchema; 2],
     table: &str,
     columns: &[String],
 ) -> Result<Counts, DiffError> {
@@ -198,9 +198,9 @@ impl RevertScript<'_> {
         let derived_columns = self.derived_columns.iter().filter(|derived| derived.maintains(table, column));
         let Some(entry) = self.entry else { return MergeRule::Ask { is_computed: false } };
         let kept: BTreeSet<Formula> = derived_columns.clone().map(|derived| derived.formula).collect();
-        let is_gone = |it: &&Element| self.resulting("trigger", &it.name).is_none();
+        let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
         let gone =
-            self.seen.elements.iter().filter(is_gone).flat_map(|it| DerivedColumn::all(self.seen, it));
+            self.seen.objects.iter().filter(is_gone).flat_map(|it| DerivedColumn::all(self.seen, it));
         let gone: Vec<_> = gone.filter(|derived| derived.maintains(table, column)).collect();
         let key = self.seen.columns(table, "pk").unwrap_or_default();
         let (later, is_whole) = entry.later.formulas(table, column, &key);
@@ -219,7 +219,7 @@ impl RevertScript<'_> {
         {
             MergeRule::Latest
         } else {
-            let is_computed = later.contains(&Formula::Sum) || later.contains(&Formula::Own);
+            let is_computed = later.contains(&Formula::Sum) || later.contains(&Formula::OldValue);
             MergeRule::Ask { is_computed: is_computed || gone.iter().any(DerivedColumn::is_shared) }
         }
     }
@@ -227,8 +227,8 @@ impl RevertScript<'_> {
     /// Records a conflict for each trigger whose data would be wrong, although no row conflicts.
     pub(super) fn refuse_stale_data(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let (preview, is_replaced) =
-            (self.preview, |it: &&Element| self.preview.replaces("trigger", &it.name));
-        let going = self.live.elements.iter().filter(is_replaced);
+            (self.preview, |it: &&SchemaObject| self.preview.replaces("trigger", &it.name));
+        let going = self.live.objects.iter().filter(is_replaced);
         let going: Vec<_> = going.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
         for (number, derived) in self.derived_columns.iter().chain(&going).enumerate() {
             let (trigger, source) = (derived.trigger, &derived.trigger.owner);
@@ -257,7 +257,7 @@ impl RevertScript<'_> {
                 let target = preview.counts(&derived.target);
                 let moves = match derived.formula {
                     Formula::Sum => false,
-                    Formula::Given if derived.column.is_none() => target.removed.rows > 0,
+                    Formula::Input if derived.column.is_none() => target.removed.rows > 0,
                     _ => moves,
                 };
                 let is_masked = match self.select_masked_sums(derived, "1") {
@@ -325,8 +325,8 @@ impl RevertScript<'_> {
         keys: Option<(&str, String)>,
         out: &mut dyn Write,
     ) -> Result<String, DiffError> {
-        let has = |schema: &Schema, columns: &[String]| {
-            schema.find("table", table).is_some_and(|it| it.rows() == RowStorage::Own)
+        let has = |schema: &FileSchema, columns: &[String]| {
+            schema.find("table", table).is_some_and(|it| it.storage() == RowStorage::Own)
                 && schema.has(table, columns)
         };
         if !has(self.seen, &[]) || !has(self.live, &[]) {

@@ -14,7 +14,7 @@ use super::staging::TableShape;
 use crate::db::check::load::immutable_uri;
 use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Difference};
-use crate::db::schema::{Element, Migration, Schema};
+use crate::db::schema::{SchemaObject, TableMigration, FileSchema};
 
 const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
     is taken back already, quorlite query --before shows the old rows";
@@ -123,8 +123,8 @@ impl RevertPlan {
 
     /// Whether a statement may have changed data although it failed or counted no row.
     pub(crate) fn may_hide_changes(&self) -> bool {
-        let hides = |object: &Element| object.kind == "trigger" || object.has_word("fail");
-        self.preview.new.elements.iter().chain(&self.preview.old.elements).any(hides)
+        let hides = |object: &SchemaObject| object.kind == "trigger" || object.has_word("fail");
+        self.preview.new.objects.iter().chain(&self.preview.old.objects).any(hides)
     }
 
     /// Whether more differs than row ids, which VACUUM moves. Fails if SQL cannot take it back.
@@ -133,12 +133,12 @@ impl RevertPlan {
         let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
         let lower = name.to_ascii_lowercase();
         // The shadow tables of an extension look like ordinary ones.
-        let is_shadow = |of: &Element| {
-            of.rows() == RowStorage::Unknown && lower.starts_with(&format!("{}_", of.owner))
+        let is_shadow = |of: &SchemaObject| {
+            of.storage() == RowStorage::Unknown && lower.starts_with(&format!("{}_", of.owner))
         };
-        let is_opaque = |side: &&Element| matches!(side.rows(), RowStorage::Contentless | RowStorage::Unknown);
+        let is_opaque = |side: &&SchemaObject| matches!(side.storage(), RowStorage::Contentless | RowStorage::Unknown);
         if sides.iter().flatten().any(is_opaque)
-            || (kind == "table" && self.preview.old.elements.iter().any(is_shadow))
+            || (kind == "table" && self.preview.old.objects.iter().any(is_shadow))
         {
             return Err(RevertError::Opaque(name.clone()));
         }
@@ -170,7 +170,7 @@ impl RevertScript<'_> {
     fn may_rename(&self) -> rusqlite::Result<bool> {
         for table in self.preview.tables() {
             if let [Some(now), Some(then)] = self.preview.sides("table", &table.name)
-                && Migration::read([(self.wanted, then), (self.seen, now)])?.may_rename()
+                && TableMigration::read([(self.wanted, then), (self.seen, now)])?.may_rename()
             {
                 return Ok(true);
             }
@@ -225,7 +225,7 @@ impl RevertScript<'_> {
         for (_, one) in self.result().filter(|(_, one)| self.relation(&one.owner).is_none()) {
             note(&one.name, format!("the {} would be left without {}", one.kind, one.owner));
         }
-        for trigger in self.live.elements.iter().filter(|one| self.feeds_new_index(one)) {
+        for trigger in self.live.objects.iter().filter(|one| self.feeds_new_index(one)) {
             let why =
                 "the trigger is newer and fills a virtual table, which would miss the changes";
             note(&trigger.name, why.to_owned());
@@ -237,7 +237,7 @@ impl RevertScript<'_> {
     }
 
     /// Says why the old values of a changed table may not belong under their names.
-    fn find_reused_name(&self, now: &Element, entry: &RevertedEntry) -> Result<Option<String>, RevertError> {
+    fn find_reused_name(&self, now: &SchemaObject, entry: &RevertedEntry) -> Result<Option<String>, RevertError> {
         if self.options.same_columns {
             return Ok(None);
         }
@@ -249,28 +249,28 @@ impl RevertScript<'_> {
         if passed.is_some() || then.sql == now.sql || !self.fits(now)? {
             return Ok(passed);
         }
-        let moved = Migration::read([(after, then), (self.live, now)])?.moved()?;
+        let moved = TableMigration::read([(after, then), (self.live, now)])?.moved()?;
         Ok(moved.map(|column| format!("{column} may be another column now")))
     }
 
     /// Whether this is a trigger of a changed table that did not exist for the entry, and that
     /// writes to an index which cannot be rebuilt.
-    fn feeds_new_index(&self, trigger: &Element) -> bool {
-        let is_fed = |index: &Element| {
+    fn feeds_new_index(&self, trigger: &SchemaObject) -> bool {
+        let is_fed = |index: &SchemaObject| {
             index.module.is_some()
-                && matches!(index.rows(), RowStorage::Own | RowStorage::Contentless)
-                && self.live.feeders_of(&index.owner).any(|it| it.element.name == trigger.name)
+                && matches!(index.storage(), RowStorage::Own | RowStorage::Contentless)
+                && self.live.triggers_writing_to(&index.owner).any(|it| it.object.name == trigger.name)
         };
         trigger.kind == "trigger"
             && self.preview.find("table", &trigger.owner).is_some()
             && self.seen.find("trigger", &trigger.name).is_none()
-            && self.live.elements.iter().any(is_fed)
+            && self.live.objects.iter().any(is_fed)
     }
 
     /// Whether the old rows fit a table that was altered since. Columns may have been added or
     /// dropped, but not both, because that cannot be told from a new name.
-    fn fits(&self, now: &Element) -> Result<bool, RevertError> {
-        let columns = |schema: &Schema| -> rusqlite::Result<Vec<(String, bool)>> {
+    fn fits(&self, now: &SchemaObject) -> Result<bool, RevertError> {
+        let columns = |schema: &FileSchema| -> rusqlite::Result<Vec<(String, bool)>> {
             let sql = "SELECT json_array(lower(name), upper(type), pk), pk > 0
                        FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
             let mut statement = schema.connection.prepare(sql)?;
@@ -279,7 +279,7 @@ impl RevertScript<'_> {
         let (old, new) = (columns(self.seen)?, columns(self.live)?);
         let (few, many) = if old.len() < new.len() { (old, new) } else { (new, old) };
         let shared = many.iter().filter(|column| column.1 || few.contains(column));
-        let is_plain = |one: &Element| one.module.is_none();
+        let is_plain = |one: &SchemaObject| one.module.is_none();
         let was_plain = self.seen.find("table", &now.name).is_some_and(is_plain);
         Ok(was_plain && is_plain(now) && shared.eq(&few))
     }

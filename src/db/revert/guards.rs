@@ -18,10 +18,10 @@ use super::staging::{TableShape, copy_rows, listed};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Counts, DiffError, Tally};
 use crate::db::run::{extensions, fault};
-use crate::db::schema::{Element, Schema, Trigger, quoted_names};
+use crate::db::schema::{SchemaObject, FileSchema, Trigger, quoted_names};
 
 /// Finds a table in one version of the schema.
-type TableFinder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s Schema, &'s Element)>;
+type TableFinder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s FileSchema, &'s SchemaObject)>;
 
 impl RevertScript<'_> {
     /// Records the rows that lack a parent already.
@@ -32,11 +32,11 @@ impl RevertScript<'_> {
             "CREATE TEMP TABLE quorlite_orphans(child,label,parent,value,
                PRIMARY KEY(child,label,parent,value)) WITHOUT ROWID;"
         )?;
-        for child in &before.elements {
+        for child in &before.objects {
             let find = |name: &str| Some((before, before.find("table", name)?));
             // A file may hold only some tables of a database.
             let has_parents =
-                before.links(&child.name)?.iter().all(|it| find(&it.parent).is_some());
+                before.foreign_keys(&child.name)?.iter().all(|it| find(&it.parent).is_some());
             let queries = self.orphans(before, child, &find)?;
             if !has_parents && self.entry.is_none() {
                 continue;
@@ -45,7 +45,7 @@ impl RevertScript<'_> {
                 copy_rows(before, &query, "quorlite_orphans", out)?;
             }
         }
-        for child in &live.elements {
+        for child in &live.objects {
             let find = |name: &str| Some((live, live.find("table", name)?));
             for query in self.orphans(live, child, &find)? {
                 writeln!(out, "INSERT OR IGNORE INTO quorlite_orphans {query};")?;
@@ -72,15 +72,15 @@ impl RevertScript<'_> {
     /// not do: it names a row only by its row id, if at all.
     fn orphans(
         &self,
-        schema: &Schema,
-        child: &Element,
+        schema: &FileSchema,
+        child: &SchemaObject,
         find: TableFinder<'_, '_>,
     ) -> Result<Vec<String>, DiffError> {
         if child.kind != "table" || !child.has_word("references") {
             return Ok(Vec::new());
         }
         let (shape, mut queries) = (TableShape::read(schema, child)?, Vec::new());
-        for foreign_key in schema.links(&child.name)? {
+        for foreign_key in schema.foreign_keys(&child.name)? {
             let parent = &foreign_key.parent.to_ascii_lowercase();
             if !self.changes_rows(&child.name, |it| &it.added) && !self.changes_rows(parent, |it| &it.removed) {
                 continue;
@@ -127,7 +127,7 @@ impl RevertScript<'_> {
                 || self.preview.differences.iter().any(|it| self.preview.owns(owner, it))
         };
         for (schema, is_live) in [(self.live, true), (self.wanted, false)] {
-            for used in CompileChecks::of(schema.elements.iter()).0.into_keys() {
+            for used in CompileChecks::of(schema.objects.iter()).0.into_keys() {
                 if (is_live || is_back(&used.0)) && compile(&schema.connection, &used).is_err() {
                     all.0.remove(&used);
                 }
@@ -144,7 +144,7 @@ type CompileCheck = (String, &'static str);
 pub(super) struct CompileChecks(BTreeMap<CompileCheck, Vec<String>>);
 
 impl CompileChecks {
-    fn of<'e>(elements: impl Iterator<Item = &'e Element>) -> Self {
+    fn of<'e>(elements: impl Iterator<Item = &'e SchemaObject>) -> Self {
         let mut compile_checks = BTreeMap::<CompileCheck, Vec<String>>::new();
         for object in elements {
             let verb = match Trigger::of(object) {

@@ -12,7 +12,7 @@ use super::staging::differ;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::DiffError;
-use crate::db::schema::{Element, Schema, Step, Trigger, WriteVerb};
+use crate::db::schema::{SchemaObject, FileSchema, WriteStatement, Trigger, WriteVerb};
 use crate::db::sql::lexer::Tokens;
 
 const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \
@@ -81,13 +81,13 @@ impl<'p> RevertScript<'p> {
         Ok(())
     }
 
-    pub(super) fn find_running_triggers(&self) -> Vec<(&'p Element, String)> {
+    pub(super) fn find_running_triggers(&self) -> Vec<(&'p SchemaObject, String)> {
         let indexes = self.indexes.iter().filter(|(_, choice)| *choice == IndexAction::Follow);
         let mut followed = self.preview.restore.followed.clone();
         followed.extend(indexes.map(|(index, _)| index.owner.clone()));
         let running = |trigger: Trigger<'p>| {
-            let (object, owner) = (trigger.element, &trigger.element.owner);
-            let runs = |step: &Step<'_>| step.target != *owner && followed.contains(&step.target);
+            let (object, owner) = (trigger.object, &trigger.object.owner);
+            let runs = |step: &WriteStatement<'_>| step.target != *owner && followed.contains(&step.target);
             let stays =
                 self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
             (stays && trigger.steps.iter().any(runs)).then(|| (object, trigger.reduced(runs)))
@@ -95,9 +95,9 @@ impl<'p> RevertScript<'p> {
         self.live.triggers().filter_map(running).collect()
     }
 
-    pub(super) fn index_action(&self, object: &Element) -> IndexAction {
+    pub(super) fn index_action(&self, object: &SchemaObject) -> IndexAction {
         let (plan, index) = (self.preview, object.owner.as_str());
-        let RowStorage::External(content) = object.rows() else { return IndexAction::Nothing };
+        let RowStorage::External(content) = object.storage() else { return IndexAction::Nothing };
         if plan.is_opaque(object) {
             return IndexAction::Nothing;
         }
@@ -133,8 +133,8 @@ impl<'p> RevertScript<'p> {
         }
     }
 
-    fn restored_triggers<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f Element> {
-        let feeders = self.wanted.feeders_of(index).map(|trigger| trigger.element);
+    fn restored_triggers<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f SchemaObject> {
+        let feeders = self.wanted.triggers_writing_to(index).map(|trigger| trigger.object);
         feeders.filter(|trigger| self.preview.replaces("trigger", &trigger.name))
     }
 
@@ -146,19 +146,19 @@ impl<'p> RevertScript<'p> {
     /// The fed indexes with rows of their own that this table feeds, or that it is.
     pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
         let table = table.to_ascii_lowercase();
-        let has_rows = |one: &&Element| {
-            one.module.is_some() && matches!(one.rows(), RowStorage::Own | RowStorage::Contentless)
+        let has_rows = |one: &&SchemaObject| {
+            one.module.is_some() && matches!(one.storage(), RowStorage::Own | RowStorage::Contentless)
         };
         let is_around = |index: &&str| {
             let sources = self.live.sources_of(index);
             sources.contains(&table) || (*index == table && !sources.is_empty())
         };
-        let indexes = self.live.elements.iter().filter(has_rows).map(|one| one.owner.as_str());
+        let indexes = self.live.objects.iter().filter(has_rows).map(|one| one.owner.as_str());
         indexes.filter(is_around).collect()
     }
 
     /// Whether the script changes this table or view, or one that it may read.
-    fn reads_changes(&self, source: &Element) -> bool {
+    fn reads_changes(&self, source: &SchemaObject) -> bool {
         let (mut seen, mut open) = (BTreeSet::from([&source.owner]), vec![source]);
         while let Some(one) = open.pop() {
             if self.preview.find(&one.kind, &one.name).is_some() {
@@ -174,8 +174,8 @@ impl<'p> RevertScript<'p> {
 
     /// Whether deleting and inserting rows of these tables leaves the index right.
     fn can_follow(&self, tables: &BTreeSet<String>, index: &str) -> bool {
-        let texts = |schema: &Schema| -> BTreeSet<String> {
-            schema.feeders_of(index).map(|it| it.reduced(|step| step.target == index)).collect()
+        let texts = |schema: &FileSchema| -> BTreeSet<String> {
+            schema.triggers_writing_to(index).map(|it| it.reduced(|step| step.target == index)).collect()
         };
         let can_follow = |table: &String| self.preview.can_follow(table, index);
         texts(self.live) == texts(self.seen) && tables.iter().all(can_follow)
@@ -184,14 +184,14 @@ impl<'p> RevertScript<'p> {
     /// An index has missed what was written while it or one of its triggers was gone.
     fn refuse_missed_writes(
         &self,
-        index: &Element,
+        index: &SchemaObject,
         prefix: &str,
         out: &mut dyn Write,
     ) -> Result<(), DiffError> {
         let (plan, name) = (self.preview, &index.owner);
         for (number, table) in self.wanted.sources_of(name).iter().enumerate() {
             let feeds =
-                |it: &Element| it.owner == *table || self.wanted.find("view", &it.owner).is_some();
+                |it: &SchemaObject| it.owner == *table || self.wanted.find("view", &it.owner).is_some();
             let was_cut = plan.replaces("table", name) || self.restored_triggers(name).any(feeds);
             let Some(then) = self.seen.table(table)? else { continue };
             if !was_cut {
@@ -211,26 +211,26 @@ impl<'p> RevertScript<'p> {
     }
 }
 
-fn is_fed_plainly(index: &str, schemas: &[&Schema]) -> bool {
-    let feeders = schemas.iter().flat_map(|schema| schema.feeders_of(index));
+fn is_fed_plainly(index: &str, schemas: &[&FileSchema]) -> bool {
+    let feeders = schemas.iter().flat_map(|schema| schema.triggers_writing_to(index));
     let mut inserting = feeders.filter(|trigger| trigger.event == WriteVerb::Insert);
-    inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(Step::is_plain))
+    inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(WriteStatement::is_plain))
 }
 
 /// Whether triggers put every row of the `content` table into the index as it is.
-pub(super) fn is_mirror(index: &Element, schemas: &[&Schema]) -> bool {
-    let RowStorage::External(content) = index.rows() else { return false };
+pub(super) fn is_mirror(index: &SchemaObject, schemas: &[&FileSchema]) -> bool {
+    let RowStorage::External(content) = index.storage() else { return false };
     let copies = |one: Trigger<'_>| {
-        one.event == WriteVerb::Insert && one.element.owner.eq_ignore_ascii_case(&content)
+        one.event == WriteVerb::Insert && one.object.owner.eq_ignore_ascii_case(&content)
     };
-    let is_fed = |it: &&Schema| {
-        it.find("table", &content).is_some() && it.feeders_of(&index.owner).any(copies)
+    let is_fed = |it: &&FileSchema| {
+        it.find("table", &content).is_some() && it.triggers_writing_to(&index.owner).any(copies)
     };
     is_fed_plainly(&index.owner, schemas) && schemas.iter().any(is_fed)
 }
 
 /// Whether a state has the index, and does not show that it has an entry for each row.
-fn lacks_rows(schema: &Schema, index: &str, content: &str) -> bool {
+fn lacks_rows(schema: &FileSchema, index: &str, content: &str) -> bool {
     let [sizes, content] = [&format!("{index}_docsize"), content].map(quote_name);
     let sql = format!("SELECT (SELECT count(*) FROM main.{sizes})-count(*) FROM main.{content}");
     schema.find("table", index).is_some() && !matches!(schema.number(&sql), Ok(0))
@@ -242,6 +242,6 @@ fn differs(prefix: &str) -> String {
     differ(&format!("SELECT * FROM {prefix}_now"), &format!("SELECT * FROM {prefix}_then"))
 }
 
-fn rebuild(index: &Element, out: &mut dyn Write) -> io::Result<()> {
+fn rebuild(index: &SchemaObject, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "INSERT INTO {0}({0}) VALUES('rebuild');", quote_name(&index.name))
 }

@@ -15,7 +15,7 @@ use super::script::RevertScript;
 use super::staging::{InsertBatch, TableShape, StagingTable, copy_rows, listed, staged, values};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{DiffError, Purpose, rows};
-use crate::db::schema::{KeyPart, Link, Migration, Schema};
+use crate::db::schema::{KeyPart, ForeignKey, TableMigration, FileSchema};
 
 /// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
 /// lower key was reused.
@@ -119,15 +119,15 @@ impl RevertScript<'_> {
 
     /// The foreign keys of the result with their child tables. It leaves out the parents that
     /// `--same-rows` covers.
-    fn foreign_keys(&self) -> Result<Vec<(&str, Link)>, DiffError> {
+    fn foreign_keys(&self) -> Result<Vec<(&str, ForeignKey)>, DiffError> {
         let mut links = Vec::new();
         for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
-            for foreign_key in schema.links(&child.name)? {
+            for foreign_key in schema.foreign_keys(&child.name)? {
                 if let Some((schema, _)) = self.resulting("table", &foreign_key.parent)
                     && !self.options.trusts(&foreign_key.parent)
                     && let Some(to) = schema.key_of(&foreign_key)?
                 {
-                    links.push((child.name.as_str(), Link { to, ..foreign_key }));
+                    links.push((child.name.as_str(), ForeignKey { to, ..foreign_key }));
                 }
             }
         }
@@ -137,8 +137,8 @@ impl RevertScript<'_> {
     /// The parent's key and the columns that both states have; `None` if they cannot tell two rows
     /// with one key apart.
     fn comparable(
-        [then, now]: [&Schema; 2],
-        foreign_key: &Link,
+        [then, now]: [&FileSchema; 2],
+        foreign_key: &ForeignKey,
     ) -> Result<Option<Vec<String>>, DiffError> {
         let parent = &foreign_key.parent;
         let (Some(old), Some(new)) = (then.table(parent)?, now.table(parent)?) else {
@@ -147,14 +147,14 @@ impl RevertScript<'_> {
         let sides =
             [then, now].map(|side| (side, side.find("table", parent).expect("it was read")));
         let is_clear = [then, now].iter().all(|side| side.has(parent, &foreign_key.to))
-            && !Migration::read(sides)?.hides_rows();
+            && !TableMigration::read(sides)?.hides_rows();
         Ok(is_clear.then(|| [foreign_key.to.clone(), old.shared_with(&new)].concat()))
     }
 
     fn guard_restored_children(
         &self,
         child: &str,
-        foreign_key: &Link,
+        foreign_key: &ForeignKey,
         work: &mut TableScript<'_>,
     ) -> Result<(), DiffError> {
         let (old, Some(mut new)) = self.preview.pair(child)? else { return Ok(()) };
@@ -201,11 +201,11 @@ impl RevertScript<'_> {
     fn guard_live_children(
         &self,
         child: &str,
-        foreign_key: &Link,
+        foreign_key: &ForeignKey,
         name: &str,
         out: &mut dyn Write,
     ) -> Result<(), DiffError> {
-        let (Link { from, parent, to }, (wanted, seen)) = (foreign_key, (self.wanted, self.seen));
+        let (ForeignKey { from, parent, to }, (wanted, seen)) = (foreign_key, (self.wanted, self.seen));
         let overwrites = self.preview.purpose == Purpose::Restore;
         let has_keys = seen.has(parent, to);
         if !wanted.has(parent, to)
@@ -262,7 +262,7 @@ impl RevertScript<'_> {
     }
 
     /// The columns of the foreign key, then those that the result and the wanted state share.
-    fn child_columns(&self, child: &str, foreign_key: &Link) -> rusqlite::Result<Vec<String>> {
+    fn child_columns(&self, child: &str, foreign_key: &ForeignKey) -> rusqlite::Result<Vec<String>> {
         let (schema, _) = self.resulting("table", child).expect("the link is of one");
         let mut shared = schema.columns(child, "hidden = 0")?;
         shared.retain(|column| self.wanted.has(child, std::slice::from_ref(column)));
@@ -273,7 +273,7 @@ impl RevertScript<'_> {
     fn select_parents_with_children(
         &self,
         child: &str,
-        foreign_key: &Link,
+        foreign_key: &ForeignKey,
         parent_columns: &[String],
         child_columns: &[String],
     ) -> String {
@@ -301,8 +301,8 @@ fn conflict_message(child: &str, why: &str) -> String {
 
 /// Prepares the query for these columns of the parent that has a key.
 fn lookup<'s>(
-    schema: &'s Schema,
-    foreign_key: &Link,
+    schema: &'s FileSchema,
+    foreign_key: &ForeignKey,
     columns: &[String],
 ) -> rusqlite::Result<Statement<'s>> {
     let (list, to, marks) =

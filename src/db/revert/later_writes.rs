@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::hidden::{TableChanges, HiddenWrites};
 use crate::command::history;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{Element, Formula, Schema, Step, WriteVerb, name_of};
+use crate::db::schema::{SchemaObject, Formula, FileSchema, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::lexer::{self, Token};
 
 /// Begins the script of a revert. The number of the entry follows.
@@ -34,7 +34,7 @@ pub(super) struct RevertedEntry {
 /// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
 pub(super) enum Assumption {
     Sum { table: String, column: String, key: Vec<String> },
-    Keys { table: Element, key: Vec<String>, reuse: KeyReuse },
+    Keys { table: SchemaObject, key: Vec<String>, reuse: KeyReuse },
 }
 
 /// The statements since an entry. All names are in lower case.
@@ -112,7 +112,7 @@ impl TableWrites {
         self.given.contains("") || columns.any(|column| self.given.contains(&column))
     }
 
-    fn note(&mut self, step: &Step<'_>) {
+    fn note(&mut self, step: &WriteStatement<'_>) {
         self.is_replaced |= step.replaces;
         self.removes |= step.verb == WriteVerb::Delete;
         if step.verb == WriteVerb::Insert {
@@ -166,7 +166,7 @@ impl LaterWrites {
 
     fn note_statement(&mut self, tokens: &[Token<'_>]) {
         let mut replaced = Vec::new();
-        if let Some(step) = Step::of(tokens) {
+        if let Some(step) = WriteStatement::of(tokens) {
             self.writes.entry(step.target.clone()).or_default().note(&step);
         } else if let Some(alter) = AlterTable::parse(tokens) {
             replaced.extend(alter.to.iter().flat_map(|to| [to.clone(), alter.table.clone()]));
@@ -206,7 +206,7 @@ impl LaterWrites {
         (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
     }
 
-    pub(super) fn confirms(&self, assumed: &Assumption, seen: &Schema) -> bool {
+    pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
         match assumed {
             Assumption::Sum { table, column, key } => {
                 let (formulas, is_whole) = self.formulas(table, column, key);
@@ -217,7 +217,7 @@ impl LaterWrites {
     }
 
     /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
-    pub(super) fn reuse(&self, table: &Element, key: &[String], schemas: &[&Schema]) -> KeyReuse {
+    pub(super) fn reuse(&self, table: &SchemaObject, key: &[String], schemas: &[&FileSchema]) -> KeyReuse {
         let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
         let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
         triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));
@@ -249,10 +249,10 @@ impl LaterWrites {
     /// Says which name of the live table `now` has passed to another table or column.
     pub(super) fn reused_name(
         &self,
-        now: &Element,
-        [seen, live]: [&Schema; 2],
+        now: &SchemaObject,
+        [seen, live]: [&FileSchema; 2],
     ) -> rusqlite::Result<Option<String>> {
-        let names = |schema: &Schema| -> rusqlite::Result<Vec<String>> {
+        let names = |schema: &FileSchema| -> rusqlite::Result<Vec<String>> {
             let sql = "SELECT lower(name) FROM pragma_table_xinfo(?1, 'main')";
             schema.connection.prepare(sql)?.query_map([&now.name], |row| row.get(0))?.collect()
         };

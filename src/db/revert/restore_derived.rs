@@ -12,7 +12,7 @@ use super::indexes::is_mirror;
 use super::restore_tables::TableRestorePlanner;
 use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
-use crate::db::schema::{Element, Formula, Table, Trigger, WriteVerb};
+use crate::db::schema::{SchemaObject, Formula, TableInfo, Trigger, WriteVerb};
 
 /// What a restore does for an index.
 enum IndexRestoreAction {
@@ -32,20 +32,20 @@ impl TableRestorePlanner<'_> {
                 && self.all.new.find("table", name).is_none()
         };
         let feeders = self.all.old.triggers().filter(|trigger| {
-            self.tables.contains(&trigger.element.owner)
+            self.tables.contains(&trigger.object.owner)
                 && trigger.steps.iter().any(|step| is_newer_index(&step.target))
         });
-        let kept: Vec<Element> = feeders.map(|trigger| trigger.element.clone()).collect();
+        let kept: Vec<SchemaObject> = feeders.map(|trigger| trigger.object.clone()).collect();
         let names: BTreeSet<_> = kept.iter().map(|one| one.name.to_ascii_lowercase()).collect();
         let is_replaced =
-            |one: &Element| one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase());
+            |one: &SchemaObject| one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase());
         self.all.new.replace(is_replaced, kept);
     }
 
     /// Decides how each index becomes right. Returns whether the tables must be compared again.
     pub(super) fn plan_indexes(&mut self) -> Result<bool, DiffError> {
         let mut must_compare = false;
-        let indexes = self.all.old.elements.iter().chain(&self.all.new.elements);
+        let indexes = self.all.old.objects.iter().chain(&self.all.new.objects);
         let indexes = indexes.filter(|one| one.module.is_some()).map(|one| one.owner.clone());
         for index in indexes.collect::<BTreeSet<_>>() {
             let sources = &self.all.old.sources_of(&index) | &self.all.new.sources_of(&index);
@@ -71,7 +71,7 @@ impl TableRestorePlanner<'_> {
             (self.tables.contains(index), self.all.purpose != Purpose::Missing);
         let object = if is_named { live.or(file) } else { live };
         let object = object.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
-        let Some(rows) = object.map(Element::rows) else { return Ok(IndexRestoreAction::Nothing) };
+        let Some(rows) = object.map(SchemaObject::storage) else { return Ok(IndexRestoreAction::Nothing) };
         // The application fills it, so only the file knows what belongs into it.
         if let RowStorage::External(content) = &rows
             && sources.is_empty()
@@ -124,7 +124,7 @@ impl TableRestorePlanner<'_> {
     /// An index from the file may hold the file's row ids, so its tables need them too.
     fn plan_copy(&mut self, index: String, sources: &BTreeSet<String>) -> Result<(), DiffError> {
         let mut sources = sources.clone();
-        if let Some(RowStorage::External(content)) = self.all.new.find("table", &index).map(Element::rows)
+        if let Some(RowStorage::External(content)) = self.all.new.find("table", &index).map(SchemaObject::storage)
         {
             sources.insert(content.to_ascii_lowercase());
         }
@@ -132,7 +132,7 @@ impl TableRestorePlanner<'_> {
             let Some(file) = self.all.new.find("table", &table) else { continue };
             if !self.merged.contains(&table) {
                 self.all.restore.by_rowid.insert(table);
-            } else if Table::read(&self.all.new, file)?.rowid.is_some() {
+            } else if TableInfo::read(&self.all.new, file)?.rowid.is_some() {
                 let way = IndexAdvice::Anew(table.clone());
                 self.refuse(TableRestoreRefusal::Index { table, index: index.clone(), way });
             }
@@ -147,7 +147,7 @@ impl TableRestorePlanner<'_> {
         let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
         let sides = [&all.old, &all.new];
         let derived_columns =
-            sides.iter().flat_map(|it| it.elements.iter().flat_map(|one| DerivedColumn::all(it, one)));
+            sides.iter().flat_map(|it| it.objects.iter().flat_map(|one| DerivedColumn::all(it, one)));
         let (mut followed, mut refusal) = (Vec::new(), None);
         for derived in
             derived_columns.filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
@@ -167,7 +167,7 @@ impl TableRestorePlanner<'_> {
             let is_stale = if has_source {
                 let was_fired = has_fired(&derived, &inputs, is_whole);
                 if was_fired
-                    && derived.formula != Formula::Own
+                    && derived.formula != Formula::OldValue
                     && source != target
                     && all.can_follow(source, target)
                 {
@@ -205,7 +205,7 @@ fn has_fired(derived: &DerivedColumn<'_>, inputs: &Counts, is_whole: bool) -> bo
         WriteVerb::Delete => inputs.added.rows > 0,
         // A table that mirrors whole rows is known only by its INSERT trigger.
         WriteVerb::Insert if derived.column.is_none() => {
-            derived.formula != Formula::Given
+            derived.formula != Formula::Input
                 && (inputs.added.rows > 0 || is_whole && *inputs != Counts::default())
         }
         WriteVerb::Insert => is_whole && inputs.removed.rows > 0,
@@ -217,8 +217,8 @@ impl Comparison {
     /// Whether deleting and inserting rows of `table` in any order leaves the index right.
     pub(super) fn can_follow(&self, table: &str, index: &str) -> bool {
         let (own, others): (Vec<_>, Vec<_>) =
-            self.old.feeders_of(index).partition(|one| one.element.owner == table);
-        let in_file = self.new.feeders_of(index).filter(|one| one.element.owner == table);
+            self.old.triggers_writing_to(index).partition(|one| one.object.owner == table);
+        let in_file = self.new.triggers_writing_to(index).filter(|one| one.object.owner == table);
         let texts = |one: &Trigger<'_>| one.reduced(|step| step.target == index);
         let is_read = |other: &String| {
             other != table && other != index && own.iter().any(|one| one.mentions(index, other))
@@ -244,7 +244,7 @@ impl Comparison {
         }
         // What another table has added to an entry would be lost, unless the trigger reads it.
         others.iter().all(|other| {
-            let owner = &other.element.owner;
+            let owner = &other.object.owner;
             other.event == WriteVerb::Update
                 || !other.steps_to(index).any(|step| step.verb == WriteVerb::Update)
                 || own.iter().any(|one| one.mentions(index, owner))
@@ -257,8 +257,8 @@ impl Comparison {
         let is_read = |column: &String| {
             let name = column.trim_matches('"').to_ascii_lowercase();
             self.old
-                .feeders_of(index)
-                .any(|it| it.element.owner == table && it.mentions(index, &name))
+                .triggers_writing_to(index)
+                .any(|it| it.object.owner == table && it.mentions(index, &name))
         };
         columns.retain(is_read);
         self.counts(table).changed.rows > 0

@@ -9,7 +9,7 @@ use super::script::refuse;
 use super::staging::{TableShape, StagingTable, copy_table, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::diff::{DiffError, Purpose, rows};
-use crate::db::schema::Table;
+use crate::db::schema::TableInfo;
 
 impl TableScript<'_> {
     /// Gives the table the rows of the file, or only those that it lacks. The seen state is recent,
@@ -45,7 +45,7 @@ impl TableScript<'_> {
             let id = values[0];
             let (batch, own) = match pair {
                 Some(_) if !is_whole => return Ok(()),
-                None if old.partners.is_some() => (&mut batches[2], 1),
+                None if old.row_pairs.is_some() => (&mut batches[2], 1),
                 _ => (&mut batches[1], usize::from(by_id.is_none())),
             };
             let mut values: Vec<ValueRef<'_>> = values;
@@ -64,15 +64,15 @@ impl TableScript<'_> {
             self.insert(&kept)?;
         }
         self.insert(&gone)?;
-        if old.partners.is_some() {
+        if old.row_pairs.is_some() {
             self.insert(&back)?;
         }
         Ok(())
     }
 
     /// Without a key, nothing else stops a row that somebody has put back from coming twice.
-    fn guard_copies(&mut self, back: &StagingTable, table: &Table<'_>) -> Result<(), DiffError> {
-        let Some((row_pairs, _)) = table.partners else { return Ok(()) };
+    fn guard_copies(&mut self, back: &StagingTable, table: &TableInfo<'_>) -> Result<(), DiffError> {
+        let Some((row_pairs, _)) = table.row_pairs else { return Ok(()) };
         let (name, columns) = (&back.name, staged("", back.shape.columns.len()).join(","));
         writeln!(self.out, "CREATE INDEX temp.{name}_values ON {name}({columns});")?;
         let test = format!(

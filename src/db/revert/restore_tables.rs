@@ -9,7 +9,7 @@ use super::plan::RevertPlan;
 use super::script::RevertOptions;
 use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
-use crate::db::schema::{Element, Migration, Partners, Table};
+use crate::db::schema::{SchemaObject, TableMigration, RowPairs, TableInfo};
 
 /// A restore that is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
@@ -36,7 +36,7 @@ impl RevertPlan {
             return Err(DiffError::NoTable(name.clone()));
         }
         let tables = if tables.is_empty() {
-            let both = all.old.elements.iter().chain(&all.new.elements);
+            let both = all.old.objects.iter().chain(&all.new.objects);
             both.map(|one| one.owner.to_ascii_lowercase()).collect()
         } else {
             tables.iter().map(|name| name.to_ascii_lowercase()).collect()
@@ -64,7 +64,7 @@ impl RevertPlan {
             self.preview.tables().filter(|one| adds(&one.rows)).map(|one| &one.name).collect();
         let mut found = Vec::new();
         while let Some(parent) = parents.pop() {
-            for child in self.preview.new.elements.iter().filter(|one| one.kind == "table") {
+            for child in self.preview.new.objects.iter().filter(|one| one.kind == "table") {
                 if self.preview.find("table", &child.name).is_none()
                     && !found.contains(&child.name)
                     && cascades.exists([&child.name, parent])?
@@ -91,7 +91,7 @@ impl TableRestorePlanner<'_> {
         else {
             return Ok(None);
         };
-        let migration = Migration::read([(&self.all.new, then), (&self.all.old, now)])?;
+        let migration = TableMigration::read([(&self.all.new, then), (&self.all.old, now)])?;
         let (table, only_adds) = (name.to_owned(), self.all.purpose == Purpose::Missing);
         if only_adds && let Some(heir) = self.find_renamed_table(then, now)? {
             return Ok(Some(TableRestoreRefusal::Replaced { table, heir }));
@@ -104,17 +104,17 @@ impl TableRestorePlanner<'_> {
     }
 
     /// A newer table with the columns of `then` that has more of its rows than `now` has.
-    fn find_renamed_table(&self, then: &Element, now: &Element) -> Result<Option<String>, DiffError> {
-        let file = Table::read(&self.all.new, then)?;
-        let lacks = |table: &Element| -> Result<u64, DiffError> {
-            let counts = rows::count(Some(&Table::read(&self.all.old, table)?), Some(&file))?;
+    fn find_renamed_table(&self, then: &SchemaObject, now: &SchemaObject) -> Result<Option<String>, DiffError> {
+        let file = TableInfo::read(&self.all.new, then)?;
+        let lacks = |table: &SchemaObject| -> Result<u64, DiffError> {
+            let counts = rows::count(Some(&TableInfo::read(&self.all.old, table)?), Some(&file))?;
             Ok(counts.added.rows + counts.changed.rows)
         };
-        let is_newer = |one: &&Element| {
-            one.rows() == RowStorage::Own && self.all.new.find("table", &one.name).is_none()
+        let is_newer = |one: &&SchemaObject| {
+            one.storage() == RowStorage::Own && self.all.new.find("table", &one.name).is_none()
         };
-        for other in self.all.old.elements.iter().filter(is_newer) {
-            if Migration::read([(&self.all.new, then), (&self.all.old, other)])?.keeps_all()
+        for other in self.all.old.objects.iter().filter(is_newer) {
+            if TableMigration::read([(&self.all.new, then), (&self.all.old, other)])?.keeps_all()
                 && lacks(other)? < lacks(now)?
             {
                 return Ok(Some(other.name.clone()));
@@ -169,8 +169,8 @@ impl TableRestorePlanner<'_> {
         let (old, new) = (self.all.old.find("table", name), self.all.new.find("table", name));
         let (Some(old), Some(new)) = (old, new) else { return Ok(()) };
         let (table, is_whole) = (name.to_owned(), self.all.purpose != Purpose::Missing);
-        if old.rows() == RowStorage::Own && new.rows() == RowStorage::Own {
-            let (live, file) = (Table::read(&self.all.old, old)?, Table::read(&self.all.new, new)?);
+        if old.storage() == RowStorage::Own && new.storage() == RowStorage::Own {
+            let (live, file) = (TableInfo::read(&self.all.old, old)?, TableInfo::read(&self.all.new, new)?);
             let gained = live.columns.iter().find(|column| !file.has(column));
             let lost = file.columns.iter().find(|column| !live.has(column));
             if is_whole && (gained.is_none() || lost.is_some()) {
@@ -182,8 +182,8 @@ impl TableRestorePlanner<'_> {
             } else if key.is_empty() {
                 self.refuse(TableRestoreRefusal::NoPairs { table: table.clone() });
             } else if old.module.is_none() && file.rowid == Some(&key[0].column) {
-                let row_pairs = Partners::of([&live, &file])?;
-                if row_pairs.is_in_doubt()? && !self.options.trusts(name) {
+                let row_pairs = RowPairs::of([&live, &file])?;
+                if row_pairs.is_ambiguous()? && !self.options.trusts(name) {
                     self.refuse(TableRestoreRefusal::NewOrChanged { table: table.clone() });
                 }
                 self.all.restore.row_pairs.insert(table.clone(), row_pairs);
@@ -192,8 +192,8 @@ impl TableRestorePlanner<'_> {
         } else if is_whole {
             return Ok(());
         }
-        let own = || self.all.old.elements.iter().filter(|one| one.owner == name);
-        let is_in_file = |one: &Element| {
+        let own = || self.all.old.objects.iter().filter(|one| one.owner == name);
+        let is_in_file = |one: &SchemaObject| {
             self.all.new.find(&one.kind, &one.name).is_some_and(|it| it.sql == one.sql)
         };
         // After a migration, an index or trigger that is gone may have a successor.

@@ -12,7 +12,7 @@ use crate::db::check::inventory::count_sql;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::DiffError;
-use crate::db::schema::{Element, Schema, Table};
+use crate::db::schema::{SchemaObject, FileSchema, TableInfo};
 
 const CHANGED: &str = "it has been changed";
 
@@ -81,7 +81,7 @@ impl TableScript<'_> {
     pub(super) fn copy_index(&mut self) -> Result<(), DiffError> {
         let RevertScript { preview, wanted, .. } = *self.script;
         let Some(index) = wanted.find("table", self.table) else { return Ok(()) };
-        if index.rows() == RowStorage::Unknown {
+        if index.storage() == RowStorage::Unknown {
             return Err(DiffError::Unreadable("its module is not built in".to_owned()));
         }
         if !preview.is_opaque(index) {
@@ -100,7 +100,7 @@ impl TableScript<'_> {
         }
         for shadow in index.shadows() {
             writeln!(self.out, "DELETE FROM {};", quote_name(&shadow.name))?;
-            copy_table(wanted, &Table::read(wanted, &shadow)?, self.out)?;
+            copy_table(wanted, &TableInfo::read(wanted, &shadow)?, self.out)?;
         }
         Ok(())
     }
@@ -148,8 +148,8 @@ impl TableScript<'_> {
     }
 
     /// `None` if the schema has no such table with rows of its own.
-    fn shape(&self, schema: &Schema) -> rusqlite::Result<Option<TableShape>> {
-        let has_rows = |object: &&Element| object.rows() == RowStorage::Own;
+    fn shape(&self, schema: &FileSchema) -> rusqlite::Result<Option<TableShape>> {
+        let has_rows = |object: &&SchemaObject| object.storage() == RowStorage::Own;
         let object = schema.find("table", self.table).filter(has_rows);
         object.map(|object| TableShape::read(schema, object)).transpose()
     }
@@ -158,7 +158,7 @@ impl TableScript<'_> {
         StagingTable::new(format!("{}_{purpose}", self.prefix), shape.clone(), self.out)
     }
 
-    fn fill(&mut self, stage: &StagingTable, schema: &Schema, taken: StagedRows) -> Result<(), DiffError> {
+    fn fill(&mut self, stage: &StagingTable, schema: &FileSchema, taken: StagedRows) -> Result<(), DiffError> {
         copy_rows(schema, &stage.shape.select(taken), &stage.name, self.out)
     }
 

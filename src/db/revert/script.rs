@@ -15,7 +15,7 @@ use super::later_writes::{COMMENT, RevertedEntry, RESTORE_COMMENT};
 use super::rows::TableScript;
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Comparison, DiffError, Number};
-use crate::db::schema::{Element, Schema};
+use crate::db::schema::{SchemaObject, FileSchema};
 
 /// Characters shown of a row's key. It is enough for a UUID or an email address.
 const LABEL_CHARACTERS_MAX: usize = 60;
@@ -62,18 +62,18 @@ impl RevertOptions {
 pub(super) struct RevertScript<'p> {
     pub(super) preview: &'p Comparison,
     /// For a revert, each of these two has the other attached as `other`.
-    pub(super) wanted: &'p Schema,
-    pub(super) seen: &'p Schema,
-    pub(super) live: &'p Schema,
+    pub(super) wanted: &'p FileSchema,
+    pub(super) seen: &'p FileSchema,
+    pub(super) live: &'p FileSchema,
     /// `None` for a restore.
     pub(super) entry: Option<&'p RevertedEntry>,
     pub(super) options: &'p RevertOptions,
     /// What the triggers maintain that exist after the script.
     pub(super) derived_columns: Vec<DerivedColumn<'p>>,
     /// The virtual tables that exist afterwards.
-    pub(super) indexes: Vec<(&'p Element, IndexAction)>,
+    pub(super) indexes: Vec<(&'p SchemaObject, IndexAction)>,
     /// The triggers that run during the script, each with its shortened definition.
-    pub(super) running_triggers: Vec<(&'p Element, String)>,
+    pub(super) running_triggers: Vec<(&'p SchemaObject, String)>,
 }
 
 /// Records a conflict of a whole table or trigger, if `test` holds.
@@ -100,13 +100,13 @@ fn fail_on_conflicts(out: &mut dyn Write) -> io::Result<()> {
 impl<'p> RevertScript<'p> {
     pub(super) fn new(
         preview: &'p Comparison,
-        live: &'p Schema,
+        live: &'p FileSchema,
         entry: Option<&'p RevertedEntry>,
         options: &'p RevertOptions,
     ) -> Result<Self, DiffError> {
         let (wanted, seen) = (&preview.new, &preview.old);
         // Views and triggers are on so that they can be compiled. None of them runs.
-        for Schema { connection, .. } in [wanted, seen, live] {
+        for FileSchema { connection, .. } in [wanted, seen, live] {
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
         }
@@ -121,23 +121,23 @@ impl<'p> RevertScript<'p> {
     }
 
     /// The schema from which the result has this element, and the element.
-    pub(super) fn resulting(&self, kind: &str, name: &str) -> Option<(&'p Schema, &'p Element)> {
+    pub(super) fn resulting(&self, kind: &str, name: &str) -> Option<(&'p FileSchema, &'p SchemaObject)> {
         let schema = if self.preview.replaces(kind, name) { self.wanted } else { self.live };
         Some((schema, schema.find(kind, name)?))
     }
 
     /// The elements that exist after the script.
-    pub(super) fn result(&self) -> impl Iterator<Item = (&'p Schema, &'p Element)> + use<'p> {
+    pub(super) fn result(&self) -> impl Iterator<Item = (&'p FileSchema, &'p SchemaObject)> + use<'p> {
         let Self { preview, wanted, live, .. } = *self;
-        let is_replaced = move |one: &&Element| preview.replaces(&one.kind, &one.name);
-        let back = wanted.elements.iter().filter(is_replaced).map(move |one| (wanted, one));
+        let is_replaced = move |one: &&SchemaObject| preview.replaces(&one.kind, &one.name);
+        let back = wanted.objects.iter().filter(is_replaced).map(move |one| (wanted, one));
         back.chain(
-            live.elements.iter().filter(move |one| !is_replaced(one)).map(move |one| (live, one)),
+            live.objects.iter().filter(move |one| !is_replaced(one)).map(move |one| (live, one)),
         )
     }
 
     /// The table or view of the result with this name.
-    pub(super) fn relation(&self, name: &str) -> Option<(&'p Schema, &'p Element)> {
+    pub(super) fn relation(&self, name: &str) -> Option<(&'p FileSchema, &'p SchemaObject)> {
         self.resulting("table", name).or_else(|| self.resulting("view", name))
     }
 
@@ -170,7 +170,7 @@ impl<'p> RevertScript<'p> {
         self.refuse_new_parents(out)?;
         self.check_indexes(out)?;
         for kind in ["trigger", "view", "index"] {
-            for one in self.live.elements.iter().filter(|one| one.kind == kind && self.recreates(one))
+            for one in self.live.objects.iter().filter(|one| one.kind == kind && self.recreates(one))
             {
                 writeln!(out, "DROP {kind} main.{};", quote_name(&one.name))?;
             }
@@ -198,17 +198,17 @@ impl<'p> RevertScript<'p> {
     }
 
     /// Whether the script drops an index, view or trigger, and creates it if the result has it.
-    fn recreates(&self, object: &Element) -> bool {
+    fn recreates(&self, object: &SchemaObject) -> bool {
         let (plan, owner) = (self.preview, &object.owner);
         // A trigger that comes back takes its old place among the others.
-        let is_back = |one: &Element| {
+        let is_back = |one: &SchemaObject| {
             one.kind == "trigger" && one.owner == *owner && plan.replaces("trigger", &one.name)
         };
         plan.replaces(&object.kind, &object.name)
             || plan.replaces("table", owner)
             || plan.replaces("view", owner)
             || (object.kind == "trigger" && plan.find("table", owner).is_some())
-            || (object.kind == "trigger" && self.wanted.elements.iter().any(is_back))
+            || (object.kind == "trigger" && self.wanted.objects.iter().any(is_back))
     }
 
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -219,7 +219,7 @@ impl<'p> RevertScript<'p> {
         });
         for (number, table) in tables.into_iter().enumerate() {
             let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));
-            let counts = |one: Option<&Element>| one.is_some_and(|it| it.has_word("autoincrement"));
+            let counts = |one: Option<&SchemaObject>| one.is_some_and(|it| it.has_word("autoincrement"));
             let own = format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
             // Dropping the table forgets its counter, which must never fall.
             let counter = self.wanted.counter(&table.name)?;
@@ -244,8 +244,8 @@ impl<'p> RevertScript<'p> {
     }
 
     fn write_dependents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        let place = |schema: &Schema, one: &Element| {
-            schema.elements.iter().position(|old| old.kind == one.kind && old.sql == one.sql)
+        let place = |schema: &FileSchema, one: &SchemaObject| {
+            schema.objects.iter().position(|old| old.kind == one.kind && old.sql == one.sql)
         };
         // Triggers fire in an order that follows from the order of their creation. One that is out
         // of its old order was created since, and so were all that follow it.

@@ -14,7 +14,7 @@ use rusqlite::{Connection, Row};
 
 use crate::db::export::dump::literal::push_value;
 use crate::db::diff::DiffError;
-use crate::db::schema::{Element, KeyPart, Schema, Table};
+use crate::db::schema::{SchemaObject, KeyPart, FileSchema, TableInfo};
 
 /// An INSERT ends after this many bytes. Long ones run faster, and short ones need less memory.
 const STATEMENT_BYTES: usize = 64 << 10;
@@ -55,8 +55,8 @@ pub(super) struct InsertBatch {
 }
 
 impl TableShape {
-    pub(super) fn read(schema: &Schema, object: &Element) -> rusqlite::Result<Self> {
-        let Table { name, mut columns, mut key, mut rowid, .. } = Table::read(schema, object)?;
+    pub(super) fn read(schema: &FileSchema, object: &SchemaObject) -> rusqlite::Result<Self> {
+        let TableInfo { name, mut columns, mut key, mut rowid, .. } = TableInfo::read(schema, object)?;
         // The row ids of a virtual table never move, so they are its key.
         if object.module.is_some()
             && let Some(id) = rowid.take()
@@ -102,7 +102,7 @@ impl TableShape {
         }
     }
 
-    pub(super) fn has_own_rows(&self, schema: &Schema) -> rusqlite::Result<bool> {
+    pub(super) fn has_own_rows(&self, schema: &FileSchema) -> rusqlite::Result<bool> {
         schema.connection.prepare(&self.select(StagedRows::Own))?.exists([])
     }
 
@@ -159,7 +159,7 @@ impl StagingTable {
 
 /// Writes the statements that put the result of a query into a table.
 pub(super) fn copy_rows(
-    schema: &Schema,
+    schema: &FileSchema,
     query: &str,
     table: &str,
     out: &mut dyn Write,
@@ -169,8 +169,8 @@ pub(super) fn copy_rows(
 
 /// Writes the statements that put all rows of a table into the empty one of the same definition.
 pub(super) fn copy_table(
-    schema: &Schema,
-    table: &Table<'_>,
+    schema: &FileSchema,
+    table: &TableInfo<'_>,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
     let (name, columns) = (&table.name, table.columns.iter().map(String::as_str));

@@ -3,7 +3,7 @@
 //! A revert can subtract the entry's share from a sum, and can leave a timestamp alone. It needs
 //! this classification to tell them from other values.
 
-use super::tokens::{is_any, name_of, outer, row_of};
+use super::tokens::{is_any, name_of, top_level, qualifier_of};
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The names under which a trigger reads the row that has fired it.
@@ -13,7 +13,7 @@ const TRIGGER_ROWS: [&str; 2] = ["new", "old"];
 const CLOCK_WORDS: [&str; 4] = ["CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "unixepoch"];
 
 /// Operators that bind less tightly than `+`.
-const LOOSE_WORDS: [&str; 9] =
+const LOW_PRECEDENCE_WORDS: [&str; 9] =
     ["AND", "OR", "IS", "NOT", "IN", "LIKE", "BETWEEN", "ISNULL", "NOTNULL"];
 
 /// The words that can stand in a term, and that name no column.
@@ -37,13 +37,13 @@ pub(in crate::db) enum Formula {
     /// It is a value of the row that has fired the trigger.
     Copy,
     /// Parameters, literals or other columns.
-    Given,
+    Input,
     /// A query.
     Query,
     /// Something is added to the old value, whatever that is.
     Sum,
     /// The old value, in any other way.
-    Own,
+    OldValue,
 }
 
 /// The trigger in which an assignment stands. The default means no trigger.
@@ -81,13 +81,13 @@ impl Assignment<'_, '_> {
             return Formula::Sum;
         }
         if self.reads_column(value, scope) {
-            return Formula::Own;
+            return Formula::OldValue;
         }
         if reads_clock(value) && !reads_trigger_row && !has_query {
             return Formula::Clock;
         }
         if filter_reads_column || (condition_reads_column && !scope.is_on_target) {
-            return Formula::Own;
+            return Formula::OldValue;
         }
         if has_query || has_any(scope.condition, &["SELECT"]) {
             return Formula::Query;
@@ -96,7 +96,7 @@ impl Assignment<'_, '_> {
         if reads_trigger_row && value.len() == 3 {
             return Formula::Copy;
         }
-        Formula::Given
+        Formula::Input
     }
 
     /// Whether any token reads the value that the assignment replaces.
@@ -108,7 +108,7 @@ impl Assignment<'_, '_> {
         if tokens[at].kind == Kind::Text || !self.is_named_by(&tokens[at]) {
             return false;
         }
-        match row_of(tokens, at) {
+        match qualifier_of(tokens, at) {
             Some(row) if is_any(row, &["new", "excluded"]) => false,
             Some(row) if row.is_word("old") => scope.is_on_target,
             Some(_) | None => true,
@@ -133,7 +133,7 @@ impl Assignment<'_, '_> {
     /// The names that it reads, without those of the row that has fired the trigger.
     pub(in crate::db) fn reads(&self) -> impl Iterator<Item = String> {
         [self.value, self.filter].into_iter().flat_map(|tokens| {
-            (0..tokens.len()).filter_map(|at| match row_of(tokens, at) {
+            (0..tokens.len()).filter_map(|at| match qualifier_of(tokens, at) {
                 Some(row) if is_any(row, &TRIGGER_ROWS) => None,
                 Some(_) | None => name_of(&tokens[at]),
             })
@@ -143,7 +143,7 @@ impl Assignment<'_, '_> {
     /// The first test of the WHERE clause, if it is a link that every updated row must pass.
     pub(in crate::db) fn link(&self) -> Option<RowLink> {
         let (first, rest) = self.filter.split_first()?;
-        if !first.is_word("WHERE") || outer(rest).any(|at| rest[at].is_word("OR")) {
+        if !first.is_word("WHERE") || top_level(rest).any(|at| rest[at].is_word("OR")) {
             return None;
         }
         let test = rest.split(|token| token.is_word("AND")).next()?;
@@ -181,7 +181,7 @@ fn column_token<'t, 'e>(term: &'t [Token<'e>]) -> Option<&'t Token<'e>> {
 }
 
 fn without_parentheses<'t, 'e>(mut value: &'t [Token<'e>]) -> &'t [Token<'e>] {
-    while value.len() > 2 && value[0].is_sign("(") && outer(value).count() == 1 {
+    while value.len() > 2 && value[0].is_sign("(") && top_level(value).count() == 1 {
         value = &value[1..value.len() - 1];
     }
     value
@@ -207,7 +207,7 @@ fn addends<'t, 'e>(
         }
         column => is_column(column),
     };
-    outer(value).filter(|at| *at > 0).find_map(|at| {
+    top_level(value).filter(|at| *at > 0).find_map(|at| {
         let (before, sign, behind) = (&value[..at], &value[at], &value[at + 1..]);
         let is_binary = before[at - 1].kind != Kind::Sign || before[at - 1].is_sign(")");
         match sign.text {
@@ -224,7 +224,7 @@ fn is_addition(terms: &[Token<'_>]) -> bool {
         return false;
     }
     let mut open_cases = 0_usize;
-    for token in outer(terms).map(|at| &terms[at]) {
+    for token in top_level(terms).map(|at| &terms[at]) {
         if token.is_word("CASE") {
             open_cases += 1;
         } else if token.is_word("END") {
@@ -242,12 +242,12 @@ fn may_read_table(terms: &[Token<'_>], at: usize) -> bool {
     if !matches!(token.kind, Kind::Word | Kind::Quoted) {
         return false;
     }
-    if is_any(token, &KEYWORDS) || is_any(token, &LOOSE_WORDS) || is_any(token, &TRIGGER_ROWS) {
+    if is_any(token, &KEYWORDS) || is_any(token, &LOW_PRECEDENCE_WORDS) || is_any(token, &TRIGGER_ROWS) {
         return false;
     }
     let is_function =
         terms.get(at + 1).is_some_and(|next| next.is_sign("(")) && !token.is_word("SELECT");
-    let is_input = row_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]));
+    let is_input = qualifier_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]));
     let is_type = at > 0 && terms[at - 1].is_word("AS");
     !(is_function || is_input || is_type)
 }
@@ -257,37 +257,37 @@ fn is_other_operator(token: &Token<'_>) -> bool {
     if token.kind == Kind::Sign {
         !"+-*/%.(".contains(token.text)
     } else {
-        is_any(token, &LOOSE_WORDS)
+        is_any(token, &LOW_PRECEDENCE_WORDS)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Formula::{Clock, Copy, Given, Own, Query, Sum};
-    use crate::db::schema::Step;
+    use super::Formula::{Clock, Copy, Input, OldValue, Query, Sum};
+    use crate::db::schema::WriteStatement;
     use crate::db::sql::lexer::Tokens;
 
-    fn step(sql: &str) -> Step<'_> {
-        Step::of(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()
+    fn step(sql: &str) -> WriteStatement<'_> {
+        WriteStatement::of(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()
     }
 
     #[test]
     fn only_an_addition_that_reads_nothing_else_of_the_column_is_a_sum() {
         for (set, expected) in [
             ("n = n + new.n * 2 - 1", &[Sum][..]),
-            ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Given]),
-            ("n = n - 1 WHERE n > 0", &[Own]),
+            ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Input]),
+            ("n = n - 1 WHERE n > 0", &[OldValue]),
             (
                 "n = (\"t\".\"n\" - ?), m = 1 + m, k = coalesce(k, 0) + :k RETURNING n",
                 &[Sum, Sum, Sum],
             ),
-            ("n = n + m, m = 1 - m, k = 2 * + k, j = ifnull(j, 7) + 1", &[Own, Own, Own, Own]),
-            ("n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2", &[Own, Own, Own, Own]),
-            ("n = n + (SELECT 1), m = (SELECT sum(a), 2 FROM u WHERE b)", &[Own, Query]),
-            ("a = b IS DISTINCT FROM c, n = new.n, m = ?, k = 'k'", &[Given, Copy, Given, Given]),
+            ("n = n + m, m = 1 - m, k = 2 * + k, j = ifnull(j, 7) + 1", &[OldValue, OldValue, OldValue, OldValue]),
+            ("n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2", &[OldValue, OldValue, OldValue, OldValue]),
+            ("n = n + (SELECT 1), m = (SELECT sum(a), 2 FROM u WHERE b)", &[OldValue, Query]),
+            ("a = b IS DISTINCT FROM c, n = new.n, m = ?, k = 'k'", &[Input, Copy, Input, Input]),
             (
                 "a = datetime('NOW'), b = CURRENT_TIMESTAMP, (c, d) = (d, 1)",
-                &[Clock, Clock, Given, Own],
+                &[Clock, Clock, Input, OldValue],
             ),
         ] {
             let sql = format!("WITH w AS (SELECT 1) UPDATE OR IGNORE main.t SET {set}");

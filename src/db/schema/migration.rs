@@ -6,24 +6,24 @@
 use rusqlite::Result;
 use rusqlite::types::ToSqlOutput;
 
-use super::table::Table;
-use super::{Element, Schema};
+use super::table::TableInfo;
+use super::{SchemaObject, FileSchema};
 use crate::db::export::dump::literal::quote_name;
 
 /// Rows that must have changed in a column before it counts as replaced. One is an ordinary update.
 const CHANGED_MIN: u64 = 2;
 
 /// One table at two times.
-pub(in crate::db) struct Migration<'s> {
-    then: Table<'s>,
-    now: Table<'s>,
+pub(in crate::db) struct TableMigration<'s> {
+    then: TableInfo<'s>,
+    now: TableInfo<'s>,
     /// The quoted names in lower case, each with its type and its place in the key.
     old: Vec<(String, String)>,
     new: Vec<(String, String)>,
 }
 
-impl<'s> Migration<'s> {
-    pub(in crate::db) fn read(sides: [(&'s Schema, &Element); 2]) -> Result<Self> {
+impl<'s> TableMigration<'s> {
+    pub(in crate::db) fn read(sides: [(&'s FileSchema, &SchemaObject); 2]) -> Result<Self> {
         let [old, new] = sides.map(|(schema, table)| -> Result<Vec<_>> {
             let sql = "SELECT lower(name), upper(type) || ' ' || pk
                        FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
@@ -31,7 +31,7 @@ impl<'s> Migration<'s> {
                 |row: &rusqlite::Row<'_>| Ok((quote_name(&row.get::<_, String>(0)?), row.get(1)?));
             schema.connection.prepare(sql)?.query_map([&table.name], column)?.collect()
         });
-        let [then, now] = sides.map(|(schema, table)| Table::read(schema, table));
+        let [then, now] = sides.map(|(schema, table)| TableInfo::read(schema, table));
         Ok(Self { then: then?, now: now?, old: old?, new: new? })
     }
 
@@ -63,10 +63,10 @@ impl<'s> Migration<'s> {
         let dropped = self.old.len() - kept.clone().count();
         for (at, (name, kind)) in kept.enumerate() {
             // With so many columns dropped, only these can have come to this place.
-            let rivals = self.old[at..=at + dropped].iter();
-            for (rival, _) in rivals.filter(|it| it.1 == *kind && !self.now.has(&it.0)) {
+            let candidates = self.old[at..=at + dropped].iter();
+            for (candidate, _) in candidates.filter(|it| it.1 == *kind && !self.now.has(&it.0)) {
                 let (mut own, mut other) = (0_u64, 0_u64);
-                self.witness(name, rival, |is_own, is_other| {
+                self.compare_values(name, candidate, |is_own, is_other| {
                     own += u64::from(is_own && !is_other);
                     other += u64::from(is_other && !is_own);
                 })?;
@@ -87,7 +87,7 @@ impl<'s> Migration<'s> {
         let last = self.old.iter().rfind(|it| self.now.has(&it.0));
         let Some((name, _)) = last else { return Ok(None) };
         let (mut kept, mut changed) = (false, 0);
-        self.witness(name, "NULL", |is_own, is_null| {
+        self.compare_values(name, "NULL", |is_own, is_null| {
             kept |= is_own && !is_null;
             changed += u64::from(!is_own);
         })?;
@@ -98,14 +98,14 @@ impl<'s> Migration<'s> {
 
     /// Tells for each row of both sides whether `column` holds its old value, and that of
     /// `candidate`.
-    fn witness(&self, column: &str, rival: &str, mut visit: impl FnMut(bool, bool)) -> Result<()> {
+    fn compare_values(&self, column: &str, candidate: &str, mut visit: impl FnMut(bool, bool)) -> Result<()> {
         let key = self.then.key_towards(&self.now);
         if key.is_empty() {
             return Ok(());
         }
         let list: Vec<_> = key.iter().map(|part| part.column.as_str()).collect();
         let tests: Vec<_> = key.iter().map(|it| format!("{}=?{}", it.column, it.collate)).collect();
-        let sql = format!("SELECT {column},{rival},{} FROM {}", list.join(","), self.then.name);
+        let sql = format!("SELECT {column},{candidate},{} FROM {}", list.join(","), self.then.name);
         let mut all = self.then.connection.prepare(&sql)?;
         let sql = format!("SELECT {column} FROM {} WHERE {}", self.now.name, tests.join(" AND "));
         let (mut lookup, mut rows) = (self.now.connection.prepare(&sql)?, all.query([])?);

@@ -13,7 +13,7 @@
 mod assignment;
 mod migration;
 mod row_pairs;
-mod step;
+mod statement;
 mod table;
 mod tokens;
 mod trigger;
@@ -28,24 +28,24 @@ use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
 
 pub(in crate::db) use assignment::{Formula, RowLink, TriggerScope};
-pub(in crate::db) use migration::Migration;
-pub(in crate::db) use row_pairs::Partners;
-pub(in crate::db) use step::{Step, WriteVerb};
-pub(in crate::db) use table::{KeyPart, Table};
+pub(in crate::db) use migration::TableMigration;
+pub(in crate::db) use row_pairs::RowPairs;
+pub(in crate::db) use statement::{WriteStatement, WriteVerb};
+pub(in crate::db) use table::{KeyPart, TableInfo};
 pub(in crate::db) use tokens::name_of;
 pub(in crate::db) use trigger::Trigger;
 
-pub(in crate::db) struct Schema {
+pub(in crate::db) struct FileSchema {
     pub(in crate::db) connection: Connection,
     /// In the order of their creation, without shadow tables and SQLite's own.
-    pub(in crate::db) elements: Vec<Element>,
+    pub(in crate::db) objects: Vec<SchemaObject>,
     /// The position of each object, by kind and lower-case name.
-    places: BTreeMap<(String, String), usize>,
+    positions: BTreeMap<(String, String), usize>,
 }
 
 /// A table, index, view or trigger.
 #[derive(Clone)]
-pub(in crate::db) struct Element {
+pub(in crate::db) struct SchemaObject {
     pub(in crate::db) kind: String,
     pub(in crate::db) name: String,
     /// The table or view that it belongs to, in lower case.
@@ -57,36 +57,36 @@ pub(in crate::db) struct Element {
 }
 
 /// A foreign key. Columns are quoted.
-pub(in crate::db) struct Link {
+pub(in crate::db) struct ForeignKey {
     pub(in crate::db) from: Vec<String>,
     pub(in crate::db) parent: String,
     /// Empty if it means the parent's primary key.
     pub(in crate::db) to: Vec<String>,
 }
 
-impl Schema {
+impl FileSchema {
     pub(in crate::db) fn read(connection: Connection) -> Result<Self> {
         // Without a transaction, every lookup would begin its own.
         connection.execute_batch("BEGIN")?;
         let sql = "SELECT lower(type), name, lower(tbl_name), sql FROM sqlite_schema
                    WHERE sql <> '' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid";
-        let mut elements: Vec<Element> =
-            connection.prepare(sql)?.query_map([], Element::of)?.collect::<Result<_>>()?;
-        let shadows = ShadowTables::of(elements.iter().map(|element| (&element.name, &element.sql)));
-        elements.retain(|element| !shadows.has(&element.owner));
-        let mut places = BTreeMap::new();
-        for (place, element) in elements.iter_mut().enumerate() {
-            places.insert((element.kind.clone(), element.name.to_ascii_lowercase()), place);
-            if element.is_of_module("fts5") && !element.is_of_module("fts5vocab") {
-                element.sql += &fts5_settings(&connection, &element.name)?;
+        let mut objects: Vec<SchemaObject> =
+            connection.prepare(sql)?.query_map([], SchemaObject::of)?.collect::<Result<_>>()?;
+        let shadows = ShadowTables::of(objects.iter().map(|object| (&object.name, &object.sql)));
+        objects.retain(|object| !shadows.has(&object.owner));
+        let mut positions = BTreeMap::new();
+        for (place, object) in objects.iter_mut().enumerate() {
+            positions.insert((object.kind.clone(), object.name.to_ascii_lowercase()), place);
+            if object.is_of_module("fts5") && !object.is_of_module("fts5vocab") {
+                object.sql += &fts5_settings(&connection, &object.name)?;
             }
         }
-        Ok(Self { connection, elements, places })
+        Ok(Self { connection, objects, positions })
     }
 
-    pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&Element> {
-        let place = self.places.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
-        self.elements.get(*place)
+    pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
+        let place = self.positions.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
+        self.objects.get(*place)
     }
 
     /// Whether it has the table with these quoted columns.
@@ -104,40 +104,40 @@ impl Schema {
         quoted_names(&self.connection, &sql, table)
     }
 
-    pub(in crate::db) fn links(&self, child: &str) -> Result<Vec<Link>> {
+    pub(in crate::db) fn foreign_keys(&self, child: &str) -> Result<Vec<ForeignKey>> {
         let sql = "SELECT seq, \"table\", \"from\", \"to\"
                    FROM pragma_foreign_key_list(?1, 'main') ORDER BY id, seq";
-        let mut links: Vec<Link> = Vec::new();
+        let mut links: Vec<ForeignKey> = Vec::new();
         for part in self.connection.prepare(sql)?.query_map([child], |row| row.try_into())? {
             let (place, parent, from, to): (i64, String, String, Option<String>) = part?;
             if place == 0 {
-                links.push(Link { from: Vec::new(), parent, to: Vec::new() });
+                links.push(ForeignKey { from: Vec::new(), parent, to: Vec::new() });
             }
-            if let Some(link) = links.last_mut() {
-                link.from.push(quote_name(&from));
-                link.to.extend(to.map(|to| quote_name(&to)));
+            if let Some(foreign_key) = links.last_mut() {
+                foreign_key.from.push(quote_name(&from));
+                foreign_key.to.extend(to.map(|to| quote_name(&to)));
             }
         }
         Ok(links)
     }
 
     /// The columns that a foreign key refers to, if this schema has them.
-    pub(in crate::db) fn key_of(&self, link: &Link) -> Result<Option<Vec<String>>> {
+    pub(in crate::db) fn key_of(&self, foreign_key: &ForeignKey) -> Result<Option<Vec<String>>> {
         let to =
-            if link.to.is_empty() { self.columns(&link.parent, "pk")? } else { link.to.clone() };
-        Ok((to.len() == link.from.len() && self.has(&link.parent, &to)).then_some(to))
+            if foreign_key.to.is_empty() { self.columns(&foreign_key.parent, "pk")? } else { foreign_key.to.clone() };
+        Ok((to.len() == foreign_key.from.len() && self.has(&foreign_key.parent, &to)).then_some(to))
     }
 
     /// Acts as if the file had `others` in place of the objects that `is_replaced` selects.
     pub(in crate::db) fn replace(
         &mut self,
-        is_replaced: impl Fn(&Element) -> bool,
-        others: Vec<Element>,
+        is_replaced: impl Fn(&SchemaObject) -> bool,
+        others: Vec<SchemaObject>,
     ) {
-        self.elements.retain(|element| !is_replaced(element));
-        self.elements.extend(others);
-        let key = |element: &Element| (element.kind.clone(), element.name.to_ascii_lowercase());
-        self.places = self.elements.iter().map(key).zip(0..).collect();
+        self.objects.retain(|object| !is_replaced(object));
+        self.objects.extend(others);
+        let key = |object: &SchemaObject| (object.kind.clone(), object.name.to_ascii_lowercase());
+        self.positions = self.objects.iter().map(key).zip(0..).collect();
     }
 
     /// The table's AUTOINCREMENT counter, or 0.
@@ -151,9 +151,9 @@ impl Schema {
     }
 
     /// The table, if its rows are its own.
-    pub(in crate::db) fn table(&self, name: &str) -> Result<Option<Table<'_>>> {
-        let element = self.find("table", name).filter(|element| element.rows() == RowStorage::Own);
-        element.map(|element| Table::read(self, element)).transpose()
+    pub(in crate::db) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {
+        let object = self.find("table", name).filter(|object| object.storage() == RowStorage::Own);
+        object.map(|object| TableInfo::read(self, object)).transpose()
     }
 
     pub(in crate::db) fn number(&self, sql: &str) -> Result<i64> {
@@ -161,7 +161,7 @@ impl Schema {
     }
 }
 
-impl Element {
+impl SchemaObject {
     fn of(row: &rusqlite::Row<'_>) -> Result<Self> {
         let sql = trimmed(&row.get::<_, String>(3)?);
         let module = scan::is_virtual_table(&sql).then(|| VirtualModule::parse(&sql)).flatten();
@@ -169,7 +169,7 @@ impl Element {
     }
 
     /// Where its rows are.
-    pub(in crate::db) fn rows(&self) -> RowStorage {
+    pub(in crate::db) fn storage(&self) -> RowStorage {
         let plain = if self.kind == "table" { RowStorage::Own } else { RowStorage::None };
         self.module.as_ref().map_or(plain, VirtualModule::storage)
     }

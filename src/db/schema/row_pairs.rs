@@ -9,7 +9,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, Result};
 use sha2::{Digest as _, Sha256};
 
-use super::table::Table;
+use super::table::TableInfo;
 use crate::db::export::dump::literal::literal_of;
 
 /// Side 0 is the first file. `excess` is how many more copies of a row the second file has. A gap
@@ -34,17 +34,17 @@ CREATE TABLE mixed AS SELECT gap, sum(side) * 2 = count(*) AND NOT max(is_paired
 INSERT INTO pairs SELECT max(id) FILTER (WHERE NOT side), max(id) FILTER (WHERE side), NULL
   FROM loose WHERE gap IN (SELECT gap FROM mixed WHERE is_clear) GROUP BY gap, place;";
 
-const IS_IN_DOUBT: &str = "
+const IS_AMBIGUOUS: &str = "
 SELECT EXISTS(SELECT 1 FROM mixed WHERE NOT is_clear) OR EXISTS(SELECT 1 FROM disorder)
   AND EXISTS(SELECT 1 FROM loose WHERE excess > 0)
   AND EXISTS(SELECT 1 FROM loose WHERE excess < 0)";
 
 /// The row ids that belong together.
-pub(in crate::db) struct Partners(Connection);
+pub(in crate::db) struct RowPairs(Connection);
 
-impl Partners {
+impl RowPairs {
     /// Both tables must have a row id and a common column.
-    pub(in crate::db) fn of(tables: [&Table<'_>; 2]) -> Result<Self> {
+    pub(in crate::db) fn of(tables: [&TableInfo<'_>; 2]) -> Result<Self> {
         let scratch = Connection::open("")?;
         scratch.execute_batch(
             "PRAGMA journal_mode=OFF; BEGIN; CREATE TABLE seen(side, id INTEGER, digest)",
@@ -74,8 +74,8 @@ impl Partners {
     }
 
     /// Whether a row without a partner may be a changed row of the other file.
-    pub(in crate::db) fn is_in_doubt(&self) -> Result<bool> {
-        self.0.query_row(IS_IN_DOUBT, [], |row| row.get(0))
+    pub(in crate::db) fn is_ambiguous(&self) -> Result<bool> {
+        self.0.query_row(IS_AMBIGUOUS, [], |row| row.get(0))
     }
 
     /// The partner of a row of the first or the second file.

@@ -2,15 +2,15 @@
 
 use rusqlite::{Connection, Result};
 
-use super::row_pairs::Partners;
-use super::{Element, Schema};
+use super::row_pairs::RowPairs;
+use super::{SchemaObject, FileSchema};
 use crate::db::export::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A table in one file. All names are quoted for SQL.
-pub(in crate::db) struct Table<'s> {
+pub(in crate::db) struct TableInfo<'s> {
     pub(in crate::db) connection: &'s Connection,
     pub(in crate::db) name: String,
     /// The columns that take a value. Generated columns follow from them.
@@ -26,7 +26,7 @@ pub(in crate::db) struct Table<'s> {
     /// Whether the key is the row id, which SQLite chooses for a new row.
     pub(in crate::db) is_numbered: bool,
     /// Set if row ids may have moved. The flag says whether this is the second file.
-    pub(in crate::db) partners: Option<(&'s Partners, bool)>,
+    pub(in crate::db) row_pairs: Option<(&'s RowPairs, bool)>,
 }
 
 #[derive(Clone)]
@@ -36,35 +36,35 @@ pub(in crate::db) struct KeyPart {
     pub(in crate::db) collate: String,
 }
 
-impl<'s> Table<'s> {
-    pub(in crate::db) fn read(schema: &'s Schema, element: &Element) -> Result<Self> {
+impl<'s> TableInfo<'s> {
+    pub(in crate::db) fn read(schema: &'s FileSchema, object: &SchemaObject) -> Result<Self> {
         let connection = &schema.connection;
         let names = |filter: &str| -> Result<Vec<String>> {
             let sql =
                 format!("SELECT name FROM pragma_table_xinfo(?1) WHERE {filter} ORDER BY cid");
-            super::quoted_names(connection, &sql, &element.name)
+            super::quoted_names(connection, &sql, &object.name)
         };
         let all = names("1")?;
         let is_free =
             |id: &&str| !all.iter().any(|name| name.eq_ignore_ascii_case(&quote_name(id)));
         let mut table = Self {
             connection,
-            name: quote_name(&element.name),
+            name: quote_name(&object.name),
             // The language id of FTS4 is the only hidden column that holds data.
             columns: names("hidden=0 OR hidden=1 AND name NOT IN (?1,'rank','docid','__langid')")?,
             key: Vec::new(),
             rowid: ROWID_NAMES.into_iter().find(is_free),
             unique: Vec::new(),
-            resolves_conflicts: element.has_word("conflict"),
-            is_numbered: element.module.is_some(),
-            partners: None,
+            resolves_conflicts: object.has_word("conflict"),
+            is_numbered: object.module.is_some(),
+            row_pairs: None,
         };
-        if element.module.is_some() {
+        if object.module.is_some() {
             table.unique = all;
         } else {
-            table.read_indexes(element)?;
+            table.read_indexes(object)?;
         }
-        let declared = names(if element.is_of_module("rtree") { "cid=0" } else { "pk" })?;
+        let declared = names(if object.is_of_module("rtree") { "cid=0" } else { "pk" })?;
         if let ([], [id]) = (&table.key[..], &declared[..]) {
             table.key = vec![KeyPart::plain(id)];
             table.rowid = None;
@@ -75,18 +75,18 @@ impl<'s> Table<'s> {
         Ok(table)
     }
 
-    fn read_indexes(&mut self, element: &Element) -> Result<()> {
+    fn read_indexes(&mut self, object: &SchemaObject) -> Result<()> {
         let sql = "SELECT coalesce(x.name, ''), x.coll, i.origin = 'pk', i.partial
                    FROM pragma_index_list(?1) i, pragma_index_xinfo(i.name) x
                    WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
         let mut statement = self.connection.prepare(sql)?;
-        let mut rows = statement.query([&element.name])?;
+        let mut rows = statement.query([&object.name])?;
         while let Some(row) = rows.next()? {
             let column = quote_name(&row.get::<_, String>(0)?);
             let (is_key, is_partial): (bool, bool) = (row.get(2)?, row.get(3)?);
             if is_key {
                 let mut part = KeyPart::plain(&column);
-                if element.has_word("collate") {
+                if object.has_word("collate") {
                     part.collate = format!(" COLLATE {}", quote_name(&row.get::<_, String>(1)?));
                 }
                 self.key.push(part);
@@ -98,7 +98,7 @@ impl<'s> Table<'s> {
             self.unique.push(column);
         }
         let sql = "SELECT wr FROM pragma_table_list(?1)";
-        if self.connection.query_row(sql, [&element.name], |row| row.get(0))? {
+        if self.connection.query_row(sql, [&object.name], |row| row.get(0))? {
             self.rowid = None;
         }
         Ok(())
@@ -124,7 +124,7 @@ impl<'s> Table<'s> {
     }
 
     /// The columns that `other` has too.
-    pub(in crate::db) fn shared_with(&self, other: &Table<'_>) -> Vec<String> {
+    pub(in crate::db) fn shared_with(&self, other: &TableInfo<'_>) -> Vec<String> {
         self.columns.iter().filter(|column| other.has(column)).cloned().collect()
     }
 

@@ -3,7 +3,7 @@
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The positions of the tokens that stand in no parentheses.
-pub(super) fn outer(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
+pub(super) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
     let mut depth = 0_usize;
     (0..tokens.len()).filter(move |at| {
         let is_outer = depth == 0;
@@ -14,7 +14,7 @@ pub(super) fn outer(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
 }
 
 /// The `row` of `row.column`, where `at` is the position of the column.
-pub(super) fn row_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
+pub(super) fn qualifier_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
     match &tokens[..at] {
         [.., row, dot] if dot.is_sign(".") => Some(row),
         _ => None,

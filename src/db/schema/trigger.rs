@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::step::{Step, VERBS, WriteVerb};
+use super::statement::{WriteStatement, VERBS, WriteVerb};
 use super::tokens::{is_any, name_of, words};
-use super::{Element, Schema};
+use super::{SchemaObject, FileSchema};
 use crate::db::sql::lexer::{Token, Tokens};
 
 /// The parts of a `CREATE TRIGGER`.
 pub(in crate::db) struct Trigger<'e> {
-    pub(in crate::db) element: &'e Element,
+    pub(in crate::db) object: &'e SchemaObject,
     /// The kind of write that fires it.
     pub(in crate::db) event: WriteVerb,
     /// The text up to and with BEGIN.
@@ -17,15 +17,15 @@ pub(in crate::db) struct Trigger<'e> {
     /// The tokens from WHEN on, without blanks.
     pub(in crate::db) condition: Vec<Token<'e>>,
     /// The statements that write.
-    pub(in crate::db) steps: Vec<Step<'e>>,
+    pub(in crate::db) steps: Vec<WriteStatement<'e>>,
 }
 
 impl<'e> Trigger<'e> {
-    pub(in crate::db) fn of(element: &'e Element) -> Option<Self> {
-        if element.kind != "trigger" {
+    pub(in crate::db) fn of(object: &'e SchemaObject) -> Option<Self> {
+        if object.kind != "trigger" {
             return None;
         }
-        let mut head: Vec<_> = Tokens::of(&element.sql).collect();
+        let mut head: Vec<_> = Tokens::of(&object.sql).collect();
         // BEGIN can also be a name.
         let begin = (0..head.len()).find(|&at| {
             head[at].is_word("BEGIN")
@@ -34,15 +34,15 @@ impl<'e> Trigger<'e> {
         })?;
         let body = head.split_off(begin + 1);
         Some(Self {
-            element,
+            object,
             event: words(&head).find_map(|token| WriteVerb::of(&token))?,
             head: head.iter().map(|token| token.text).collect(),
             condition: words(&head).skip_while(|token| !token.is_word("WHEN")).collect(),
-            steps: body.split(|token| token.is_sign(";")).filter_map(Step::of).collect(),
+            steps: body.split(|token| token.is_sign(";")).filter_map(WriteStatement::of).collect(),
         })
     }
 
-    pub(in crate::db) fn steps_to(&self, target: &str) -> impl Iterator<Item = &Step<'e>> {
+    pub(in crate::db) fn steps_to(&self, target: &str) -> impl Iterator<Item = &WriteStatement<'e>> {
         self.steps.iter().filter(move |step| step.target == target)
     }
 
@@ -53,19 +53,19 @@ impl<'e> Trigger<'e> {
     }
 
     /// The definition with only some of its statements.
-    pub(in crate::db) fn reduced(&self, keeps: impl Fn(&Step<'e>) -> bool) -> String {
+    pub(in crate::db) fn reduced(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
         let steps = self.steps.iter().filter(|step| keeps(step));
         let body: String = steps.map(|step| step.text.clone() + ";").collect();
         format!("{}{body} END", self.head)
     }
 }
 
-impl Schema {
+impl FileSchema {
     pub(in crate::db) fn triggers(&self) -> impl Iterator<Item = Trigger<'_>> {
-        self.elements.iter().filter_map(Trigger::of)
+        self.objects.iter().filter_map(Trigger::of)
     }
 
-    pub(in crate::db) fn feeders_of(&self, target: &str) -> impl Iterator<Item = Trigger<'_>> {
+    pub(in crate::db) fn triggers_writing_to(&self, target: &str) -> impl Iterator<Item = Trigger<'_>> {
         self.triggers().filter(move |trigger| trigger.steps_to(target).next().is_some())
     }
 
@@ -73,7 +73,7 @@ impl Schema {
     pub(in crate::db) fn sources_of(&self, target: &str) -> BTreeSet<String> {
         let (mut found, mut open) = (BTreeSet::new(), vec![target.to_owned()]);
         while let Some(target) = open.pop() {
-            for owner in self.feeders_of(&target).map(|trigger| &trigger.element.owner) {
+            for owner in self.triggers_writing_to(&target).map(|trigger| &trigger.object.owner) {
                 if found.insert(owner.clone()) && self.find("view", owner).is_some() {
                     open.push(owner.clone());
                 }

@@ -14,7 +14,7 @@ use super::renames::Renames;
 use crate::command::history::{self, LEFT_OUT};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
-use crate::db::schema::{Formula, Step, Trigger, WriteVerb, name_of};
+use crate::db::schema::{Formula, WriteStatement, Trigger, WriteVerb, name_of};
 use crate::db::sql::class::Class;
 use crate::db::sql::lexer::{self, Token};
 use crate::db::sql::splitter::Splitter;
@@ -164,7 +164,7 @@ impl<'p> ReplayCandidates<'p> {
 
     fn note_statement(&mut self, mut write: ReplayCandidate) {
         let tokens = tokens_of(&write.sql);
-        let Some(step) = Step::of(&tokens) else {
+        let Some(step) = WriteStatement::of(&tokens) else {
             if self.repeats_definition(&tokens) {
                 self.uncertain.add_write(&write);
             }
@@ -194,7 +194,7 @@ impl<'p> ReplayCandidates<'p> {
         }
     }
 
-    fn note_triggers(&mut self, step: &Step<'_>, write: &ReplayCandidate) {
+    fn note_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
         // SQLite counts no rows for a view.
         let is_view = self.preview.old.find("view", &step.target).is_some();
         if is_view || write.matched == RowsMatched::Perhaps {
@@ -209,7 +209,7 @@ impl<'p> ReplayCandidates<'p> {
     /// Names a write that may be hidden under another name. Such a one cannot run again.
     fn note_renamed(&mut self, write: &ReplayCandidate, renames: &Renames) {
         let tokens = tokens_of(&write.sql);
-        let Some(mut step) = Step::of(&tokens) else { return };
+        let Some(mut step) = WriteStatement::of(&tokens) else { return };
         let target = step.target.clone();
         for name in renames.table_names(&target) {
             let is_table_renamed = name != target;
@@ -266,7 +266,7 @@ impl<'p> ReplayCandidates<'p> {
             if !set.is_empty() && set.iter().all(|one| is_derived(one.formula())) {
                 return false;
             }
-            match changes(&trigger.element.owner) {
+            match changes(&trigger.object.owner) {
                 None => target.may_hide(step, RowsMatched::Perhaps),
                 Some(source) => {
                     source.table == target.table
@@ -279,13 +279,13 @@ impl<'p> ReplayCandidates<'p> {
     }
 
     /// The positions of the triggers that a statement may fire, also through others.
-    fn fired_by(&self, first: &Step<'_>) -> BTreeSet<usize> {
+    fn fired_by(&self, first: &WriteStatement<'_>) -> BTreeSet<usize> {
         let (mut open, mut fired) = (vec![first], BTreeSet::new());
         while let Some(step) = open.pop() {
             for (place, trigger) in self.triggers.iter().enumerate() {
                 let updates = trigger.event == WriteVerb::Update && step.has_word("SET");
                 let is_event = trigger.event == step.verb || updates;
-                if is_event && trigger.element.owner == step.target && fired.insert(place) {
+                if is_event && trigger.object.owner == step.target && fired.insert(place) {
                     open.extend(&trigger.steps);
                 }
             }
@@ -323,7 +323,7 @@ impl<'p> ReplayCandidates<'p> {
             columns.remove(&part.column.to_ascii_lowercase());
         }
         for (place, trigger) in self.triggers.iter().enumerate() {
-            if self.fired.contains(&place) || has(&trigger.element.owner, ["cascade", "set"]) {
+            if self.fired.contains(&place) || has(&trigger.object.owner, ["cascade", "set"]) {
                 let steps = trigger.steps_to(&changes.table);
                 columns.extend(steps.flat_map(|step| changes.written(step)));
             }
@@ -350,7 +350,7 @@ impl TableCandidates<'_> {
         }
         for write in std::mem::take(&mut self.writes).into_iter().rev() {
             let tokens = tokens_of(&write.sql);
-            let Some(step) = Step::of(&tokens) else { continue };
+            let Some(step) = WriteStatement::of(&tokens) else { continue };
             let (written, set_again) = (changes.written(&step), changes.set_again(&step));
             let is_needed = write.may_hide
                 || !written.is_disjoint(&needed)
@@ -374,7 +374,7 @@ impl TableCandidates<'_> {
 }
 
 /// The columns to which a second run may give other values. `None` if it may find other rows.
-fn unknown_after(step: &Step<'_>, changes: &TableChanges, unknown: &ColumnSet) -> Option<ColumnSet> {
+fn unknown_after(step: &WriteStatement<'_>, changes: &TableChanges, unknown: &ColumnSet) -> Option<ColumnSet> {
     let is_volatile =
         |it: &Token<'_>| VOLATILE.iter().any(|word| it.text.eq_ignore_ascii_case(word));
     let is_unknown =

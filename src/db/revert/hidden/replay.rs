@@ -25,7 +25,7 @@ use crate::db::check::rehearse;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::Comparison;
 use crate::db::run::outcome::StatementResult;
-use crate::db::schema::{KeyPart, Schema};
+use crate::db::schema::{KeyPart, FileSchema};
 use crate::db::sql::lexer;
 use crate::db::write::apply::{Applier, Task};
 use crate::raft::EntryId;
@@ -88,7 +88,7 @@ impl ScratchReplay<'_> {
         let (shape, preview, table) = (self.shape, self.preview, &self.table.changes.table);
         for kind in ["table", "index"] {
             for one in
-                preview.old.elements.iter().filter(|it| it.kind == kind && it.owner == *table)
+                preview.old.objects.iter().filter(|it| it.kind == kind && it.owner == *table)
             {
                 self.execute(&one.sql)?;
             }
@@ -265,7 +265,7 @@ impl ScratchReplay<'_> {
     /// Whether a trigger may derive data from a column. The revert takes all of that data back.
     fn has_trigger_on(&self, column: &str) -> bool {
         let (changes, column) = (self.table.changes, ColumnSet::from([column.to_owned()]));
-        let mut triggers = self.preview.old.triggers().map(|trigger| trigger.element);
+        let mut triggers = self.preview.old.triggers().map(|trigger| trigger.object);
         triggers.any(|trigger| {
             trigger.owner == changes.table
                 && changes.reads(&Vec::from_iter(lexer::solid(&trigger.sql)), &column)
@@ -344,7 +344,7 @@ impl ScratchReplay<'_> {
 }
 
 /// Copies the rows that only this state has into a staging table.
-fn fill(stage: &str, shape: &TableShape, state: &Schema, scratch: &Connection) -> rusqlite::Result<()> {
+fn fill(stage: &str, shape: &TableShape, state: &FileSchema, scratch: &Connection) -> rusqlite::Result<()> {
     let mut select = state.connection.prepare(&shape.select(StagedRows::Own))?;
     let marks = vec!["?"; select.column_count()].join(",");
     let mut insert = scratch.prepare(&format!("INSERT INTO {stage} VALUES({marks})"))?;

@@ -6,7 +6,7 @@ use super::super::staging::{TableShape, same};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
-use crate::db::schema::{Element, Formula, Step, WriteVerb, name_of};
+use crate::db::schema::{SchemaObject, Formula, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::lexer::Token;
 
 /// Quoted names of columns, in lower case.
@@ -46,7 +46,7 @@ impl TableChanges {
         let mut all = Vec::new();
         for table in preview.tables() {
             if let [Some(after), Some(before)] = preview.sides("table", &table.name)
-                && [after, before].iter().all(|side| side.rows() == RowStorage::Own)
+                && [after, before].iter().all(|side| side.storage() == RowStorage::Own)
             {
                 all.extend(Self::read(preview, [before, after], table.change())?);
             }
@@ -56,7 +56,7 @@ impl TableChanges {
 
     fn read(
         preview: &Comparison,
-        [before, after]: [&Element; 2],
+        [before, after]: [&SchemaObject; 2],
         change: Change,
     ) -> rusqlite::Result<Option<Self>> {
         let (wanted, seen) = (&preview.new, &preview.old);
@@ -71,7 +71,7 @@ impl TableChanges {
         }
         let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect();
         let mut keys = seen.columns(&after.name, "pk")?;
-        keys.extend(seen.links(&after.name)?.into_iter().flat_map(|link| link.from));
+        keys.extend(seen.foreign_keys(&after.name)?.into_iter().flat_map(|link| link.from));
         let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
         let mut own = Self {
             table: after.owner.clone(),
@@ -117,17 +117,17 @@ impl TableChanges {
     }
 
     /// Whether this is an INSERT that fails if a row is in its way. Its effect always shows.
-    pub(super) fn only_adds(&self, step: &Step<'_>) -> bool {
+    pub(super) fn only_adds(&self, step: &WriteStatement<'_>) -> bool {
         let has_condition = ["CONFLICT", "WHERE", "EXCEPT"].iter().any(|it| step.has_word(it));
         step.verb == WriteVerb::Insert && !(self.replaces(step) || step.ignores || has_condition)
     }
 
-    fn replaces(&self, step: &Step<'_>) -> bool {
+    fn replaces(&self, step: &WriteStatement<'_>) -> bool {
         step.verb == WriteVerb::Insert && (step.replaces || self.resolves_conflicts)
     }
 
     /// The columns that a statement may write in a row that exists.
-    pub(super) fn written(&self, step: &Step<'_>) -> ColumnSet {
+    pub(super) fn written(&self, step: &WriteStatement<'_>) -> ColumnSet {
         if self.replaces(step) {
             return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
         }
@@ -135,7 +135,7 @@ impl TableChanges {
     }
 
     /// Those of them that the entry changed. A sum is left out, because what was added shows.
-    pub(super) fn set_again(&self, step: &Step<'_>) -> ColumnSet {
+    pub(super) fn set_again(&self, step: &WriteStatement<'_>) -> ColumnSet {
         let mut set = &self.written(step) & &self.changed;
         for one in step.assignments().iter().filter(|it| it.formula() == Formula::Sum) {
             set.remove(&quote_name(&one.column));
@@ -150,7 +150,7 @@ impl TableChanges {
     }
 
     /// Whether the statement may have had an effect on the entry's rows that the entry hides.
-    pub(super) fn may_hide(&self, step: &Step<'_>, matched: RowsMatched) -> bool {
+    pub(super) fn may_hide(&self, step: &WriteStatement<'_>, matched: RowsMatched) -> bool {
         let sets_again = !self.set_again(step).is_empty();
         let is_misled = |filter: &[Token<'_>]| {
             self.reads(filter, &self.changed) || !self.changed.is_empty() && has_query(filter)

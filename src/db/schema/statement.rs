@@ -1,7 +1,7 @@
 //! Reads what an INSERT, UPDATE or DELETE writes, alone or as a step of a trigger.
 
 use super::assignment::Assignment;
-use super::tokens::{is_any, name_of, outer, words};
+use super::tokens::{is_any, name_of, top_level, words};
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The words that can begin a statement of a trigger.
@@ -36,7 +36,7 @@ impl WriteVerb {
 }
 
 /// A statement that writes.
-pub(in crate::db) struct Step<'e> {
+pub(in crate::db) struct WriteStatement<'e> {
     /// The table or view that it writes to, in lower case.
     pub(in crate::db) target: String,
     pub(in crate::db) verb: WriteVerb,
@@ -49,14 +49,14 @@ pub(in crate::db) struct Step<'e> {
     pub(in crate::db) rest: Vec<Token<'e>>,
 }
 
-impl<'e> Step<'e> {
+impl<'e> WriteStatement<'e> {
     pub(in crate::db) fn of(tokens: &[Token<'e>]) -> Option<Self> {
         let words: Vec<_> = words(tokens).collect();
         if !is_any(words.first()?, &VERBS) {
             return None;
         }
         // A WITH clause may come before the verb.
-        let start = outer(&words)
+        let start = top_level(&words)
             .find(|at| is_any(&words[*at], &["INSERT", "UPDATE", "DELETE", "REPLACE"]))?;
         let (keyword, mut rest) = words[start..].split_first()?;
         let verb = WriteVerb::of(keyword).unwrap_or(WriteVerb::Insert);
@@ -120,15 +120,15 @@ impl<'e> Step<'e> {
     /// Those of an UPDATE, or of the upserts of an INSERT.
     pub(in crate::db) fn assignments(&self) -> Vec<Assignment<'_, 'e>> {
         let mut all = Vec::new();
-        for start in outer(&self.rest).filter(|at| self.rest[*at].is_word("SET")) {
+        for start in top_level(&self.rest).filter(|at| self.rest[*at].is_word("SET")) {
             let rest = &self.rest[start + 1..];
             let ends = |at: &usize| {
                 is_any(&rest[*at], &CLAUSES) && !rest[at.saturating_sub(1)].is_word("DISTINCT")
             };
-            let (list, filter) = rest.split_at(outer(rest).find(ends).unwrap_or(rest.len()));
+            let (list, filter) = rest.split_at(top_level(rest).find(ends).unwrap_or(rest.len()));
             let filter = filter.split(|token| token.is_word("RETURNING")).next().unwrap_or(filter);
             let mut from = 0;
-            for to in outer(list).filter(|at| list[*at].is_sign(",")).chain([list.len()]) {
+            for to in top_level(list).filter(|at| list[*at].is_sign(",")).chain([list.len()]) {
                 let one = &list[from..to];
                 from = to + 1;
                 let Some(sign) = one.iter().position(|token| token.is_sign("=")) else { continue };
