@@ -17,7 +17,7 @@ use super::run::connection::WriterSettings;
 use super::run::fault::FaultKind;
 use super::run::instruction_limit::Interrupter;
 use super::sql::lexer::Tokens;
-use super::sql::part::Part;
+use super::sql::part::ScriptStatement;
 use super::sql::scan;
 use super::sql::splitter::{Splitter, Statements};
 use super::write::apply::{Applier, Task};
@@ -81,7 +81,7 @@ pub(crate) fn sql(data: &[u8]) {
     let connection = Connection::open_in_memory().expect("there is memory");
     for piece in pieces {
         assert!(!scan::is_blank(piece), "{piece:?}");
-        Part::of(piece);
+        ScriptStatement::of(piece);
         // Compile without running. SQLite must see only one statement in each piece.
         let compiled = connection.prepare(piece);
         let is_cut = !matches!(compiled, Err(Error::MultipleStatement));

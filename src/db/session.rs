@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Statement;
 use crate::db::run::outcome::Rows;
-use crate::db::sql::class::Class;
-use crate::db::sql::foreign_keys::Enforced;
+use crate::db::sql::class::StatementClass;
+use crate::db::sql::foreign_keys::KeyEnforcement;
 use crate::db::sql::pragmas::Pragma;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
@@ -66,7 +66,7 @@ pub(crate) struct SessionStep {
 /// What is done with a step's statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StepAction {
-    Run(Class),
+    Run(StatementClass),
     /// The statement is only compiled.
     Describe,
     /// It fails without reaching SQLite.
@@ -101,7 +101,7 @@ impl SessionStep {
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
         let kind = StepAction::of(&statement.sql);
-        if kind == StepAction::Run(Class::BeginToRead) {
+        if kind == StepAction::Run(StatementClass::BeginToRead) {
             "BEGIN".clone_into(&mut statement.sql);
         }
         Self { statement, kind, condition: None, wants_rows: true }
@@ -115,8 +115,8 @@ impl SessionStep {
     }
 
     /// The class of the statement that it runs; `Blank` if it runs none.
-    pub(crate) fn class(&self) -> Class {
-        if let StepAction::Run(class) = self.kind { class } else { Class::Blank }
+    pub(crate) fn class(&self) -> StatementClass {
+        if let StepAction::Run(class) = self.kind { class } else { StatementClass::Blank }
     }
 
     /// Whether the step runs, given which earlier steps have succeeded.
@@ -129,7 +129,7 @@ impl SessionStep {
     pub(crate) fn is_described_apart(&self) -> bool {
         let sql = &self.statement.sql;
         let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
-        self.kind == StepAction::Describe && (is_pragma() || Class::of(sql).is_control())
+        self.kind == StepAction::Describe && (is_pragma() || StatementClass::of(sql).is_control())
     }
 }
 
@@ -142,7 +142,7 @@ impl StepAction {
             let message = "the SQL holds more than one statement: send them as a batch or a script";
             return Self::invalid("SQL_MANY_STATEMENTS", message);
         }
-        Self::Run(Class::of(sql))
+        Self::Run(StatementClass::of(sql))
     }
 
     pub(crate) fn invalid(code: &'static str, message: &str) -> Self {
@@ -262,13 +262,13 @@ impl SessionContext {
         use KeysOrigin as O;
         let shows = || Pragma::of(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
         self.keys_origin = match (step.class(), self.keys_origin) {
-            (Class::Pragma, O::Default) if shows() => O::Seen,
-            (Class::ForeignKeys(false), O::Seen | O::Suspended) => O::Suspended,
-            (Class::ForeignKeys(true), O::Suspended) => O::Seen,
-            (Class::ForeignKeys(_), _) => O::Chosen,
+            (StatementClass::Pragma, O::Default) if shows() => O::Seen,
+            (StatementClass::ForeignKeys(false), O::Seen | O::Suspended) => O::Suspended,
+            (StatementClass::ForeignKeys(true), O::Suspended) => O::Seen,
+            (StatementClass::ForeignKeys(_), _) => O::Chosen,
             (_, origin) => origin,
         };
-        if let Class::ForeignKeys(is_on) = step.class() {
+        if let StatementClass::ForeignKeys(is_on) = step.class() {
             self.foreign_keys = is_on;
         }
     }
@@ -276,15 +276,15 @@ impl SessionContext {
     /// Whether a statement runs with foreign keys off although they are on. Clients close their
     /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP
     /// TABLE` would then delete the rows of other tables.
-    pub(in crate::db) fn suspends_foreign_keys(&self, class: Class) -> bool {
+    pub(in crate::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
         let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
-        is_default && !Enforced::ForRows.covers(class)
+        is_default && !KeyEnforcement::ForRows.covers(class)
     }
 
     /// The context after a statement that has failed before its first change.
     pub(crate) fn after_failure(&self, sql: &str) -> Self {
         Self {
-            changes: if Class::of(sql).changes_rows() { 0 } else { self.changes },
+            changes: if StatementClass::of(sql).changes_rows() { 0 } else { self.changes },
             ..self.clone()
         }
     }
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn a_step_is_exactly_one_statement() {
         let trigger = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one";
-        assert_eq!(StepAction::of(trigger), StepAction::Run(Class::Create));
+        assert_eq!(StepAction::of(trigger), StepAction::Run(StatementClass::Create));
         for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
             assert!(matches!(StepAction::of(sql), StepAction::Invalid(it) if it.code == code), "{sql}");
         }

@@ -4,9 +4,9 @@
 //! if the state were there: a rename breaks foreign keys, a table is dropped whose copy is gone, or
 //! the second half of a transaction commits without the first.
 
-use crate::db::class::{self, Class};
+use crate::db::class::{self, StatementClass};
 use crate::db::connection::has_recursive_triggers;
-use crate::db::pragmas::{Pragma, Use, is_on};
+use crate::db::pragmas::{Pragma, PragmaPolicy, is_on};
 use crate::db::session::{SessionStepResult, StepError, StepAction, SessionStep};
 
 const CODE: &str = "SESSION_CLOSES";
@@ -31,9 +31,9 @@ impl RollbackLoss {
         match step.class() {
             class if class.is_write() => Self::Write,
             class if class.names_savepoint() => Self::Savepoint,
-            Class::Pragma => match Pragma::of(&step.statement.sql) {
+            StatementClass::Pragma => match Pragma::of(&step.statement.sql) {
                 Some(
-                    Pragma { used: Use::Set, value: Some(_), .. } | Pragma { used: Use::Act, .. },
+                    Pragma { policy: PragmaPolicy::FileSetting, value: Some(_), .. } | Pragma { policy: PragmaPolicy::Action, .. },
                 ) => Self::Write,
                 _ => Self::Nothing,
             },
@@ -71,14 +71,14 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
     let is_alone = is_alone && steps.len() == 1;
     for step in steps {
         let (what, way_out) = match (step.class(), Pragma::of(&step.statement.sql)) {
-            (Class::Create, _) => ("temporary object", IN_ONE_SESSION),
-            (Class::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
+            (StatementClass::Create, _) => ("temporary object", IN_ONE_SESSION),
+            (StatementClass::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
                 if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
                     continue;
                 }
                 ("setting", "send it with the statements that need it, or set -recursive-triggers")
             }
-            (Class::Pragma, Some(Pragma { used: Use::Steer, value: Some(value), .. }))
+            (StatementClass::Pragma, Some(Pragma { policy: PragmaPolicy::AffectsRows, value: Some(value), .. }))
                 if is_on(value) =>
             {
                 ("setting", IN_ONE_SESSION)
@@ -100,10 +100,10 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
 fn only_prepares(step: &SessionStep) -> bool {
     let sql = &step.statement.sql;
     match step.class() {
-        Class::Create => class::creates_temporary(sql),
-        Class::Pragma => {
-            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.used != Use::Ask)
+        StatementClass::Create => class::creates_temporary(sql),
+        StatementClass::Pragma => {
+            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.policy != PragmaPolicy::Query)
         }
-        class => class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_)),
+        class => class.is_control() || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_)),
     }
 }

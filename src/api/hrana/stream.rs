@@ -8,7 +8,7 @@ use super::parse::{Pipeline, HranaRequest, SqlSource, HranaStatement};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 use crate::db::session::{StepCondition, SessionContext, SessionStepResult, StepError, StepAction, SessionStep};
 use crate::db::splitter::Splitter;
 use crate::error_code::{ErrorCode, NOT_PERMITTED};
@@ -127,7 +127,7 @@ impl HranaCaller<'_> {
             (Session::new(context), StepError::new("UNAVAILABLE", said))
         } else {
             let [HranaRequest::Execute(HranaStatement { sql, .. })] = &requests[..] else { return None };
-            let leaves_none_open = kept.is_none() || class_of(sql) == Class::Commit;
+            let leaves_none_open = kept.is_none() || class_of(sql) == StatementClass::Commit;
             if !self.is_knex || !leaves_none_open {
                 return None;
             }
@@ -273,17 +273,17 @@ fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSource> {
 }
 
 /// `Blank` stands for stored SQL, and for a text that is not one statement.
-fn class_of(sql: &SqlSource) -> Class {
-    let SqlSource::Text(text) = sql else { return Class::Blank };
-    if let StepAction::Run(class) = StepAction::of(text) { class } else { Class::Blank }
+fn class_of(sql: &SqlSource) -> StatementClass {
+    let SqlSource::Text(text) = sql else { return StatementClass::Blank };
+    if let StepAction::Run(class) = StepAction::of(text) { class } else { StatementClass::Blank }
 }
 
 /// Whether these requests could commit something if a transaction is open before them. Any failed
 /// statement may end it, so only a SELECT may follow the first.
 fn may_commit(requests: &[HranaRequest]) -> bool {
     let mut classes = texts(requests).map(class_of);
-    classes.next().is_some_and(|first| first == Class::Blank || first.commits())
-        || classes.any(|class| class != Class::Query)
+    classes.next().is_some_and(|first| first == StatementClass::Blank || first.commits())
+        || classes.any(|class| class != StatementClass::Query)
 }
 
 fn bad_baton(code: &'static str, message: &str) -> PipelineError {
@@ -304,7 +304,7 @@ impl StepBuilder<'_, '_> {
                 let mut steps = vec![self.step(None, statement)?];
                 // A deferred foreign key leaves the transaction open, and the pool's next writes
                 // would be lost with it.
-                if self.caller.is_knex && steps[0].class() == Class::Commit {
+                if self.caller.is_knex && steps[0].class() == StatementClass::Commit {
                     let condition = Some(StepCondition::Not(Box::new(StepCondition::IsAutocommit)));
                     let rollback = SessionStep::new(command::Statement::plain("ROLLBACK"));
                     steps.push(SessionStep { condition, ..rollback });

@@ -17,10 +17,10 @@ use super::failure::{Failure, Status};
 use super::results::{WriteCounts, PartPosition, ResponseBody};
 use super::session::Session;
 use crate::api::HranaResult;
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 use crate::error_code::ErrorCode;
 
-pub(super) use crate::db::nesting::Nesting;
+pub(super) use crate::db::nesting::TransactionNesting;
 pub(super) use spool::InputSpool;
 pub(super) use statement::{SessionNeed, InputStatement, ForeignKeysScope};
 
@@ -140,7 +140,7 @@ impl HranaStream {
         url_parameters: &[String],
     ) -> Result<Vec<HranaOutcome>, HranaStreamError> {
         // A script that only reads after this pragma needs no leader.
-        if let ([InputStatement { class: Class::ForeignKeys(is_on), .. }], None) =
+        if let ([InputStatement { class: StatementClass::ForeignKeys(is_on), .. }], None) =
             (statements, &self.baton)
         {
             self.foreign_keys = Some(*is_on);
@@ -162,7 +162,7 @@ impl HranaStream {
         self.baton = Some(reply.baton.ok_or_else(odd)?);
         if !self.is_open
             && autocommit.is_autocommit
-            && let [.., InputStatement { class: Class::ForeignKeys(is_on), .. }] = statements
+            && let [.., InputStatement { class: StatementClass::ForeignKeys(is_on), .. }] = statements
         {
             self.foreign_keys = Some(*is_on);
         }

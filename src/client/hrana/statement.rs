@@ -1,7 +1,7 @@
 //! What a statement does to a session, and what it needs of one.
 
-use crate::db::class::{self, Class, statement as tokens};
-use crate::db::lexer::{Token, solid};
+use crate::db::class::{self, StatementClass, statement as tokens};
+use crate::db::lexer::{Token, non_blank};
 use crate::db::pragmas::Pragma;
 
 /// The functions whose value comes from earlier statements.
@@ -12,7 +12,7 @@ pub(in crate::client) struct InputStatement {
     pub(in crate::client) sql: String,
     /// Its line in its file.
     pub(in crate::client) line: u64,
-    pub(in crate::client) class: Class,
+    pub(in crate::client) class: StatementClass,
     pub(in crate::client) need: Option<SessionNeed>,
 }
 
@@ -37,13 +37,13 @@ pub(in crate::client) enum ForeignKeysScope {
 
 impl InputStatement {
     pub(in crate::client) fn new(sql: String, line: u64) -> InputStatement {
-        let (class, need) = (Class::of(&sql), need(&sql));
+        let (class, need) = (StatementClass::of(&sql), need(&sql));
         InputStatement { sql, line, class, need }
     }
 
     /// Whether it is an INSERT without rows. The rows of one request share a limit.
     pub(in crate::client) fn is_plain_insert(&self) -> bool {
-        self.class == Class::Insert && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
+        self.class == StatementClass::Insert && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
     }
 
     /// Whether it is BEGIN, COMMIT or ROLLBACK.
@@ -54,15 +54,15 @@ impl InputStatement {
     /// Whether it may show a setting of the session: a pragma without `=`, or a query for one.
     pub(in crate::client) fn shows_setting(&self) -> bool {
         match self.class {
-            Class::Pragma => !self.sql.contains('='),
-            Class::Query => tokens(&self.sql).any(|token| names(token, &["pragma_foreign_keys"])),
+            StatementClass::Pragma => !self.sql.contains('='),
+            StatementClass::Query => tokens(&self.sql).any(|token| names(token, &["pragma_foreign_keys"])),
             _ => false,
         }
     }
 
     /// Whether it is a pragma for which rqlite's routes refuse the whole request.
     pub(in crate::client) fn is_forbidden(&self) -> bool {
-        self.class == Class::Pragma && crate::db::scan::disallowed_pragma(&self.sql)
+        self.class == StatementClass::Pragma && crate::db::scan::disallowed_pragma(&self.sql)
     }
 }
 
@@ -72,11 +72,11 @@ impl ForeignKeysScope {
         *self = match (*self, statement.class) {
             (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,
             // Off and on again is the frame of a migration.
-            (ForeignKeysScope::ForCluster(was_on), Class::ForeignKeys(is_on)) if was_on != is_on => {
+            (ForeignKeysScope::ForCluster(was_on), StatementClass::ForeignKeys(is_on)) if was_on != is_on => {
                 ForeignKeysScope::ForInput
             }
-            (_, Class::ForeignKeys(is_on)) => ForeignKeysScope::ForCluster(is_on),
-            (same, Class::Pragma) if shows() => same,
+            (_, StatementClass::ForeignKeys(is_on)) => ForeignKeysScope::ForCluster(is_on),
+            (same, StatementClass::Pragma) if shows() => same,
             _ => ForeignKeysScope::ForInput,
         };
     }
@@ -97,11 +97,11 @@ fn names(token: Token<'_>, names: &[&str]) -> bool {
 }
 
 fn need(sql: &str) -> Option<SessionNeed> {
-    let sets = Pragma::of(sql).is_some_and(|pragma| pragma.used.lasts() && pragma.value.is_some());
+    let sets = Pragma::of(sql).is_some_and(|pragma| pragma.policy.lasts() && pragma.value.is_some());
     if sets || class::creates_temporary(sql) {
         return Some(SessionNeed::State);
     }
-    let mut all = solid(sql).filter(|token| !token.is_sign(";"));
+    let mut all = non_blank(sql).filter(|token| !token.is_sign(";"));
     let (mut earlier, mut before) = (all.next()?, all.next()?);
     let (is_trigger, is_view) = (before.is_word("TRIGGER"), before.is_word("VIEW"));
     let counts = all.any(|token| {

@@ -19,7 +19,7 @@ use super::{Shell, script};
 use crate::client::failure::Failure;
 use crate::client::interrupt;
 use crate::db::incomplete::is_incomplete;
-use crate::db::lexer::{Token, solid};
+use crate::db::lexer::{Token, non_blank};
 use crate::db::splitter::Splitter;
 
 /// The continuation prompt, right-aligned.
@@ -120,7 +120,7 @@ fn is_whole(text: &str) -> bool {
 fn may_get_where(text: &str) -> bool {
     let Some(last) = Splitter::pieces(text).pop() else { return false };
     let mut tokens = script::outermost(last);
-    let ends = solid(last).last().is_some_and(|token| token.is_sign(";"));
+    let ends = non_blank(last).last().is_some_and(|token| token.is_sign(";"));
     let changes_rows =
         tokens.find(is_verb).is_some_and(|verb| verb.is_word("DELETE") || verb.is_word("UPDATE"));
     !ends && changes_rows && !tokens.any(|token| token.is_word("WHERE"))

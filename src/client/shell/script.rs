@@ -21,7 +21,7 @@ use crate::client::sql::{is_stdin_ready, unreadable};
 use crate::client::sql_text::SqlText;
 use crate::client::hrana::{InputSpool, InputStatement};
 use crate::db::incomplete::is_incomplete;
-use crate::db::lexer::{Token, solid};
+use crate::db::lexer::{Token, non_blank};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
 
 /// How long to wait for a continuation. Enough for a piped file, and too short to notice.
@@ -295,7 +295,7 @@ fn take(splitter: &mut Splitter, line: &str) {
 }
 
 fn first(text: &str) -> Option<Token<'_>> {
-    solid(text).next()
+    non_blank(text).next()
 }
 
 fn is_beginning(token: Token<'_>) -> bool {
@@ -320,7 +320,7 @@ fn chooses_rows(text: &str) -> bool {
 /// The tokens that are not inside parentheses.
 pub(super) fn outermost(text: &str) -> impl Iterator<Item = Token<'_>> {
     let mut depth = 0_usize;
-    solid(text).filter(move |token| {
+    non_blank(text).filter(move |token| {
         match token.text {
             "(" => depth += 1,
             ")" => depth = depth.saturating_sub(1),

@@ -9,10 +9,10 @@ use crate::client::output::{self, RowFormat, ExportLoss, Printer};
 use crate::client::parts::ResponseParts;
 use crate::client::results::{self, WriteCounts, ResponseBody, Rows};
 use crate::client::sql::LevelOption;
-use crate::client::hrana::{self, Nesting, OnError, InputStatement, HranaOutcome, HranaStreamError, ForeignKeysScope};
+use crate::client::hrana::{self, TransactionNesting, OnError, InputStatement, HranaOutcome, HranaStreamError, ForeignKeysScope};
 use crate::client::terminal;
 use crate::client::values::name_of;
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::splitter::Splitter;
 use crate::error_code::ErrorCode;
@@ -55,7 +55,7 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> ShellResult {
     let url_parameters = parameters(shell);
     let is_for_cluster = shell.is_at_prompt()
         && !shell.is_in_transaction()
-        && matches!(statements[..], [InputStatement { class: Class::ForeignKeys(_), .. }]);
+        && matches!(statements[..], [InputStatement { class: StatementClass::ForeignKeys(_), .. }]);
     statements.iter().for_each(|statement| shell.foreign_keys_scope.follow(statement));
     if is_for_cluster {
         send_plain(shell, &with_query(path, &url_parameters), sql, SideEffect::Some, counts)?;
@@ -238,8 +238,8 @@ impl Shell<'_> {
         let is_gone = matches!(code, Some(ErrorCode::SessionLost | ErrorCode::TemporaryTablesLost));
         let is_over = match statements.last().map(|it| it.class) {
             _ if !self.hrana.is_open => is_gone,
-            Some(Class::Rollback) => true,
-            Some(Class::Commit) => is_unknown,
+            Some(StatementClass::Rollback) => true,
+            Some(StatementClass::Commit) => is_unknown,
             _ => false,
         };
         // A statement that was meant for a temporary table could meet a lasting one of that name.
@@ -257,10 +257,10 @@ impl Shell<'_> {
     /// Answers statements that the user meant for a transaction which is not open.
     fn refuse(&mut self, statements: &[InputStatement]) -> ShellResult {
         let class = statements.last().map(|it| it.class);
-        self.has_failed_transaction = !matches!(class, Some(Class::Commit | Class::Rollback));
+        self.has_failed_transaction = !matches!(class, Some(StatementClass::Commit | StatementClass::Rollback));
         let text = match class {
-            Some(Class::Rollback) => return Ok(()),
-            Some(Class::Commit) => "nothing was committed, because the transaction has failed",
+            Some(StatementClass::Rollback) => return Ok(()),
+            Some(StatementClass::Commit) => "nothing was committed, because the transaction has failed",
             _ => "not run, because the transaction has failed: end it with a ROLLBACK by itself",
         };
         Err(ShellError::Sql(Failure::refused(text)))
@@ -283,7 +283,7 @@ impl Shell<'_> {
 
 /// Whether the statements begin a transaction and do not end it.
 fn stays_open(statements: &[InputStatement]) -> bool {
-    let mut nesting = Nesting::default();
+    let mut nesting = TransactionNesting::default();
     statements.iter().for_each(|it| nesting.follow(it.class, &it.sql));
     nesting.is_open()
 }

@@ -12,7 +12,7 @@ use crate::client::output::RowFormat;
 use crate::client::results::{WriteCounts, Results};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -91,7 +91,7 @@ impl ExecuteCommand {
         printing::print_all(session, &style, (parts, batch.len()), check, |session, index, done| {
             let sql = statements.get(index).map_or("", String::as_str);
             say(session, style.format, &sentence(sql, done), &object(sql, done))?;
-            if Class::of(sql) == Class::Query {
+            if StatementClass::of(sql) == StatementClass::Query {
                 session.terminal.remark("its rows are printed by \"quorlite query\"");
             }
             printing::print_seconds(session, done.seconds);
@@ -116,8 +116,8 @@ fn say(session: &mut Session, format: RowFormat, sentence: &str, object: &str) -
 /// Returns the affected rows and the last insert id. `None` unless the statement changes rows,
 /// because the server then repeats the counts of the previous write.
 fn changes(sql: &str, done: WriteCounts) -> Option<(i64, Option<i64>)> {
-    let (class, rows) = (Class::of(sql), done.rows_affected.unwrap_or(0));
-    let id = if class == Class::Insert && rows > 0 { done.last_insert_id } else { None };
+    let (class, rows) = (StatementClass::of(sql), done.rows_affected.unwrap_or(0));
+    let id = if class == StatementClass::Insert && rows > 0 { done.last_insert_id } else { None };
     class.changes_rows().then_some((rows, id))
 }
 

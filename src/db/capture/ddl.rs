@@ -11,7 +11,7 @@ use rusqlite::{Connection, Result};
 
 use super::event::CapturedTable;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 
@@ -35,11 +35,11 @@ pub(super) fn may_change(sql: &str) -> bool {
     let is_of_table =
         || scan::words(sql, 2).pop().is_some_and(|it| it.eq_ignore_ascii_case("TABLE"));
     is_vacuum(sql)
-        || (matches!(Class::of(sql), Class::Drop | Class::Alter | Class::Create) && is_of_table())
+        || (matches!(StatementClass::of(sql), StatementClass::Drop | StatementClass::Alter | StatementClass::Create) && is_of_table())
 }
 
 fn is_vacuum(sql: &str) -> bool {
-    Class::of(sql) == Class::Vacuum
+    StatementClass::of(sql) == StatementClass::Vacuum
 }
 
 impl TableSummaries {

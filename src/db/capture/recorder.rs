@@ -15,7 +15,7 @@ use super::buffer::EventBuffer;
 use crate::db::once;
 use crate::db::run::raw;
 use crate::db::run::schema::SchemaSummary;
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::os::lock;
 
 /// The changes to record.
@@ -57,10 +57,10 @@ impl ChangeRecorder {
         sql: &str,
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<Result<T, E>> {
-        let class = Class::of(sql);
+        let class = StatementClass::of(sql);
         let (is_autocommit, is_of_rows) = (connection.is_autocommit(), class.changes_rows());
         // Dropping a table runs the actions of foreign keys that refer to it.
-        let is_on = is_of_rows || class == Class::Drop;
+        let is_on = is_of_rows || class == StatementClass::Drop;
         let summarize = || TableSummaries::take(connection, sql, |name| self.describe(connection, name));
         let before = (!is_of_rows && may_change(sql)).then(summarize);
         if is_autocommit {

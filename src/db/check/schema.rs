@@ -228,7 +228,7 @@ impl SchemaRow {
 
 /// Returns the type and the name of what a CREATE statement makes, unless that is temporary.
 fn declared(sql: &str) -> Option<(&'static str, String)> {
-    let mut tokens = lexer::solid(sql).skip(1);
+    let mut tokens = lexer::non_blank(sql).skip(1);
     let word = tokens.find(|token| !token.is_word("UNIQUE") && !token.is_word("VIRTUAL"))?;
     let kind = ["table", "index", "view", "trigger"].into_iter().find(|kind| word.is_word(kind))?;
     let first = tokens.next()?;

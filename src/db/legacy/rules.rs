@@ -9,7 +9,7 @@ use rusqlite::hooks::{AuthAction, AuthContext};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, Error, Result};
 
-use crate::db::sql::part::Part;
+use crate::db::sql::part::ScriptStatement;
 use crate::db::sql::scan;
 
 /// The error for SQL that is allowed only once the cluster replicates pages.
@@ -85,20 +85,20 @@ pub(in crate::db) fn refuse_total_changes(connection: &Connection) -> Result<()>
 }
 
 /// Classifies a statement of a script as the release did.
-pub(in crate::db) fn part_of(sql: &str) -> Part {
+pub(in crate::db) fn part_of(sql: &str) -> ScriptStatement {
     let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["begin", ..] => Part::Begin,
-        ["commit" | "end", ..] => Part::Commit,
-        ["pragma", "encoding"] => Part::PassedOver,
+        ["begin", ..] => ScriptStatement::Begin,
+        ["commit" | "end", ..] => ScriptStatement::Commit,
+        ["pragma", "encoding"] => ScriptStatement::Ignored,
         ["pragma", "foreign_keys"] => {
             let value = sql.rsplit(['=', '(']).next().unwrap_or_default();
             match value.trim_matches([' ', ';', ')', '\'', '"']).to_ascii_lowercase().as_str() {
-                "off" | "0" | "no" | "false" => Part::ForeignKeys(false),
-                "on" | "1" | "yes" | "true" => Part::ForeignKeys(true),
-                _ => Part::Work,
+                "off" | "0" | "no" | "false" => ScriptStatement::ForeignKeys(false),
+                "on" | "1" | "yes" | "true" => ScriptStatement::ForeignKeys(true),
+                _ => ScriptStatement::Other,
             }
         }
-        _ => Part::Work,
+        _ => ScriptStatement::Other,
     }
 }

@@ -11,7 +11,7 @@ use crate::db::run::fault::Fault;
 use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::session_step::ResultBudget;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep};
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 
 /// The memory of a connection before it has read anything.
 const CONNECTION_BYTES: u64 = 64 << 10;
@@ -52,7 +52,7 @@ impl SessionReader {
         results: &mut ResultBudget,
         time_max: Option<Duration>,
     ) -> Result<Option<SessionStepResult>, ReadError> {
-        let (class, is_pragma) = (step.class(), Class::of(&step.statement.sql).is_pragma());
+        let (class, is_pragma) = (step.class(), StatementClass::of(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
             self.pooled.reader_mut().set_foreign_keys(context.foreign_keys)?;

@@ -131,7 +131,7 @@ impl LaterWrites {
     /// come first.
     pub(super) fn note(&mut self, (own, request): (u64, Option<usize>), change: &Value) {
         let sql = change["sql"].as_str().unwrap_or_default();
-        let mut tokens: Vec<_> = lexer::solid(sql).collect();
+        let mut tokens: Vec<_> = lexer::non_blank(sql).collect();
         tokens.pop_if(|token| token.is_sign(";"));
         let statements = tokens.rsplit(|token| token.is_sign(";"));
         // A text may have failed after its first statements.

@@ -17,7 +17,7 @@ use super::denial::AuthorizerDenial;
 use super::schema::{self, SchemaSummary};
 use crate::db::check;
 use crate::db::legacy::rules;
-use crate::db::sql::pragmas::{self, Use};
+use crate::db::sql::pragmas::{self, PragmaPolicy};
 use crate::os::lock;
 
 /// The rules under which a connection runs SQL.
@@ -108,7 +108,7 @@ pub(in crate::db) struct Authorizer {
     /// rest.
     has_exact_names: SharedFlag,
     event: Mutex<Option<CompileEvent>>,
-    /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
+    /// The values of the [`PragmaPolicy::Layout`] pragmas that wait for a VACUUM.
     layout: Mutex<BTreeMap<&'static str, String>>,
     /// Whether the connection has a temporary object or setting that must not outlive the request.
     /// It is then replaced when the request ends.
@@ -393,16 +393,16 @@ impl Authorizer {
             lock(&self.event).get_or_insert(CompileEvent::Check);
         }
         match (used, access, value) {
-            (Use::Never, ..) => Err(AuthorizerDenial::Pragma),
-            (Use::Act, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
-            (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, ConnectionMode::Write, _) => {
+            (PragmaPolicy::Forbidden, ..) => Err(AuthorizerDenial::Pragma),
+            (PragmaPolicy::Action, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
+            (PragmaPolicy::Query, ..) | (_, _, None) | (PragmaPolicy::FileSetting | PragmaPolicy::WriteSetting | PragmaPolicy::Action, ConnectionMode::Write, _) => {
                 Ok(Allow)
             }
-            (Use::PassOver, ..) => Ok(Ignore),
+            (PragmaPolicy::Ignored, ..) => Ok(Ignore),
             (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
                 Ok(Ignore)
             }
-            (Use::Keep | Use::Layout, ConnectionMode::Read, _) => {
+            (PragmaPolicy::WriteSetting | PragmaPolicy::Layout, ConnectionMode::Read, _) => {
                 self.pragma_affects_writes.set(true);
                 self.pragma_ignored.set(true);
                 Ok(Ignore)
@@ -414,12 +414,12 @@ impl Authorizer {
             {
                 Err(AuthorizerDenial::LikeInIndex)
             }
-            (Use::Lend | Use::Steer, ..) => {
+            (PragmaPolicy::PerRequest | PragmaPolicy::AffectsRows, ..) => {
                 self.pragma_affects_writes.set(true);
                 self.session_state.set(true);
                 Ok(Allow)
             }
-            (Use::Layout, ConnectionMode::Write, Some(value)) => {
+            (PragmaPolicy::Layout, ConnectionMode::Write, Some(value)) => {
                 if context.database_name.is_none_or(|name| name.eq_ignore_ascii_case("main")) {
                     lock(&self.layout).insert(name, value.to_owned());
                     *lock(&self.event) = Some(CompileEvent::Layout);
@@ -430,7 +430,7 @@ impl Authorizer {
             }
             (_, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
             _ if name == "writable_schema" => Err(AuthorizerDenial::WritableSchema),
-            (Use::Show | Use::Server | Use::Recovery, ..) => Err(AuthorizerDenial::Pragma),
+            (PragmaPolicy::ReadOnly | PragmaPolicy::Server | PragmaPolicy::Recovery, ..) => Err(AuthorizerDenial::Pragma),
         }
     }
 }

@@ -7,7 +7,7 @@
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Error, Result, Statement};
 
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::memory;
 
 /// Maximum SQL length for the statement cache, which holds dozens of entries per connection. Long
@@ -24,8 +24,8 @@ pub(in crate::db) fn is_cacheable(sql: &str) -> bool {
     is_short(sql)
         && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
         && !matches!(
-            Class::of(sql),
-            Class::Explain | Class::Pragma | Class::ForeignKeys(_) | Class::Alter
+            StatementClass::of(sql),
+            StatementClass::Explain | StatementClass::Pragma | StatementClass::ForeignKeys(_) | StatementClass::Alter
         )
 }
 

@@ -6,14 +6,14 @@ use super::execute::{RowCounts, RowsOf, Executor, ExecError};
 use super::outcome::StatementResult;
 use super::rows::{SinkError, FetchedRow, RowSink, too_large};
 use super::{fault, raw};
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 
 impl Executor<'_> {
     /// Runs a bound statement to its end.
     pub(super) fn step(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        class: Class,
+        class: StatementClass,
         sink: &mut dyn RowSink,
     ) -> Result<StatementResult<()>, ExecError> {
         let reads = compiled.readonly();
@@ -27,7 +27,7 @@ impl Executor<'_> {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
                 Err(error) => {
-                    if is_unparsed(&error) && matches!(class, Class::Create | Class::Alter) {
+                    if is_unparsed(&error) && matches!(class, StatementClass::Create | StatementClass::Alter) {
                         self.authorizer.note_unparsed();
                     }
                     return Err(self.exec_error(&error));
@@ -96,10 +96,10 @@ impl Executor<'_> {
     }
 
     /// Records a statement's counts. Later statements that change nothing report them too.
-    fn count(&self, class: Class) {
+    fn count(&self, class: StatementClass) {
         let rows_affected = self.connection.changes();
         let mut last_insert_id = self.connection.last_insert_rowid();
-        if last_insert_id == 0 && !(rows_affected > 0 && class == Class::Insert) {
+        if last_insert_id == 0 && !(rows_affected > 0 && class == StatementClass::Insert) {
             // The request has inserted nothing so far.
             last_insert_id = self.counts.get().last_insert_id;
         }

@@ -5,7 +5,7 @@
 //! here, so a statement that changes rows is only counted.
 
 use crate::command::{Asked, Statement};
-use crate::db::sql::class::{self, Class};
+use crate::db::sql::class::{self, StatementClass};
 
 /// What became of the texts of one request.
 #[derive(Clone, Debug, Default)]
@@ -70,19 +70,19 @@ impl RequestEffects {
 
     /// Tracks a transaction control statement. Returns false for any other.
     fn follow_control(&mut self, sql: &str) -> bool {
-        let class = Class::of(sql);
+        let class = StatementClass::of(sql);
         let name = if class.names_savepoint() { class::savepoint(sql) } else { String::new() };
         let found = self.savepoints.iter().rposition(|(own, _)| *own == name);
         match (class, found) {
-            (Class::Savepoint, _) => self.savepoints.push((name, self.effects.len())),
-            (Class::Release, _) => self.savepoints.truncate(found.unwrap_or(0)),
-            (Class::RollbackTo, Some(at)) => {
+            (StatementClass::Savepoint, _) => self.savepoints.push((name, self.effects.len())),
+            (StatementClass::Release, _) => self.savepoints.truncate(found.unwrap_or(0)),
+            (StatementClass::RollbackTo, Some(at)) => {
                 self.undo_from(self.savepoints[at].1);
                 self.savepoints.truncate(at + 1);
             }
-            (Class::Rollback | Class::RollbackTo, _) => self.roll_back(),
+            (StatementClass::Rollback | StatementClass::RollbackTo, _) => self.roll_back(),
             _ => {
-                return class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_));
+                return class.is_control() || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_));
             }
         }
         true

@@ -21,8 +21,8 @@ use super::uncommitted::UncommittedWrites;
 use super::{compile, alter_column, schema};
 use crate::command::Statement;
 use crate::db::capture::ChangeRecorder;
-use crate::db::sql::class::Class;
-use crate::db::sql::foreign_keys::ForeignKeys;
+use crate::db::sql::class::StatementClass;
+use crate::db::sql::foreign_keys::ForeignKeysTracker;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
@@ -111,7 +111,7 @@ pub(in crate::db) struct Executor<'c> {
     /// Set if a log entry records the SQL.
     pub(in crate::db) effects: Option<&'c RefCell<RequestEffects>>,
     /// Set in a request with `transaction`.
-    pub(in crate::db) keys: Option<&'c RefCell<ForeignKeys>>,
+    pub(in crate::db) keys: Option<&'c RefCell<ForeignKeysTracker>>,
     /// Set in a request that may have transactions of its own.
     pub(in crate::db) uncommitted: Option<&'c RefCell<UncommittedWrites>>,
 }
@@ -151,7 +151,7 @@ impl Executor<'_> {
                     return (None, false);
                 }
                 sink.begin(true);
-                let result = self.execute_compiled(compiled, (sql, Class::of(sql)), &mut values, sink);
+                let result = self.execute_compiled(compiled, (sql, StatementClass::of(sql)), &mut values, sink);
                 values.release(compiled);
                 (Some(result), true)
             });
@@ -177,7 +177,7 @@ impl Executor<'_> {
     ) -> Result<StatementResult<()>, ExecError> {
         self.follow_keys(sql)?;
         self.prepare_to_compile()?;
-        if self.access == ConnectionMode::Write && Class::of(sql) == Class::Vacuum {
+        if self.access == ConnectionMode::Write && StatementClass::of(sql) == StatementClass::Vacuum {
             self.ask_for_layout().map_err(|error| self.exec_error(&error))?;
         }
         if !self.authorizer.is_legacy()
@@ -190,7 +190,7 @@ impl Executor<'_> {
             self.effects.inspect(|effects| effects.borrow_mut().note(sql, false, 0));
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         };
-        let result = self.execute_compiled(&mut compiled, (sql, Class::of(sql)), values, sink)?;
+        let result = self.execute_compiled(&mut compiled, (sql, StatementClass::of(sql)), values, sink)?;
         if event == Some(CompileEvent::Layout) {
             self.lay_out_if_empty().map_err(|error| self.exec_error(&error))?;
         }
@@ -224,7 +224,7 @@ impl Executor<'_> {
             Ok((compiled, self.authorizer.take_event()))
         };
         let is_read = self.access == ConnectionMode::Read;
-        if is_read && Class::of(sql) == Class::Explain {
+        if is_read && StatementClass::of(sql) == StatementClass::Explain {
             self.forget_schema()?;
         }
         match compile()? {
@@ -269,14 +269,14 @@ impl Executor<'_> {
     pub(super) fn execute_compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        (sql, class): (&str, Class),
+        (sql, class): (&str, StatementClass),
         values: &mut Bindings<'_>,
         sink: &mut dyn RowSink,
     ) -> Result<StatementResult<()>, ExecError> {
         if self.access == ConnectionMode::Read && !reads_only(compiled, sql) {
             return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
-        if self.access == ConnectionMode::Write && matches!(class, Class::Drop | Class::Alter) {
+        if self.access == ConnectionMode::Write && matches!(class, StatementClass::Drop | StatementClass::Alter) {
             self.check_names()?;
         }
         let bound =

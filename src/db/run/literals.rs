@@ -9,8 +9,8 @@ use super::execute::{Executor, ExecError};
 use super::outcome::StatementResult;
 use super::rows::RowBuffer;
 use crate::command::{Parameters, Statement};
-use crate::db::sql::class::Class;
-use crate::db::sql::row::{self, Shape};
+use crate::db::sql::class::StatementClass;
+use crate::db::sql::row::{self, InsertTemplate};
 use crate::db::sql::splitter::Statements;
 use crate::memory;
 
@@ -63,7 +63,7 @@ impl Executor<'_> {
         if !is_plain.map_err(|error| self.exec_error(&error))? {
             return Ok(None);
         }
-        let (shape, mut values) = (Shape::of(&row.sql), Vec::new());
+        let (shape, mut values) = (InsertTemplate::of(&row.sql), Vec::new());
         statements.take(|text| shape.read_rows(text, &|text| self.real(text), &mut values));
         let mut left = values.len() / shape.columns;
         let parameters = Parameters::Positional(values);
@@ -100,7 +100,7 @@ impl Executor<'_> {
             let mut sink = RowBuffer::default();
             let ran = (0..times).try_for_each(|_| {
                 *number += 1;
-                let result = self.execute_compiled(compiled, (sql, Class::Insert), values, &mut sink)?;
+                let result = self.execute_compiled(compiled, (sql, StatementClass::Insert), values, &mut sink)?;
                 if let StatementResult::Written { last_insert_id, rows_affected: 1.. } = result {
                     *last = Some(last_insert_id);
                 }
@@ -117,7 +117,7 @@ impl Executor<'_> {
     /// Triggers, foreign keys and CDC can tell where a statement ends. For many rows, SQLite also
     /// checks the keys that refer to the table. An index would copy a random page to the
     /// statement's journal for each row.
-    fn may_join(&self, shape: Shape<'_>) -> bool {
+    fn may_join(&self, shape: InsertTemplate<'_>) -> bool {
         let is_usual = self.recorder.is_none()
             && self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false)
             // A temporary table may hide the table, and a temporary trigger may watch it.

@@ -10,7 +10,7 @@ use super::rows::{SinkError, FetchedRow, RowBuffer, RowSink};
 use super::{compile, raw};
 use crate::command::Statement;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::db::sql::pragmas;
 use crate::db::sql::redefinition::Redefinition;
 
@@ -99,7 +99,7 @@ impl Executor<'_> {
         Ok(StepOutput {
             rows: sink.buffer.into_rows(),
             rows_changed: rows_changed.unwrap_or(0),
-            last_insert_id: (class == Class::Insert).then_some(context.last_insert_id),
+            last_insert_id: (class == StatementClass::Insert).then_some(context.last_insert_id),
             time: started.elapsed(),
         })
     }

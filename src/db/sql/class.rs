@@ -3,12 +3,12 @@
 //! The class chooses a connection and a permission. SQLite and the authorizer decide the rest, so a
 //! query may still turn out to write.
 
-use super::lexer::{Token, head, solid};
+use super::lexer::{Token, head, non_blank};
 use super::pragmas::Pragma;
 
 /// The class of one statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub(crate) enum StatementClass {
     /// Only whitespace, comments and semicolons.
     Blank,
     /// `BEGIN` or `BEGIN DEFERRED`.
@@ -46,32 +46,32 @@ pub(crate) enum Class {
 }
 
 /// The first keywords of statements, the most frequent first.
-const KEYWORDS: &[(&str, Class)] = &[
-    ("INSERT", Class::Insert),
-    ("SELECT", Class::Query),
-    ("UPDATE", Class::Change),
-    ("DELETE", Class::Change),
-    ("BEGIN", Class::Begin),
-    ("COMMIT", Class::Commit),
-    ("REPLACE", Class::Insert),
-    ("VALUES", Class::Query),
-    ("END", Class::Commit),
-    ("ROLLBACK", Class::Rollback),
-    ("SAVEPOINT", Class::Savepoint),
-    ("RELEASE", Class::Release),
-    ("PRAGMA", Class::Pragma),
-    ("EXPLAIN", Class::Explain),
-    ("CREATE", Class::Create),
-    ("ALTER", Class::Alter),
-    ("DROP", Class::Drop),
-    ("ANALYZE", Class::Analyze),
-    ("REINDEX", Class::Reindex),
-    ("VACUUM", Class::Vacuum),
-    ("ATTACH", Class::Attach),
-    ("DETACH", Class::Attach),
+const KEYWORDS: &[(&str, StatementClass)] = &[
+    ("INSERT", StatementClass::Insert),
+    ("SELECT", StatementClass::Query),
+    ("UPDATE", StatementClass::Change),
+    ("DELETE", StatementClass::Change),
+    ("BEGIN", StatementClass::Begin),
+    ("COMMIT", StatementClass::Commit),
+    ("REPLACE", StatementClass::Insert),
+    ("VALUES", StatementClass::Query),
+    ("END", StatementClass::Commit),
+    ("ROLLBACK", StatementClass::Rollback),
+    ("SAVEPOINT", StatementClass::Savepoint),
+    ("RELEASE", StatementClass::Release),
+    ("PRAGMA", StatementClass::Pragma),
+    ("EXPLAIN", StatementClass::Explain),
+    ("CREATE", StatementClass::Create),
+    ("ALTER", StatementClass::Alter),
+    ("DROP", StatementClass::Drop),
+    ("ANALYZE", StatementClass::Analyze),
+    ("REINDEX", StatementClass::Reindex),
+    ("VACUUM", StatementClass::Vacuum),
+    ("ATTACH", StatementClass::Attach),
+    ("DETACH", StatementClass::Attach),
 ];
 
-impl Class {
+impl StatementClass {
     /// Classifies the first statement. After `WITH`, the main statement counts.
     pub(crate) fn of(sql: &str) -> Self {
         let Some(first) = head(sql) else { return Self::Blank };
@@ -79,7 +79,7 @@ impl Class {
             Self::Unknown if first.is_word("WITH") => Self::after_with(sql),
             Self::Rollback if statement(sql).any(|it| it.is_word("TO")) => Self::RollbackTo,
             // Some callers act on these without SQLite, which would see a missing semicolon.
-            Self::Begin | Self::Commit | Self::Rollback if has_surplus(sql) => Self::Unknown,
+            Self::Begin | Self::Commit | Self::Rollback if has_extra_tokens(sql) => Self::Unknown,
             Self::Begin => Self::of_begin(sql),
             Self::Pragma => {
                 let is_on = Pragma::of(sql).and_then(Pragma::foreign_keys);
@@ -183,7 +183,7 @@ impl Class {
 }
 
 /// Whether more follows BEGIN, COMMIT or ROLLBACK than a mode, `TRANSACTION` and its name.
-fn has_surplus(sql: &str) -> bool {
+fn has_extra_tokens(sql: &str) -> bool {
     let mut tokens = statement(sql).peekable();
     let begins = tokens.next().is_some_and(|token| token.is_word("BEGIN"));
     let modes = ["DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READONLY"];
@@ -194,7 +194,7 @@ fn has_surplus(sql: &str) -> bool {
 
 /// The tokens of the first statement, up to its first semicolon.
 pub(crate) fn statement(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
-    solid(sql).skip_while(|token| token.is_sign(";")).take_while(|token| !token.is_sign(";"))
+    non_blank(sql).skip_while(|token| token.is_sign(";")).take_while(|token| !token.is_sign(";"))
 }
 
 /// The savepoint that a statement names, in lower case.
@@ -223,27 +223,27 @@ mod tests {
     #[test]
     fn the_words_give_the_class() {
         for (sql, class) in [
-            ("; -- x", Class::Blank),
-            ("begin deferred transaction", Class::Begin),
-            ("BEGIN TRANSACTION \"immediate\"", Class::Begin),
-            ("/* a */ BEGIN READONLY;", Class::BeginToRead),
-            ("BEGIN TRANSACTION READONLY", Class::BeginToRead),
-            ("BEGIN EXCLUSIVE TRANSACTION", Class::BeginToWrite),
-            ("END", Class::Commit),
-            ("BEGIN\nDELETE FROM t", Class::Unknown),
-            ("COMMIT TRANSACTION\nDELETE FROM t", Class::Unknown),
-            ("PRAGMA foreign_keys=OFF\nDELETE FROM t", Class::Pragma),
-            ("PRAGMA other.foreign_keys=OFF", Class::Pragma),
-            ("PRAGMA main.foreign_keys(0x1)", Class::ForeignKeys(true)),
-            ("PRAGMA foreign_keys=-1", Class::ForeignKeys(false)),
-            ("ROLLBACK TRANSACTION; ROLLBACK TO a", Class::Rollback),
-            ("ROLLBACK TRANSACTION t TO SAVEPOINT s", Class::RollbackTo),
-            ("PRAGMA foreign_keys=off", Class::ForeignKeys(false)),
-            ("PRAGMA foreign_keys", Class::Pragma),
-            ("CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one", Class::Create),
-            ("'INSERT'", Class::Unknown),
+            ("; -- x", StatementClass::Blank),
+            ("begin deferred transaction", StatementClass::Begin),
+            ("BEGIN TRANSACTION \"immediate\"", StatementClass::Begin),
+            ("/* a */ BEGIN READONLY;", StatementClass::BeginToRead),
+            ("BEGIN TRANSACTION READONLY", StatementClass::BeginToRead),
+            ("BEGIN EXCLUSIVE TRANSACTION", StatementClass::BeginToWrite),
+            ("END", StatementClass::Commit),
+            ("BEGIN\nDELETE FROM t", StatementClass::Unknown),
+            ("COMMIT TRANSACTION\nDELETE FROM t", StatementClass::Unknown),
+            ("PRAGMA foreign_keys=OFF\nDELETE FROM t", StatementClass::Pragma),
+            ("PRAGMA other.foreign_keys=OFF", StatementClass::Pragma),
+            ("PRAGMA main.foreign_keys(0x1)", StatementClass::ForeignKeys(true)),
+            ("PRAGMA foreign_keys=-1", StatementClass::ForeignKeys(false)),
+            ("ROLLBACK TRANSACTION; ROLLBACK TO a", StatementClass::Rollback),
+            ("ROLLBACK TRANSACTION t TO SAVEPOINT s", StatementClass::RollbackTo),
+            ("PRAGMA foreign_keys=off", StatementClass::ForeignKeys(false)),
+            ("PRAGMA foreign_keys", StatementClass::Pragma),
+            ("CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one", StatementClass::Create),
+            ("'INSERT'", StatementClass::Unknown),
         ] {
-            assert_eq!(Class::of(sql), class, "{sql}");
+            assert_eq!(StatementClass::of(sql), class, "{sql}");
         }
     }
 
@@ -257,15 +257,15 @@ mod tests {
             "with a as (values(1)), /* ( */ replace as (with b as (select 1) select * from b)",
         ] {
             for (main, class) in [
-                ("SELECT replace(1, 2, 3) AS \"delete\"", Class::Query),
-                ("VALUES(1)", Class::Query),
-                ("REPLACE INTO t VALUES(1)", Class::Insert),
-                ("INSERT INTO t SELECT 1", Class::Insert),
-                ("UPDATE t SET a = (SELECT 1)", Class::Change),
-                ("DELETE FROM t", Class::Change),
+                ("SELECT replace(1, 2, 3) AS \"delete\"", StatementClass::Query),
+                ("VALUES(1)", StatementClass::Query),
+                ("REPLACE INTO t VALUES(1)", StatementClass::Insert),
+                ("INSERT INTO t SELECT 1", StatementClass::Insert),
+                ("UPDATE t SET a = (SELECT 1)", StatementClass::Change),
+                ("DELETE FROM t", StatementClass::Change),
             ] {
                 let sql = format!("{start} {main}");
-                assert_eq!(Class::of(&sql), class, "{sql}");
+                assert_eq!(StatementClass::of(&sql), class, "{sql}");
                 assert_eq!(class.is_write(), !connection.prepare(&sql).unwrap().readonly());
             }
         }

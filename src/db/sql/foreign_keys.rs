@@ -4,23 +4,23 @@
 //! acts. Inside a transaction, ON only takes back an OFF of that transaction, and never for DROP or
 //! ALTER. Everywhere else, SQLite itself decides.
 
-use super::class::Class;
-use super::nesting::Nesting;
+use super::class::StatementClass;
+use super::nesting::TransactionNesting;
 
 /// The statements that run with foreign keys on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::db) enum Enforced {
+pub(in crate::db) enum KeyEnforcement {
     Never,
     /// All but DROP and ALTER, so that rebuilding a table changes no other table.
     ForRows,
     Always,
 }
 
-impl Enforced {
-    pub(in crate::db) fn covers(self, class: Class) -> bool {
+impl KeyEnforcement {
+    pub(in crate::db) fn covers(self, class: StatementClass) -> bool {
         match self {
             Self::Never => false,
-            Self::ForRows => !matches!(class, Class::Drop | Class::Alter),
+            Self::ForRows => !matches!(class, StatementClass::Drop | StatementClass::Alter),
             Self::Always => true,
         }
     }
@@ -32,56 +32,56 @@ impl Enforced {
 }
 
 /// Follows the statements of one text.
-pub(in crate::db) struct ForeignKeys {
-    now: Enforced,
+pub(in crate::db) struct ForeignKeysTracker {
+    now: KeyEnforcement,
     /// The most that ON can give in the server's transaction.
-    wrapper_limit: Enforced,
+    wrapper_limit: KeyEnforcement,
     /// The same for the text's own transaction.
-    own_limit: Enforced,
-    own: Nesting,
+    own_limit: KeyEnforcement,
+    own: TransactionNesting,
     /// Whether `wrapper_limit` still depends on the pragmas at the start of the text.
     is_choosing: bool,
 }
 
-impl ForeignKeys {
+impl ForeignKeysTracker {
     /// For a load. Its sender has asked for no transaction, so only those of the text count.
     pub(in crate::db) fn of_load(is_on: bool) -> Self {
         Self {
-            now: if is_on { Enforced::Always } else { Enforced::Never },
-            wrapper_limit: Enforced::Always,
-            own_limit: Enforced::Always,
-            own: Nesting::default(),
+            now: if is_on { KeyEnforcement::Always } else { KeyEnforcement::Never },
+            wrapper_limit: KeyEnforcement::Always,
+            own_limit: KeyEnforcement::Always,
+            own: TransactionNesting::default(),
             is_choosing: false,
         }
     }
 
     /// For a request with `transaction`. It can send nothing before BEGIN, so it may start with ON.
     pub(in crate::db) fn of_transaction(is_on: bool) -> Self {
-        Self { wrapper_limit: Enforced::ForRows, is_choosing: !is_on, ..Self::of_load(is_on) }
+        Self { wrapper_limit: KeyEnforcement::ForRows, is_choosing: !is_on, ..Self::of_load(is_on) }
     }
 
     /// Takes the next statement, and returns whether it runs with foreign keys on.
     pub(in crate::db) fn follow(&mut self, sql: &str) -> bool {
-        let class = Class::of(sql);
+        let class = StatementClass::of(sql);
         match class {
-            Class::ForeignKeys(false) => self.now = Enforced::Never,
-            Class::ForeignKeys(true) => {
+            StatementClass::ForeignKeys(false) => self.now = KeyEnforcement::Never,
+            StatementClass::ForeignKeys(true) => {
                 self.now = self.now.max(self.wrapper_limit.min(self.own_limit));
             }
-            Class::Pragma | Class::Blank => {}
+            StatementClass::Pragma | StatementClass::Blank => {}
             _ => self.follow_transactions(class, sql),
         }
         self.now.covers(class)
     }
 
-    fn follow_transactions(&mut self, class: Class, sql: &str) {
+    fn follow_transactions(&mut self, class: StatementClass, sql: &str) {
         if std::mem::take(&mut self.is_choosing) {
             self.wrapper_limit = self.now.limit_in_transaction();
         }
         let was_open = self.own.is_open();
         self.own.follow(class, sql);
         if !self.own.is_open() {
-            self.own_limit = Enforced::Always;
+            self.own_limit = KeyEnforcement::Always;
         } else if !was_open {
             self.own_limit = self.now.limit_in_transaction();
         }

@@ -73,7 +73,7 @@ impl<'s> Token<'s> {
 }
 
 /// Returns the non-blank tokens up to the first NUL, where SQLite stops reading.
-pub(crate) fn solid(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
+pub(crate) fn non_blank(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     let before_nul = Tokens::of(sql).take_while(|token| !token.is_sign("\0"));
     before_nul.filter(|token| token.kind != Kind::Blank)
 }
@@ -81,7 +81,7 @@ pub(crate) fn solid(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
 /// Returns the first token of the first statement.
 pub(super) fn head(sql: &str) -> Option<Token<'_>> {
     // Each statement of a bulk insert is asked many times, and nearly all begin with a keyword.
-    Token::leading_word(sql).or_else(|| solid(sql).find(|token| !token.is_sign(";")))
+    Token::leading_word(sql).or_else(|| non_blank(sql).find(|token| !token.is_sign(";")))
 }
 
 /// The tokens of a text, in order.

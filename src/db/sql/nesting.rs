@@ -1,27 +1,27 @@
 //! Follows BEGIN and the savepoints of a text, to know where a transaction ends.
 
-use super::class::{self, Class};
+use super::class::{self, StatementClass};
 
 #[derive(Clone, Default)]
-pub(crate) struct Nesting {
+pub(crate) struct TransactionNesting {
     has_begin: bool,
     savepoints: Vec<String>,
 }
 
-impl Nesting {
+impl TransactionNesting {
     pub(crate) fn is_open(&self) -> bool {
         self.has_begin || !self.savepoints.is_empty()
     }
 
-    pub(crate) fn follow(&mut self, class: Class, sql: &str) {
+    pub(crate) fn follow(&mut self, class: StatementClass, sql: &str) {
         match class {
             _ if class.is_begin() => self.has_begin |= !self.is_open(),
-            Class::Commit | Class::Rollback => *self = Nesting::default(),
-            Class::Savepoint => self.savepoints.push(class::savepoint(sql)),
-            Class::Release | Class::RollbackTo => {
+            StatementClass::Commit | StatementClass::Rollback => *self = TransactionNesting::default(),
+            StatementClass::Savepoint => self.savepoints.push(class::savepoint(sql)),
+            StatementClass::Release | StatementClass::RollbackTo => {
                 let name = class::savepoint(sql);
                 if let Some(place) = self.savepoints.iter().rposition(|it| *it == name) {
-                    self.savepoints.truncate(place + usize::from(class == Class::RollbackTo));
+                    self.savepoints.truncate(place + usize::from(class == StatementClass::RollbackTo));
                 }
             }
             _ => {}
@@ -35,12 +35,12 @@ mod tests {
 
     #[test]
     fn the_outermost_savepoint_ends_a_transaction() {
-        let mut nesting = Nesting::default();
+        let mut nesting = TransactionNesting::default();
         for sql in ["SAVEPOINT a", "SAVEPOINT A", "RELEASE a", "SAVEPOINT b", "ROLLBACK TO a"] {
-            nesting.follow(Class::of(sql), sql);
+            nesting.follow(StatementClass::of(sql), sql);
             assert!(nesting.is_open(), "{sql}");
         }
-        nesting.follow(Class::Release, "RELEASE SAVEPOINT a;");
+        nesting.follow(StatementClass::Release, "RELEASE SAVEPOINT a;");
         assert!(!nesting.is_open());
     }
 }

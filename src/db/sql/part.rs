@@ -2,7 +2,7 @@
 //! are: transaction brackets, pragmas of the program that wrote them, and rows for the schema
 //! table.
 
-use super::class::{Class, statement};
+use super::class::{StatementClass, statement};
 use super::lexer::{Kind, Token};
 use super::pragmas::Pragma;
 use super::scan;
@@ -10,18 +10,18 @@ use super::scan;
 /// Names of the schema table. The sqlite3 shell dumps a virtual table as an INSERT into it.
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
-/// The words of [`Part::Counters`].
+/// The words of [`ScriptStatement::SequenceTable`].
 const COUNTERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
 
 /// The kind of a statement in a script.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::db) enum Part {
+pub(in crate::db) enum ScriptStatement {
     /// BEGIN. It is not run, because the whole script is one transaction.
     Begin,
     /// COMMIT, END.
     Commit,
     /// An ignored statement.
-    PassedOver,
+    Ignored,
     /// `PRAGMA foreign_keys`, which SQLite would ignore inside the transaction.
     ForeignKeys(bool),
     /// A virtual table's schema row. Its shadow tables follow in the script.
@@ -39,28 +39,28 @@ pub(in crate::db) enum Part {
         sql: String,
     },
     /// The creation of `sqlite_sequence`, which newer shells write.
-    Counters,
+    SequenceTable,
     /// Anything else.
-    Work,
+    Other,
 }
 
-impl Part {
+impl ScriptStatement {
     pub(in crate::db) fn of(sql: &str) -> Self {
         let names = |place: usize, tables: &[&str]| {
             let name = statement(sql).nth(place).and_then(|it| it.name()).unwrap_or_default();
             tables.iter().any(|table| name.eq_ignore_ascii_case(table))
         };
-        match Class::of(sql) {
+        match StatementClass::of(sql) {
             class if class.is_begin() => Self::Begin,
-            Class::Commit => Self::Commit,
-            Class::ForeignKeys(is_on) => Self::ForeignKeys(is_on),
-            Class::Pragma if Pragma::of(sql).is_some_and(Pragma::is_passed_over_by_load) => {
-                Self::PassedOver
+            StatementClass::Commit => Self::Commit,
+            StatementClass::ForeignKeys(is_on) => Self::ForeignKeys(is_on),
+            StatementClass::Pragma if Pragma::of(sql).is_some_and(Pragma::is_ignored_by_load) => {
+                Self::Ignored
             }
-            Class::Insert if names(2, SCHEMA_TABLES) => virtual_table(sql).unwrap_or(Self::Work),
-            Class::Create if scan::words(sql, 9).join(" ") == COUNTERS => Self::Counters,
-            Class::Change if names(1, &["sqlite_schema"]) => definition(sql).unwrap_or(Self::Work),
-            _ => Self::Work,
+            StatementClass::Insert if names(2, SCHEMA_TABLES) => virtual_table(sql).unwrap_or(Self::Other),
+            StatementClass::Create if scan::words(sql, 9).join(" ") == COUNTERS => Self::SequenceTable,
+            StatementClass::Change if names(1, &["sqlite_schema"]) => definition(sql).unwrap_or(Self::Other),
+            _ => Self::Other,
         }
     }
 }
@@ -72,7 +72,7 @@ pub fn foreign_keys(statement: &str) -> Option<bool> {
 
 /// Reads `INSERT INTO sqlite_schema VALUES('table',NAME,NAME,0,SQL)`, also with the column list
 /// `(type,name,tbl_name,rootpage,sql)`.
-fn virtual_table(sql: &str) -> Option<Part> {
+fn virtual_table(sql: &str) -> Option<ScriptStatement> {
     let tokens: Vec<Token<'_>> = statement(sql).collect();
     let at = tokens.iter().position(|token| token.is_word("VALUES"))?;
     let columns: String = tokens.get(3..at)?.iter().map(|token| token.text).collect();
@@ -90,20 +90,20 @@ fn virtual_table(sql: &str) -> Option<Part> {
             let words = scan::words(&sql, 3);
             let makes_one =
                 words.len() == 3 && words.join(" ").eq_ignore_ascii_case("CREATE VIRTUAL TABLE");
-            makes_one.then_some(Part::VirtualTable { name, sql })
+            makes_one.then_some(ScriptStatement::VirtualTable { name, sql })
         }
         _ => None,
     }
 }
 
 /// Reads `UPDATE sqlite_schema SET sql=SQL WHERE type='table' AND name=NAME`.
-fn definition(sql: &str) -> Option<Part> {
+fn definition(sql: &str) -> Option<ScriptStatement> {
     let tokens: Vec<Token<'_>> = statement(sql).collect();
     let joined = |tokens: &[Token<'_>]| tokens.iter().map(|token| token.text).collect::<String>();
     let (start, [sql, middle @ .., name]) = tokens.split_at_checked(5)? else { return None };
     let is_usual = joined(start) == "UPDATEsqlite_schemaSETsql="
         && joined(middle) == "WHEREtype='table'ANDname=";
-    is_usual.then_some(Part::Definition { name: text(name)?, sql: text(sql)? })
+    is_usual.then_some(ScriptStatement::Definition { name: text(name)?, sql: text(sql)? })
 }
 
 /// The value of a text literal.
@@ -118,25 +118,25 @@ mod tests {
     #[test]
     fn statements_of_dumps_and_schema_files() {
         for (sql, expected) in [
-            ("BEGIN IMMEDIATE;", Part::Begin),
-            ("end;", Part::Commit),
-            ("PRAGMA journal_mode = WAL;", Part::PassedOver),
-            ("PRAGMA main.writable_schema=on;", Part::PassedOver),
-            ("-- x\nPRAGMA foreign_keys=OFF;", Part::ForeignKeys(false)),
-            ("pragma main.foreign_keys('on') ;", Part::ForeignKeys(true)),
-            ("PRAGMA foreign_keys;", Part::Work),
-            ("PRAGMA foreign_key_check;", Part::Work),
-            ("PRAGMA user_version = 7;", Part::Work),
-            ("INSERT VALUES sqlite_schema", Part::Work),
+            ("BEGIN IMMEDIATE;", ScriptStatement::Begin),
+            ("end;", ScriptStatement::Commit),
+            ("PRAGMA journal_mode = WAL;", ScriptStatement::Ignored),
+            ("PRAGMA main.writable_schema=on;", ScriptStatement::Ignored),
+            ("-- x\nPRAGMA foreign_keys=OFF;", ScriptStatement::ForeignKeys(false)),
+            ("pragma main.foreign_keys('on') ;", ScriptStatement::ForeignKeys(true)),
+            ("PRAGMA foreign_keys;", ScriptStatement::Other),
+            ("PRAGMA foreign_key_check;", ScriptStatement::Other),
+            ("PRAGMA user_version = 7;", ScriptStatement::Other),
+            ("INSERT VALUES sqlite_schema", ScriptStatement::Other),
             (
                 "UPDATE sqlite_schema SET sql='it''s' WHERE type='table' AND name='t';",
-                Part::Definition { name: "t".to_owned(), sql: "it's".to_owned() },
+                ScriptStatement::Definition { name: "t".to_owned(), sql: "it's".to_owned() },
             ),
-            ("UPDATE sqlite_schema SET sql='x' WHERE name='t';", Part::Work),
-            ("INSERT (VALUES sqlite_master", Part::Work),
-            ("INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')", Part::Work),
+            ("UPDATE sqlite_schema SET sql='x' WHERE name='t';", ScriptStatement::Other),
+            ("INSERT (VALUES sqlite_master", ScriptStatement::Other),
+            ("INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')", ScriptStatement::Other),
         ] {
-            assert_eq!(Part::of(sql), expected, "{sql}");
+            assert_eq!(ScriptStatement::of(sql), expected, "{sql}");
         }
     }
 
@@ -156,10 +156,10 @@ mod tests {
     #[test]
     fn only_a_virtual_table_gets_into_the_schema_so() {
         let of = |columns: &str, values: &str| {
-            Part::of(&format!("INSERT INTO sqlite_schema{columns}VALUES({values});"))
+            ScriptStatement::of(&format!("INSERT INTO sqlite_schema{columns}VALUES({values});"))
         };
         let made = "CREATE VIRTUAL TABLE \"it's\" USING fts5(a)";
-        let expected = Part::VirtualTable { name: "it's".to_owned(), sql: made.to_owned() };
+        let expected = ScriptStatement::VirtualTable { name: "it's".to_owned(), sql: made.to_owned() };
         let values = format!("'table','it''s','it''s',0,'{}'", made.replace('\'', "''"));
         assert_eq!(of("(type,name,tbl_name,rootpage,sql)", &values), expected);
         assert_eq!(of(" ", &values), expected);
@@ -170,7 +170,7 @@ mod tests {
             "'view','t','t',0,'CREATE VIRTUAL TABLE t USING fts5(a)'",
             "'table','t','t',0,(SELECT 'CREATE VIRTUAL TABLE t USING fts5(a)')",
         ] {
-            assert_eq!(of("", other), Part::Work, "{other}");
+            assert_eq!(of("", other), ScriptStatement::Other, "{other}");
         }
     }
 }

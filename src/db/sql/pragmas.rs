@@ -1,14 +1,14 @@
 //! How user SQL may use each pragma. The manual's page on SQLite gives the reasons.
 
-use super::lexer::{Token, solid};
+use super::lexer::{Token, non_blank};
 
 /// How a pragma may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Use {
+pub(crate) enum PragmaPolicy {
     /// Takes any argument and changes nothing.
-    Ask,
+    Query,
     /// May be read but not set.
-    Show,
+    ReadOnly,
     /// Like `ReadOnly`, for a setting of the file or its locks. A load skips it, because dumps and
     /// schema files set it for the program that wrote them.
     Server,
@@ -17,100 +17,100 @@ pub(crate) enum Use {
     Recovery,
     /// A setting of the server that affects no row. Setting it is ignored, because many libraries
     /// do so on connect.
-    PassOver,
+    Ignored,
     /// A setting that is part of the file: a write may set it.
-    Set,
+    FileSetting,
     /// A setting that affects writes. A write may set it. Setting it in a query is ignored.
-    Keep,
+    WriteSetting,
     /// Like `WriteSetting`, for a setting that the next VACUUM writes into the file.
     Layout,
     /// Any request may set it, until that request ends.
-    Lend,
+    PerRequest,
     /// Like `PerRequest`, for a setting that decides which rows a write changes.
-    Steer,
+    AffectsRows,
     /// Performs an action. Allowed only in writes.
-    Act,
+    Action,
     /// Not allowed in any form.
-    Never,
+    Forbidden,
 }
 
 /// Every pragma that the built-in SQLite has.
-const PRAGMAS: &[(&str, Use)] = &[
-    ("analysis_limit", Use::Lend),
-    ("application_id", Use::Set),
-    ("auto_vacuum", Use::Layout),
-    ("automatic_index", Use::Lend),
-    ("busy_timeout", Use::PassOver),
-    ("cache_size", Use::PassOver),
-    ("cache_spill", Use::PassOver),
-    ("case_sensitive_like", Use::Steer),
-    ("cell_size_check", Use::Lend),
-    ("checkpoint_fullfsync", Use::PassOver),
-    ("collation_list", Use::Show),
-    ("compile_options", Use::Show),
-    ("count_changes", Use::Lend),
-    ("data_version", Use::Show),
-    ("database_list", Use::Show),
-    ("defer_foreign_keys", Use::Keep),
-    ("empty_result_callbacks", Use::Lend),
-    ("encoding", Use::PassOver),
-    ("foreign_key_check", Use::Ask),
-    ("foreign_key_list", Use::Ask),
-    ("foreign_keys", Use::Keep),
-    ("freelist_count", Use::Show),
-    ("full_column_names", Use::Lend),
-    ("fullfsync", Use::PassOver),
-    ("function_list", Use::Show),
-    ("hard_heap_limit", Use::PassOver),
-    ("ignore_check_constraints", Use::Lend),
-    ("incremental_vacuum", Use::Act),
-    ("index_info", Use::Ask),
-    ("index_list", Use::Ask),
-    ("index_xinfo", Use::Ask),
-    ("integrity_check", Use::Ask),
-    ("journal_mode", Use::Recovery),
-    ("journal_size_limit", Use::PassOver),
-    ("legacy_alter_table", Use::Steer),
-    ("locking_mode", Use::Server),
-    ("max_page_count", Use::Show),
-    ("mmap_size", Use::PassOver),
-    ("module_list", Use::Show),
-    ("optimize", Use::Act),
-    ("page_count", Use::Show),
-    ("page_size", Use::Layout),
-    ("pragma_list", Use::Show),
-    ("query_only", Use::Show),
-    ("quick_check", Use::Ask),
-    ("read_uncommitted", Use::PassOver),
-    ("recursive_triggers", Use::Steer),
-    ("reverse_unordered_selects", Use::Lend),
-    ("schema_version", Use::Show),
-    ("secure_delete", Use::Lend),
-    ("short_column_names", Use::Lend),
-    ("shrink_memory", Use::Ask),
-    ("soft_heap_limit", Use::PassOver),
-    ("synchronous", Use::Recovery),
-    ("table_info", Use::Ask),
-    ("table_list", Use::Ask),
-    ("table_xinfo", Use::Ask),
-    ("temp_store", Use::PassOver),
-    ("temp_store_directory", Use::Never),
-    ("threads", Use::PassOver),
-    ("trusted_schema", Use::Lend),
-    ("user_version", Use::Set),
-    ("wal_autocheckpoint", Use::Recovery),
-    ("wal_checkpoint", Use::Never),
-    ("writable_schema", Use::Server),
+const PRAGMAS: &[(&str, PragmaPolicy)] = &[
+    ("analysis_limit", PragmaPolicy::PerRequest),
+    ("application_id", PragmaPolicy::FileSetting),
+    ("auto_vacuum", PragmaPolicy::Layout),
+    ("automatic_index", PragmaPolicy::PerRequest),
+    ("busy_timeout", PragmaPolicy::Ignored),
+    ("cache_size", PragmaPolicy::Ignored),
+    ("cache_spill", PragmaPolicy::Ignored),
+    ("case_sensitive_like", PragmaPolicy::AffectsRows),
+    ("cell_size_check", PragmaPolicy::PerRequest),
+    ("checkpoint_fullfsync", PragmaPolicy::Ignored),
+    ("collation_list", PragmaPolicy::ReadOnly),
+    ("compile_options", PragmaPolicy::ReadOnly),
+    ("count_changes", PragmaPolicy::PerRequest),
+    ("data_version", PragmaPolicy::ReadOnly),
+    ("database_list", PragmaPolicy::ReadOnly),
+    ("defer_foreign_keys", PragmaPolicy::WriteSetting),
+    ("empty_result_callbacks", PragmaPolicy::PerRequest),
+    ("encoding", PragmaPolicy::Ignored),
+    ("foreign_key_check", PragmaPolicy::Query),
+    ("foreign_key_list", PragmaPolicy::Query),
+    ("foreign_keys", PragmaPolicy::WriteSetting),
+    ("freelist_count", PragmaPolicy::ReadOnly),
+    ("full_column_names", PragmaPolicy::PerRequest),
+    ("fullfsync", PragmaPolicy::Ignored),
+    ("function_list", PragmaPolicy::ReadOnly),
+    ("hard_heap_limit", PragmaPolicy::Ignored),
+    ("ignore_check_constraints", PragmaPolicy::PerRequest),
+    ("incremental_vacuum", PragmaPolicy::Action),
+    ("index_info", PragmaPolicy::Query),
+    ("index_list", PragmaPolicy::Query),
+    ("index_xinfo", PragmaPolicy::Query),
+    ("integrity_check", PragmaPolicy::Query),
+    ("journal_mode", PragmaPolicy::Recovery),
+    ("journal_size_limit", PragmaPolicy::Ignored),
+    ("legacy_alter_table", PragmaPolicy::AffectsRows),
+    ("locking_mode", PragmaPolicy::Server),
+    ("max_page_count", PragmaPolicy::ReadOnly),
+    ("mmap_size", PragmaPolicy::Ignored),
+    ("module_list", PragmaPolicy::ReadOnly),
+    ("optimize", PragmaPolicy::Action),
+    ("page_count", PragmaPolicy::ReadOnly),
+    ("page_size", PragmaPolicy::Layout),
+    ("pragma_list", PragmaPolicy::ReadOnly),
+    ("query_only", PragmaPolicy::ReadOnly),
+    ("quick_check", PragmaPolicy::Query),
+    ("read_uncommitted", PragmaPolicy::Ignored),
+    ("recursive_triggers", PragmaPolicy::AffectsRows),
+    ("reverse_unordered_selects", PragmaPolicy::PerRequest),
+    ("schema_version", PragmaPolicy::ReadOnly),
+    ("secure_delete", PragmaPolicy::PerRequest),
+    ("short_column_names", PragmaPolicy::PerRequest),
+    ("shrink_memory", PragmaPolicy::Query),
+    ("soft_heap_limit", PragmaPolicy::Ignored),
+    ("synchronous", PragmaPolicy::Recovery),
+    ("table_info", PragmaPolicy::Query),
+    ("table_list", PragmaPolicy::Query),
+    ("table_xinfo", PragmaPolicy::Query),
+    ("temp_store", PragmaPolicy::Ignored),
+    ("temp_store_directory", PragmaPolicy::Forbidden),
+    ("threads", PragmaPolicy::Ignored),
+    ("trusted_schema", PragmaPolicy::PerRequest),
+    ("user_version", PragmaPolicy::FileSetting),
+    ("wal_autocheckpoint", PragmaPolicy::Recovery),
+    ("wal_checkpoint", PragmaPolicy::Forbidden),
+    ("writable_schema", PragmaPolicy::Server),
 ];
 
 /// Finds a pragma by its name in any case.
-pub(in crate::db) fn find(name: &str) -> Option<(&'static str, Use)> {
+pub(in crate::db) fn find(name: &str) -> Option<(&'static str, PragmaPolicy)> {
     PRAGMAS.iter().copied().find(|(pragma, _)| name.eq_ignore_ascii_case(pragma))
 }
 
 /// Whether a session keeps the value of this pragma. It keeps `foreign_keys` apart.
 pub(in crate::db) fn is_of_session(name: &str) -> bool {
-    find(name).is_some_and(|(name, used)| used.lasts() || name == "defer_foreign_keys")
+    find(name).is_some_and(|(name, policy)| policy.lasts() || name == "defer_foreign_keys")
 }
 
 /// Reads the value of a pragma that is a switch.
@@ -123,10 +123,10 @@ pub(crate) fn is_on(text: &str) -> bool {
     number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
-impl Use {
+impl PragmaPolicy {
     /// Whether the setting lasts as long as its connection, and changes what later statements do.
     pub(crate) fn lasts(self) -> bool {
-        matches!(self, Self::Lend | Self::Steer)
+        matches!(self, Self::PerRequest | Self::AffectsRows)
     }
 }
 
@@ -134,7 +134,7 @@ impl Use {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pragma<'s> {
     pub(crate) name: &'static str,
-    pub(crate) used: Use,
+    pub(crate) policy: PragmaPolicy,
     /// The first token of the argument, without quotes.
     pub(crate) value: Option<&'s str>,
     /// False if SQLite will refuse it, as after a missing semicolon.
@@ -144,7 +144,7 @@ pub(crate) struct Pragma<'s> {
 impl<'s> Pragma<'s> {
     /// Reads the first statement.
     pub(crate) fn of(sql: &'s str) -> Option<Self> {
-        let mut tokens = solid(sql).skip_while(|token| token.is_sign(";"));
+        let mut tokens = non_blank(sql).skip_while(|token| token.is_sign(";"));
         if !tokens.next()?.is_word("PRAGMA") {
             return None;
         }
@@ -161,14 +161,14 @@ impl<'s> Pragma<'s> {
                 .any(|it| name.name().is_some_and(|name| name.eq_ignore_ascii_case(it)));
             name = tokens.next()?;
         }
-        let (name, used) = find(name.name()?)?;
+        let (name, policy) = find(name.name()?)?;
         let sets = tokens.next().is_some_and(|token| token.is_sign("=") || token.is_sign("("));
         let argument = tokens.find(|token| !token.is_sign("+"));
         let value = if sets { argument } else { None };
         is_exact &= tokens.filter(|token| !token.is_sign(")")).count()
             <= usize::from(value.is_some_and(|token| token.is_sign("-")));
         let value = value.map(|token| token.name().unwrap_or(token.text));
-        Some(Self { name, used, value, is_exact })
+        Some(Self { name, policy, value, is_exact })
     }
 
     /// The new value, if it sets `foreign_keys`.
@@ -183,13 +183,13 @@ impl<'s> Pragma<'s> {
 
     /// Whether rqlite refuses a whole request with it.
     pub(super) fn refuses_request(self) -> bool {
-        let is_fixed = self.used == Use::Recovery || self.name == "query_only";
+        let is_fixed = self.policy == PragmaPolicy::Recovery || self.name == "query_only";
         self.name == "wal_checkpoint" || (is_fixed && self.value.is_some())
     }
 
     /// Whether a load does not run it.
-    pub(super) fn is_passed_over_by_load(self) -> bool {
-        matches!(self.used, Use::PassOver | Use::Layout | Use::Server | Use::Recovery)
+    pub(super) fn is_ignored_by_load(self) -> bool {
+        matches!(self.policy, PragmaPolicy::Ignored | PragmaPolicy::Layout | PragmaPolicy::Server | PragmaPolicy::Recovery)
             || matches!(self.name, "wal_checkpoint" | "trusted_schema")
     }
 }
@@ -212,7 +212,7 @@ mod tests {
     fn the_manual_names_each_pragma_that_is_ignored_or_refused() {
         let page = include_str!("../../manual/sqlite.md");
         for (name, _) in
-            PRAGMAS.iter().filter(|(_, used)| matches!(used, Use::PassOver | Use::Never))
+            PRAGMAS.iter().filter(|(_, policy)| matches!(policy, PragmaPolicy::Ignored | PragmaPolicy::Forbidden))
         {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }

@@ -1,7 +1,7 @@
 //! Takes the literals out of an INSERT of one row, so that the rows of a dump share one compiled
 //! statement. Anything but plain literals stays with SQLite's parser.
 
-use super::class::Class;
+use super::class::StatementClass;
 use super::lexer::{self, Kind, Tokens};
 use crate::command::{Parameters, Statement, Value};
 use crate::hex;
@@ -24,14 +24,14 @@ pub(in crate::db) fn with_parameters(sql: &str, read_real: ReadReal<'_>) -> Opti
 
 /// The common part of INSERTs that differ only in their literals.
 #[derive(Clone, Copy)]
-pub(in crate::db) struct Shape<'s> {
+pub(in crate::db) struct InsertTemplate<'s> {
     head: &'s str,
     /// The parameters of one row, in parentheses.
     row: &'s str,
     pub(in crate::db) columns: usize,
 }
 
-impl<'s> Shape<'s> {
+impl<'s> InsertTemplate<'s> {
     /// `sql` must come from [`with_parameters`].
     pub(in crate::db) fn of(sql: &'s str) -> Self {
         let (head, row) = sql.split_at(sql.rfind('(').expect("it ends with a row of parameters"));
@@ -40,7 +40,7 @@ impl<'s> Shape<'s> {
 
     /// The table's name, unless the statement also names a schema or a way to resolve conflicts.
     pub(in crate::db) fn plain_table(self) -> Option<String> {
-        let tokens: Vec<_> = lexer::solid(self.head).take(4).collect();
+        let tokens: Vec<_> = lexer::non_blank(self.head).take(4).collect();
         let [verb, into, name, next] = tokens[..] else { return None };
         let is_plain = verb.is_word("INSERT") && into.is_word("INTO") && !next.is_sign(".");
         if is_plain { name.unquoted() } else { None }
@@ -92,7 +92,7 @@ fn split_head(sql: &str) -> Option<(&str, &str)> {
     for token in Tokens::of(sql) {
         let is_plain = match token.kind {
             Kind::Blank => true,
-            _ if length == 0 => Class::of_keyword(token) == Class::Insert,
+            _ if length == 0 => StatementClass::of_keyword(token) == StatementClass::Insert,
             Kind::Word => !token.is_word("SELECT") && !token.is_word("WITH"),
             Kind::Quoted | Kind::Text => true,
             Kind::Sign => "(),.".contains(token.text),
@@ -103,7 +103,7 @@ fn split_head(sql: &str) -> Option<(&str, &str)> {
         }
         length += token.text.len();
         if token.is_word("VALUES") {
-            return if Class::of(sql) == Class::Insert { Some(sql.split_at(length)) } else { None };
+            return if StatementClass::of(sql) == StatementClass::Insert { Some(sql.split_at(length)) } else { None };
         }
     }
     None
@@ -187,7 +187,7 @@ mod tests {
     fn only_a_whole_statement_of_the_same_shape_is_read_like_a_row() {
         let like = |text: &[u8]| {
             let (sql, mut values) = (split("INSERT INTO t VALUES(1,2)").unwrap().sql, Vec::new());
-            let length = Shape::of(&sql).read_rows(text, &|_| None, &mut values);
+            let length = InsertTemplate::of(&sql).read_rows(text, &|_| None, &mut values);
             assert_eq!(length == 0, values.is_empty());
             (length > 0)
                 .then_some((length, Statement { sql, parameters: Parameters::Positional(values) }))

@@ -3,8 +3,8 @@
 //! This decides only whether a text may share a transaction and what is rejected early. Permissions
 //! are enforced by the authorizer. Misjudged SQL merely runs slower or is rejected later.
 
-use super::class::Class;
-use super::lexer::{head, solid};
+use super::class::StatementClass;
+use super::lexer::{head, non_blank};
 use super::pragmas::Pragma;
 
 /// Whether `sql` holds only whitespace, comments and semicolons.
@@ -14,19 +14,19 @@ pub(in crate::db) fn is_blank(sql: &str) -> bool {
 
 /// Whether the result may depend on the database. That of `SELECT 1` does not.
 pub(crate) fn may_read_table(sql: &str) -> bool {
-    solid(sql).any(|token| ["FROM", "IN", "PRAGMA"].iter().any(|word| token.is_word(word)))
+    non_blank(sql).any(|token| ["FROM", "IN", "PRAGMA"].iter().any(|word| token.is_word(word)))
 }
 
 /// Whether `sql` must not share a transaction with other requests, because it may end the
 /// transaction, cannot run in one, or changes the connection's state.
 pub fn must_run_alone(sql: &str) -> bool {
     if !may_be_several(sql) && !mentions_rollback(sql) {
-        return head(sql).is_some_and(|token| Class::of_keyword(token).runs_alone());
+        return head(sql).is_some_and(|token| StatementClass::of_keyword(token).runs_alone());
     }
     let mut at_start = true;
-    solid(sql).any(|token| {
+    non_blank(sql).any(|token| {
         let starts = std::mem::replace(&mut at_start, token.is_sign(";"));
-        token.is_word("ROLLBACK") || (starts && Class::of_keyword(token).runs_alone())
+        token.is_word("ROLLBACK") || (starts && StatementClass::of_keyword(token).runs_alone())
     })
 }
 
@@ -34,7 +34,7 @@ pub fn must_run_alone(sql: &str) -> bool {
 /// `wal_checkpoint`. Such a request is rejected as a whole.
 pub fn disallowed_pragma(sql: &str) -> bool {
     let may_be_several = may_be_several(sql);
-    let mut tokens = solid(sql);
+    let mut tokens = non_blank(sql);
     let mut at_start = true;
     while let Some(token) = tokens.next() {
         let pragma = || Pragma::after_keyword(tokens.clone());
@@ -66,27 +66,27 @@ fn mentions_rollback(sql: &str) -> bool {
 
 /// Whether the first statement is a PRAGMA.
 pub fn is_pragma(sql: &str) -> bool {
-    Class::of(sql).is_pragma()
+    StatementClass::of(sql).is_pragma()
 }
 
 /// Whether the first statement, which is not read-only, counts the rows it changes.
 pub fn counts_changes(sql: &str) -> bool {
-    Class::of(sql).changes_rows()
+    StatementClass::of(sql).changes_rows()
 }
 
 /// Whether this keyword stands anywhere in `sql`.
 pub(in crate::db) fn has_word(sql: &str, word: &str) -> bool {
-    solid(sql).any(|token| token.is_word(word))
+    non_blank(sql).any(|token| token.is_word(word))
 }
 
 /// Whether the SQL of a schema element creates a virtual table.
 pub(in crate::db) fn is_virtual_table(sql: &str) -> bool {
-    solid(sql).nth(1).is_some_and(|token| token.is_word("VIRTUAL"))
+    non_blank(sql).nth(1).is_some_and(|token| token.is_word("VIRTUAL"))
 }
 
 /// Returns the first `count` words, quoted names or strings. Skips all other tokens.
 pub fn words(sql: &str, count: usize) -> Vec<&str> {
-    solid(sql).filter_map(|token| token.name()).take(count).collect()
+    non_blank(sql).filter_map(|token| token.name()).take(count).collect()
 }
 
 /// Where the first statement begins, in bytes; `None` when there is nothing to run.

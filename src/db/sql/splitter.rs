@@ -38,7 +38,7 @@ const SHELL_SETTINGS: &[&str] = &[
 
 /// The lexical context of the next byte.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lexical {
+enum LexicalState {
     Plain,
     Quoted(u8),
     LineComment,
@@ -48,7 +48,7 @@ enum Lexical {
 /// The parser state, modelled on `sqlite3_complete` (SQLite: c3ref/complete.html). A trigger ends
 /// only at `; END ;`, not at the semicolons in its body.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum ParserState {
     Blank,
     Explain,
     Create,
@@ -60,8 +60,8 @@ enum Phase {
 
 /// Finds the ends of statements in a stream of bytes.
 pub struct Splitter {
-    lexical: Lexical,
-    phase: Phase,
+    lexical: LexicalState,
+    phase: ParserState,
     previous: u8,
     /// The first letters of the word being read, in capitals.
     word: Vec<u8>,
@@ -85,7 +85,7 @@ const WORD_BYTES_MAX: usize = 12;
 impl Splitter {
     /// Creates a splitter positioned before the first statement.
     pub fn new() -> Self {
-        let (lexical, phase) = (Lexical::Plain, Phase::Blank);
+        let (lexical, phase) = (LexicalState::Plain, ParserState::Blank);
         Self { lexical, phase, previous: b' ', word: Vec::with_capacity(WORD_BYTES_MAX) }
     }
 
@@ -103,27 +103,27 @@ impl Splitter {
 
     /// Whether no statement has begun since the last one ended, and no comment is open.
     pub fn is_between(&self) -> bool {
-        self.phase == Phase::Blank && self.lexical == Lexical::Plain && self.word.is_empty()
+        self.phase == ParserState::Blank && self.lexical == LexicalState::Plain && self.word.is_empty()
     }
 
     /// Whether a quote, block comment or trigger body is open.
     pub fn is_inside(&self) -> bool {
-        matches!(self.lexical, Lexical::Quoted(_) | Lexical::BlockComment)
-            || matches!(self.phase, Phase::Trigger | Phase::TriggerSemicolon)
+        matches!(self.lexical, LexicalState::Quoted(_) | LexicalState::BlockComment)
+            || matches!(self.phase, ParserState::Trigger | ParserState::TriggerSemicolon)
     }
 
     /// Takes the next byte and tells whether a statement ends with it.
     pub fn ends_at(&mut self, byte: u8) -> bool {
         let previous = std::mem::replace(&mut self.previous, byte);
         match self.lexical {
-            Lexical::Quoted(end) if byte == end => self.lexical = Lexical::Plain,
-            Lexical::LineComment if byte == b'\n' => self.lexical = Lexical::Plain,
-            Lexical::BlockComment if previous == b'*' && byte == b'/' => {
-                self.lexical = Lexical::Plain;
+            LexicalState::Quoted(end) if byte == end => self.lexical = LexicalState::Plain,
+            LexicalState::LineComment if byte == b'\n' => self.lexical = LexicalState::Plain,
+            LexicalState::BlockComment if previous == b'*' && byte == b'/' => {
+                self.lexical = LexicalState::Plain;
                 self.previous = b' ';
             }
-            Lexical::Quoted(_) | Lexical::LineComment | Lexical::BlockComment => {}
-            Lexical::Plain => return self.plain(previous, byte),
+            LexicalState::Quoted(_) | LexicalState::LineComment | LexicalState::BlockComment => {}
+            LexicalState::Plain => return self.plain(previous, byte),
         }
         false
     }
@@ -136,8 +136,8 @@ impl Splitter {
             // Most of a dump is in quotes, or behind the words that tell a trigger from the rest.
             let rest = &bytes[at..];
             let skipped = match (self.lexical, self.phase) {
-                (Lexical::Quoted(end), _) => memchr::memchr(end, rest),
-                (Lexical::Plain, Phase::Plain) => rest.iter().position(matters),
+                (LexicalState::Quoted(end), _) => memchr::memchr(end, rest),
+                (LexicalState::Plain, ParserState::Plain) => rest.iter().position(matters),
                 _ => Some(0),
             };
             let skipped = &rest[..skipped.unwrap_or(rest.len())];
@@ -161,15 +161,15 @@ impl Splitter {
         match byte {
             b';' => return self.semicolon(),
             // A leading dot starts a sqlite3 shell command, which runs to the end of the line.
-            b'.' if self.phase == Phase::Blank => {
-                self.lexical = Lexical::LineComment;
+            b'.' if self.phase == ParserState::Blank => {
+                self.lexical = LexicalState::LineComment;
                 return false;
             }
-            b'\'' | b'"' | b'`' => self.lexical = Lexical::Quoted(byte),
-            b'[' => self.lexical = Lexical::Quoted(b']'),
-            b'-' if previous == b'-' => self.lexical = Lexical::LineComment,
+            b'\'' | b'"' | b'`' => self.lexical = LexicalState::Quoted(byte),
+            b'[' => self.lexical = LexicalState::Quoted(b']'),
+            b'-' if previous == b'-' => self.lexical = LexicalState::LineComment,
             b'*' if previous == b'/' => {
-                self.lexical = Lexical::BlockComment;
+                self.lexical = LexicalState::BlockComment;
                 self.previous = b' '; // `/*/` does not close the comment.
             }
             // These may start a comment. If not, the next token advances the phase.
@@ -177,7 +177,7 @@ impl Splitter {
             _ if byte.is_ascii_whitespace() => return false,
             _ => {}
         }
-        if !matches!(self.lexical, Lexical::LineComment | Lexical::BlockComment) {
+        if !matches!(self.lexical, LexicalState::LineComment | LexicalState::BlockComment) {
             self.token(b"");
         }
         false
@@ -194,25 +194,25 @@ impl Splitter {
 
     fn token(&mut self, word: &[u8]) {
         self.phase = match (self.phase, word) {
-            (Phase::Blank, b"EXPLAIN") => Phase::Explain,
-            (Phase::Explain, b"QUERY" | b"PLAN") => Phase::Explain,
-            (Phase::Blank | Phase::Explain, b"CREATE") => Phase::Create,
-            (Phase::Create, b"TEMP" | b"TEMPORARY") => Phase::Create,
-            (Phase::Create, b"TRIGGER") => Phase::Trigger,
-            (Phase::TriggerSemicolon, b"END") => Phase::TriggerEnd,
-            (Phase::Trigger | Phase::TriggerSemicolon | Phase::TriggerEnd, _) => Phase::Trigger,
-            (Phase::Blank | Phase::Explain | Phase::Create | Phase::Plain, _) => Phase::Plain,
+            (ParserState::Blank, b"EXPLAIN") => ParserState::Explain,
+            (ParserState::Explain, b"QUERY" | b"PLAN") => ParserState::Explain,
+            (ParserState::Blank | ParserState::Explain, b"CREATE") => ParserState::Create,
+            (ParserState::Create, b"TEMP" | b"TEMPORARY") => ParserState::Create,
+            (ParserState::Create, b"TRIGGER") => ParserState::Trigger,
+            (ParserState::TriggerSemicolon, b"END") => ParserState::TriggerEnd,
+            (ParserState::Trigger | ParserState::TriggerSemicolon | ParserState::TriggerEnd, _) => ParserState::Trigger,
+            (ParserState::Blank | ParserState::Explain | ParserState::Create | ParserState::Plain, _) => ParserState::Plain,
         };
     }
 
     fn semicolon(&mut self) -> bool {
         match self.phase {
-            Phase::Trigger | Phase::TriggerSemicolon => {
-                self.phase = Phase::TriggerSemicolon;
+            ParserState::Trigger | ParserState::TriggerSemicolon => {
+                self.phase = ParserState::TriggerSemicolon;
                 false
             }
-            Phase::Blank | Phase::Explain | Phase::Create | Phase::Plain | Phase::TriggerEnd => {
-                self.phase = Phase::Blank;
+            ParserState::Blank | ParserState::Explain | ParserState::Create | ParserState::Plain | ParserState::TriggerEnd => {
+                self.phase = ParserState::Blank;
                 true
             }
         }

@@ -24,8 +24,8 @@ use crate::db::run::rows::RowBuffer;
 use crate::db::run::schema::{self, SchemaSize};
 use crate::db::run::effects::RequestEffects;
 use crate::db::run::uncommitted::UncommittedWrites;
-use crate::db::sql::class::Class;
-use crate::db::sql::foreign_keys::ForeignKeys;
+use crate::db::sql::class::StatementClass;
+use crate::db::sql::foreign_keys::ForeignKeysTracker;
 use crate::db::sql::scan;
 use crate::raft::EntryId;
 use crate::{memory, os};
@@ -101,7 +101,7 @@ pub struct Applier {
     /// A session's setting, if the connection still has that one.
     pub(super) lent_foreign_keys: Option<bool>,
     /// Set while a request with `transaction` runs.
-    pub(super) keys: Option<RefCell<ForeignKeys>>,
+    pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
     /// Set while a request without it runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
     pub(super) served: Served,
@@ -247,7 +247,7 @@ impl Applier {
             }
             Err(ExecError::Failed(message)) => StatementResult::Failed(message),
             Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
-                let reads = batch.returns_rows && Class::of(&statement.sql) == Class::Query;
+                let reads = batch.returns_rows && StatementClass::of(&statement.sql) == StatementClass::Query;
                 let message = if reads { "query timeout" } else { "execute timeout" };
                 StatementResult::Failed(message.to_owned())
             }
@@ -275,7 +275,7 @@ impl Applier {
     pub(super) fn note_rows(&self, sql: &str, total: u64) {
         let connection = &self.writer.connection;
         let rows = connection.changes().min(connection.total_changes() - total);
-        if rows >= SWEEPING_ROWS_AT_ONCE && Class::of(sql) != Class::Insert {
+        if rows >= SWEEPING_ROWS_AT_ONCE && StatementClass::of(sql) != StatementClass::Insert {
             self.has_swept.set(true);
         }
     }

@@ -19,7 +19,7 @@ use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::session_step::ResultBudget;
 use crate::db::session::{SessionContext, SessionStepResult, StepError, SessionStep, TempDatabase};
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::db::sql::scan;
 use crate::memory;
 
@@ -240,7 +240,7 @@ impl Applier {
 
     fn run_step(&mut self, step: &SessionStep, limit: u64, called: &mut Called) -> Result<SessionStepResult, Fault> {
         if !self.is_in_transaction() {
-            self.served.is_read_only = step.class() == Class::BeginToRead;
+            self.served.is_read_only = step.class() == StatementClass::BeginToRead;
         } else if self.served.is_read_only && step.class().is_write() {
             return Ok(SessionStepResult::Failed(StepError::read_only()));
         }
@@ -275,7 +275,7 @@ impl Applier {
         self.note_rows(sql, total);
         let has_changed = self.writer.connection.total_changes() != total;
         let is_read = class.may_read() && !has_changed && !class.is_pragma();
-        if !is_read && class != Class::Blank {
+        if !is_read && class != StatementClass::Blank {
             let rows = if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
             self.served.note(&step.statement, rows);
             self.end_text(&step.statement, rows.is_some());

@@ -12,7 +12,7 @@ use serde_json::{Deserializer, Value, json};
 use crate::command::history::LEFT_OUT;
 use crate::command::split_user;
 use crate::db::run::effects::{TextEffects, RequestEffects};
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 
@@ -50,7 +50,7 @@ pub(crate) fn idle_sql(sql: &str) -> String {
 
 /// Redacts a script that has succeeded.
 pub(crate) fn script(sql: &str) -> String {
-    without_literals(sql, |_, piece| Class::of(piece) == Class::Query)
+    without_literals(sql, |_, piece| StatementClass::of(piece) == StatementClass::Query)
 }
 
 /// Copies what stands between the texts, because it tells queued requests apart.
@@ -141,7 +141,7 @@ fn without_literals(sql: &str, mut is_idle: impl FnMut(usize, &str) -> bool) -> 
         let Some((before, behind)) = rest.split_once(piece) else { break };
         shown.push_str(before);
         // A savepoint's name may be a string, and the history needs it.
-        if is_idle(place, piece) && !Class::of(piece).names_savepoint() {
+        if is_idle(place, piece) && !StatementClass::of(piece).names_savepoint() {
             shown.extend(Tokens::of(piece).map(masked));
         } else {
             shown.push_str(piece);

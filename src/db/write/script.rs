@@ -20,10 +20,10 @@ use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::{authorizer, raw, schema};
-use crate::db::sql::class::Class;
-use crate::db::sql::foreign_keys::ForeignKeys;
-use crate::db::sql::part::Part;
-use crate::db::sql::pragmas::{Pragma, Use};
+use crate::db::sql::class::StatementClass;
+use crate::db::sql::foreign_keys::ForeignKeysTracker;
+use crate::db::sql::part::ScriptStatement;
+use crate::db::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::db::sql::splitter::Statements;
 
 /// The error for a script that ends inside its own transaction.
@@ -89,34 +89,34 @@ impl Applier {
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut has_added, mut loosened) = (false, LoosenedTable::default());
         let mut checks_keys_last = false;
-        let mut keys = ForeignKeys::of_load(self.foreign_keys);
+        let mut keys = ForeignKeysTracker::of_load(self.foreign_keys);
         while let Some(sql) = next(&mut statements)? {
             number += 1;
             if !is_legacy {
                 self.enforce_foreign_keys(keys.follow(&sql)).map_err(ExecError::Fault)?;
             }
-            match if is_legacy { rules::part_of(&sql) } else { Part::of(&sql) } {
-                Part::Begin => is_open = true,
-                Part::Commit => is_open = false,
-                Part::PassedOver if !begun && !is_legacy && sets_layout(&sql) => {
+            match if is_legacy { rules::part_of(&sql) } else { ScriptStatement::of(&sql) } {
+                ScriptStatement::Begin => is_open = true,
+                ScriptStatement::Commit => is_open = false,
+                ScriptStatement::Ignored if !begun && !is_legacy && sets_layout(&sql) => {
                     self.lay_out(sql, stamp)?;
                 }
-                Part::ForeignKeys(on) if is_legacy && !begun => {
+                ScriptStatement::ForeignKeys(on) if is_legacy && !begun => {
                     self.enforce_foreign_keys(on).map_err(ExecError::Fault)?;
                 }
-                Part::PassedOver | Part::ForeignKeys(_) => {}
+                ScriptStatement::Ignored | ScriptStatement::ForeignKeys(_) => {}
                 part => {
                     if !begun {
                         self.begin().map_err(ExecError::Fault)?;
                         begun = true;
                     }
-                    if let Part::VirtualTable { name, sql } = &part {
+                    if let ScriptStatement::VirtualTable { name, sql } = &part {
                         self.add_virtual_table(name, sql, number)?;
                         has_added = true;
-                    } else if let Part::Definition { name, sql } = &part {
+                    } else if let ScriptStatement::Definition { name, sql } = &part {
                         self.define(&mut loosened, name, sql, number)?;
                         has_added = true;
-                    } else if part == Part::Counters {
+                    } else if part == ScriptStatement::SequenceTable {
                         self.unguarded(add_counters).map_err(|error| ExecError::of(&error))?;
                     } else if let Some(written) =
                         self.script_work(sql, &mut statements, &mut number, &mut checks_keys_last)?
@@ -157,15 +157,15 @@ impl Applier {
         let statement = Statement::plain(sql);
         let first = *number;
         let mut run = |number: &mut u64| self.script_statement(&statement, statements, number);
-        match Class::of(&statement.sql) {
+        match StatementClass::of(&statement.sql) {
             _ if self.writer.authorizer.is_legacy() => return run(number),
-            Class::Create => {
+            StatementClass::Create => {
                 return self
                     .writer
                     .with_short_sorts(|| run(number))
                     .map_err(|error| ExecError::of(&error))?;
             }
-            Class::Insert => {}
+            StatementClass::Insert => {}
             _ => return run(number),
         }
         if !*checks_keys_last {
@@ -291,7 +291,7 @@ fn failed_at(number: u64, why: &str) -> ExecError {
 }
 
 fn sets_layout(pragma: &str) -> bool {
-    Pragma::of(pragma).is_some_and(|pragma| pragma.used == Use::Layout)
+    Pragma::of(pragma).is_some_and(|pragma| pragma.policy == PragmaPolicy::Layout)
 }
 
 fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite::Result<()> {

@@ -7,7 +7,7 @@ use crate::command::Batch;
 use crate::db::run::execute::ExecError;
 use crate::db::run::fault::{self, Fault};
 use crate::db::run::outcome::{Outcome, StatementResult};
-use crate::db::sql::foreign_keys::ForeignKeys;
+use crate::db::sql::foreign_keys::ForeignKeysTracker;
 
 const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
 
@@ -53,7 +53,7 @@ impl Applier {
         self.begin()?;
         self.writer.authorizer.in_request_transaction.set(true);
         if !self.writer.authorizer.is_legacy() {
-            self.keys = Some(ForeignKeys::of_transaction(self.foreign_keys).into());
+            self.keys = Some(ForeignKeysTracker::of_transaction(self.foreign_keys).into());
         }
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for statement in &batch.statements {

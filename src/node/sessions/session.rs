@@ -12,7 +12,7 @@ pub(in crate::node) use super::batch::{Need, Progress};
 use super::errand::{Errand, LOST, Ticket, lost};
 pub(crate) use super::visit::Visit;
 use crate::db::calls::{Call, Called, End};
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 use crate::db::readers::Readers;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
 use crate::db::session_reader::SessionReader;
@@ -113,12 +113,12 @@ impl Session {
                 lost(LOST, "its COMMIT has failed before")
             }
             None => {
-                self.context.has_failed_commit &= class == Class::Blank;
+                self.context.has_failed_commit &= class == StatementClass::Blank;
                 return None;
             }
         };
         self.end_lost(class);
-        Some(if class == Class::Rollback {
+        Some(if class == StatementClass::Rollback {
             SessionStepResult::Ran(StepOutput::default())
         } else {
             SessionStepResult::Failed(loss)
@@ -126,10 +126,10 @@ impl Session {
     }
 
     /// Ends a lost transaction if the statement that was just answered is its COMMIT or ROLLBACK.
-    fn end_lost(&mut self, class: Class) {
+    fn end_lost(&mut self, class: StatementClass) {
         if class.is_end() {
             self.transaction = Transaction::None;
-            self.context.has_failed_commit = class == Class::Commit;
+            self.context.has_failed_commit = class == StatementClass::Commit;
         }
     }
 
@@ -139,7 +139,7 @@ impl Session {
         let answer = |step: &SessionStep| {
             let done = if !step.is_due(&succeeded, self.is_autocommit()) {
                 SessionStepResult::Skipped
-            } else if step.kind == StepAction::Describe && Class::of(&step.statement.sql).is_control() {
+            } else if step.kind == StepAction::Describe && StatementClass::of(&step.statement.sql).is_control() {
                 SessionStepResult::Described(StatementDescription::default())
             } else {
                 self.answer_lost(step).unwrap_or_else(|| SessionStepResult::Failed(unserved.clone()))
@@ -250,27 +250,27 @@ impl Session {
         }
         match (&self.transaction, step.class()) {
             (Transaction::Writing(_), _) => Route::Writer,
-            (Transaction::None, Class::ForeignKeys(_)) => {
+            (Transaction::None, StatementClass::ForeignKeys(_)) => {
                 self.context.follow_pragma(step);
                 nothing()
             }
             // SQLite ignores this pragma in a transaction.
-            (Transaction::Reading(_), Class::ForeignKeys(_)) => nothing(),
+            (Transaction::Reading(_), StatementClass::ForeignKeys(_)) => nothing(),
             _ if self.context.has_temporary() => Route::Writer,
-            (Transaction::Reading(_), Class::BeginToWrite) => {
+            (Transaction::Reading(_), StatementClass::BeginToWrite) => {
                 let message = "cannot start a transaction within a transaction";
                 Route::Done(SessionStepResult::Failed(StepError::new("SQLITE_ERROR", message)))
             }
-            (Transaction::Reading(reading), Class::Savepoint)
+            (Transaction::Reading(reading), StatementClass::Savepoint)
                 if reading.opening.len() >= OPENING_MAX =>
             {
                 Route::Writer
             }
             // A transaction that writes in the same batch takes no snapshot, which could go stale.
-            (Transaction::None, Class::Begin | Class::Savepoint) if writes_before_end(later) => {
+            (Transaction::None, StatementClass::Begin | StatementClass::Savepoint) if writes_before_end(later) => {
                 Route::Writer
             }
-            (_, class) if class == Class::BeginToWrite || class.is_write() => Route::Writer,
+            (_, class) if class == StatementClass::BeginToWrite || class.is_write() => Route::Writer,
             _ => Route::Reader,
         }
     }
@@ -279,7 +279,7 @@ impl Session {
         if matches!(&self.transaction, Transaction::Reading(reading) if reading.is_read_only) {
             return Some(SessionStepResult::Failed(StepError::read_only()));
         }
-        if visit.may_write || step.class() == Class::Rollback {
+        if visit.may_write || step.class() == StatementClass::Rollback {
             return None;
         }
         let message = format!("not authorized: this statement {NOT_PERMITTED} execute");
@@ -339,7 +339,7 @@ impl Session {
         }
         let mut reading = reading.unwrap_or_else(|| Reading {
             opening: Vec::new(),
-            is_read_only: step.class() == Class::BeginToRead,
+            is_read_only: step.class() == StatementClass::BeginToRead,
             file: readers.path(),
             snapshot: None,
         });

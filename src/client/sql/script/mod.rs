@@ -15,9 +15,9 @@ use crate::client::failure::{Failure, Status};
 use crate::client::output::RowStyle;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
-use crate::client::hrana::{self, SessionNeed, Nesting, InputSpool, InputStatement, HranaStream, ForeignKeysScope};
+use crate::client::hrana::{self, SessionNeed, TransactionNesting, InputSpool, InputStatement, HranaStream, ForeignKeysScope};
 use crate::client::terminal::print_error;
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 use crate::db::splitter::Statements;
 
 /// The SQL of a transaction in one request. The server never cuts a request short for another
@@ -89,7 +89,7 @@ struct ScriptRunner<'a> {
     pending_bytes: usize,
     /// It shrinks when the server finds a request too large.
     request_statements_max: usize,
-    nesting: Nesting,
+    nesting: TransactionNesting,
     /// The first line of the transaction that `pending` belongs to.
     begun: Option<u64>,
     /// Whether that transaction has failed, so that its other statements are left out.
@@ -128,7 +128,7 @@ impl ScriptCommand {
             pending: Vec::new(),
             pending_bytes: 0,
             request_statements_max: TRANSACTION_STATEMENTS_MAX,
-            nesting: Nesting::default(),
+            nesting: TransactionNesting::default(),
             begun: None,
             is_skipping: false,
             done: ScriptProgress::default(),
@@ -184,18 +184,18 @@ impl ScriptRunner<'_> {
     fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
         let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
         let mistake = match statement.class {
-            class if is_whole && (class.is_begin() || class == Class::Commit) => return Ok(()),
-            Class::Rollback if is_whole => {
+            class if is_whole && (class.is_begin() || class == StatementClass::Commit) => return Ok(()),
+            StatementClass::Rollback if is_whole => {
                 "ROLLBACK is not allowed in a script run with --transaction"
             }
             class if is_open && class.is_begin() => {
                 "cannot start a transaction within a transaction"
             }
-            Class::Commit | Class::Rollback if !is_open => {
+            StatementClass::Commit | StatementClass::Rollback if !is_open => {
                 "no transaction is active: there was no BEGIN"
             }
             _ if is_open => return self.push_in_transaction(statement),
-            Class::ForeignKeys(_) => return self.push_autocommit(statement),
+            StatementClass::ForeignKeys(_) => return self.push_autocommit(statement),
             _ if is_whole || statement.class.begins() => return self.begin(statement),
             _ => return self.push_autocommit(statement),
         };
@@ -212,7 +212,7 @@ impl ScriptRunner<'_> {
         // Sending may find a server without sessions, whose check must know what comes next.
         self.nesting.follow(statement.class, &statement.sql);
         self.send()?;
-        (self.begun, self.nesting) = (Some(statement.line), Nesting::default());
+        (self.begun, self.nesting) = (Some(statement.line), TransactionNesting::default());
         if self.script.transaction {
             self.push_in_transaction(InputStatement::new("BEGIN".to_owned(), statement.line))?;
         }
@@ -227,7 +227,7 @@ impl ScriptRunner<'_> {
             || statement.class.is_read()
             || statement.shows_setting()
             || statement.is_forbidden()
-            || matches!(statement.class, Class::ForeignKeys(_));
+            || matches!(statement.class, StatementClass::ForeignKeys(_));
         self.push(statement);
         let is_full =
             self.pending.len() >= AUTOCOMMIT_STATEMENTS_MAX || self.pending_bytes >= AUTOCOMMIT_BYTES_MAX;
@@ -266,7 +266,7 @@ impl ScriptRunner<'_> {
         let mut check = |statement: &InputStatement, is_open: bool| {
             // A transaction is one request too, so it knows what it has counted itself.
             let is_known = is_open && has_written && statement.need == Some(SessionNeed::Counter);
-            has_written = is_open && (has_written || statement.class == Class::Insert);
+            has_written = is_open && (has_written || statement.class == StatementClass::Insert);
             if is_known {
                 return Ok(());
             }

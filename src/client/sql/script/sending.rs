@@ -12,7 +12,7 @@ use crate::client::results::StatementReply;
 use crate::client::sql::batch::SqlBatch;
 use crate::client::sql::printing;
 use crate::client::hrana::{OnError, InputStatement, HranaOutcome, HranaStreamError};
-use crate::db::class::Class;
+use crate::db::class::StatementClass;
 
 impl ScriptRunner<'_> {
     /// Sends all pending statements.
@@ -40,7 +40,7 @@ impl ScriptRunner<'_> {
         let count = if self.begun.is_some() {
             let only_reads = |it: &InputStatement| it.is_begin_or_end() || can_run_outside(it);
             let is_whole = !self.hrana.is_open && !self.nesting.is_open();
-            let commits = unsent.last().is_some_and(|it| it.class == Class::Commit);
+            let commits = unsent.last().is_some_and(|it| it.class == StatementClass::Commit);
             let switch = self.late_foreign_keys_line(unsent);
             let is_plain = unsent.iter().all(only_reads) || switch.is_some();
             if self.hrana.is_unsupported || (is_whole && commits && is_plain) {
@@ -86,7 +86,7 @@ impl ScriptRunner<'_> {
             return None;
         }
         let is_switch = |it: &&InputStatement| match it.class {
-            Class::ForeignKeys(is_on) => self.hrana.foreign_keys != Some(is_on),
+            StatementClass::ForeignKeys(is_on) => self.hrana.foreign_keys != Some(is_on),
             _ => false,
         };
         let end = if self.nesting.is_open() {
@@ -138,9 +138,9 @@ impl ScriptRunner<'_> {
                 );
                 return Err(self.at(last.line, &Failure::refused(text)));
             }
-            Class::Rollback => return Ok(()),
+            StatementClass::Rollback => return Ok(()),
             // Sent alone, it would affect all clients.
-            Class::ForeignKeys(is_on) if self.begun.is_none() => {
+            StatementClass::ForeignKeys(is_on) if self.begun.is_none() => {
                 self.hrana.foreign_keys = Some(is_on);
                 return Ok(());
             }
@@ -154,7 +154,7 @@ impl ScriptRunner<'_> {
         let pragma = is_on.map(|is_on| {
             let sql = format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" });
             // Classed as BEGIN, it is neither printed nor counted.
-            InputStatement { class: Class::Begin, ..InputStatement::new(sql, line) }
+            InputStatement { class: StatementClass::Begin, ..InputStatement::new(sql, line) }
         });
         sent.splice(..0, &pragma);
         let is_transaction = self.begun.is_some() || pragma.is_some();
@@ -214,7 +214,7 @@ impl ScriptRunner<'_> {
     ) -> Result<(), Failure> {
         match outcome {
             StatementReply::Failed(why) => return self.fail(statement.line, &Failure::refused(why)),
-            _ if statement.class == Class::Rollback => self.drafted = self.done,
+            _ if statement.class == StatementClass::Rollback => self.drafted = self.done,
             _ if statement.is_begin_or_end() => {}
             StatementReply::Rows(rows) => {
                 self.progress.borrow_mut().take();
@@ -264,5 +264,5 @@ impl ScriptRunner<'_> {
 /// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
 fn needs_foreign_keys(statement: &InputStatement) -> bool {
     let class = statement.class;
-    !(class.is_read() || class.is_pragma() || matches!(class, Class::Attach | Class::Vacuum))
+    !(class.is_read() || class.is_pragma() || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
 }

@@ -15,7 +15,7 @@ use crate::command::history::{self, LEFT_OUT};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
 use crate::db::schema::{Formula, WriteStatement, Trigger, WriteVerb, name_of};
-use crate::db::sql::class::Class;
+use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
@@ -121,13 +121,13 @@ impl<'p> ReplayCandidates<'p> {
         let is_single = pieces.len() == 1;
         if change["failed"] == true {
             self.failed.clone_from(&request);
-            if is_single && !lexer::solid(sql).any(|it| it.is_word("fail")) {
+            if is_single && !lexer::non_blank(sql).any(|it| it.is_word("fail")) {
                 return;
             }
         }
         // A rename that was reverted counts too, because writes may have used its name.
         for piece in &pieces {
-            if lexer::solid(piece).next().is_some_and(|first| first.is_word("ALTER")) {
+            if lexer::non_blank(piece).next().is_some_and(|first| first.is_word("ALTER")) {
                 self.renames.note_rename(&tokens_of(piece));
             }
         }
@@ -140,7 +140,7 @@ impl<'p> ReplayCandidates<'p> {
         if history::is_partial(sql) {
             return self.uncertain.add(entry, &format!("(the log lacks a part) {sql}"));
         }
-        let undoes = |it: &&str| matches!(Class::of(it), Class::Rollback | Class::RollbackTo);
+        let undoes = |it: &&str| matches!(StatementClass::of(it), StatementClass::Rollback | StatementClass::RollbackTo);
         let has_lasted = self.failed != request && !pieces.iter().any(undoes);
         let mut parameters = change["parameters"].as_array().cloned().unwrap_or_default();
         // Nothing says which of several statements has taken which value.
@@ -149,7 +149,7 @@ impl<'p> ReplayCandidates<'p> {
             if is_single && change["rows"] == 0 { RowsMatched::None } else { RowsMatched::Perhaps };
         for piece in pieces.into_iter().rev() {
             let has_values =
-                !parameters.is_empty() || !lexer::solid(piece).any(redact::is_variable);
+                !parameters.is_empty() || !lexer::non_blank(piece).any(redact::is_variable);
             self.note_statement(ReplayCandidate {
                 entry,
                 unix_ms: change["unix_ms"].as_i64().unwrap_or(0),
@@ -392,5 +392,5 @@ fn unknown_after(step: &WriteStatement<'_>, changes: &TableChanges, unknown: &Co
 }
 
 fn tokens_of(sql: &str) -> Vec<Token<'_>> {
-    lexer::solid(sql).filter(|token| !token.is_sign(";")).collect()
+    lexer::non_blank(sql).filter(|token| !token.is_sign(";")).collect()
 }

@@ -268,7 +268,7 @@ impl ScratchReplay<'_> {
         let mut triggers = self.preview.old.triggers().map(|trigger| trigger.object);
         triggers.any(|trigger| {
             trigger.owner == changes.table
-                && changes.reads(&Vec::from_iter(lexer::solid(&trigger.sql)), &column)
+                && changes.reads(&Vec::from_iter(lexer::non_blank(&trigger.sql)), &column)
         })
     }
 
