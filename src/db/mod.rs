@@ -83,5 +83,5 @@ pub(crate) use run::{extensions, heap, session_step, effects};
 pub(crate) use sql::{class, nesting, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
-pub(crate) use write::{calls, mirror, once, redact};
+pub(crate) use write::{calls, mirror, idempotency, redact};
 pub(crate) use write_back::Goal;

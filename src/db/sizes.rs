@@ -54,7 +54,7 @@ impl StateMachine {
     pub fn shrink_wal(&mut self) -> Result<(), Fault> {
         self.settle()?;
         self.base.reserved_bytes = 0;
-        self.base.lend(checkpoint::shrink).map_err(|error| Fault::of(&error))
+        self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::of(&error))
     }
 
     /// Frees the part of the WAL file behind its last commit. A failed transaction can leave so

@@ -24,9 +24,9 @@ use super::run::connection::{self, Pragmas};
 use super::run::fault::{Fault, FaultKind};
 use super::run::instruction_limit::Interrupter;
 use super::run::schema;
-use super::write::base::Base;
-use super::write::changes::Chain;
-use super::write::drafting::Drafting;
+use super::write::base::BaseDatabase;
+use super::write::changes::ChainChecksum;
+use super::write::drafting::OpenDraft;
 use super::write_back::WriteBack;
 use crate::command::Stamp;
 use crate::os;
@@ -60,10 +60,10 @@ pub struct Wal {
 /// A database and its position in the log.
 pub struct StateMachine {
     /// The committed database.
-    pub(super) base: Base,
+    pub(super) base: BaseDatabase,
     pub(super) write_back: WriteBack,
     /// The draft in which SQL runs, created on demand.
-    pub(super) drafting: Option<Drafting>,
+    pub(super) drafting: Option<OpenDraft>,
     /// The changes that drafts capture.
     pub(super) capture_options: Option<Wanted>,
     pub(super) marked: Marked,
@@ -91,7 +91,7 @@ impl StateMachine {
         let standing = marked.mark().standing.clone();
         let database = marked.database();
         marked.sums().healer().set_source(source_of(&standing));
-        let base = Base::open(marked.sums())
+        let base = BaseDatabase::open(marked.sums())
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
         let readers = Arc::new(Readers::new(&database, options.readers_max));
         readers.switch_to(&database, Some(base.cache.clone()));
@@ -155,7 +155,7 @@ impl StateMachine {
         file: &Path,
     ) -> Result<Result<(), LoadError>, Fault> {
         // All nodes now have identical files, so a new chain can start.
-        after.chain = Some(Chain::begun_by(after.applied).0);
+        after.chain = Some(ChainChecksum::begun_by(after.applied).0);
         let old = self.checkpoint(UNDO_TIMEOUT)?;
         match replace::replace(&mut self.marked, Some(&old), file, after.clone()) {
             Ok(path) => self.switch_to(&path, after).map(Ok),
@@ -184,7 +184,7 @@ impl StateMachine {
     pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
         (self.standing, self.drafting, self.write_back.owed) = (standing, None, None);
         // The mark no longer names the old database, so a failure here needs a restart.
-        let base = Base::open(self.marked.sums())
+        let base = BaseDatabase::open(self.marked.sums())
             .map_err(|fault| Fault { needs_restart: true, ..fault })?;
         self.readers.switch_to(path, Some(base.cache.clone()));
         self.base = base;
@@ -307,7 +307,7 @@ impl StateMachine {
         if self.cached_bytes() > 0 {
             self.flush()?;
         }
-        self.base.lend(work).map_err(|error| Fault::of(&error))
+        self.base.with_connection(work).map_err(|error| Fault::of(&error))
     }
 
     /// Asserts that `id` is exactly `place` entries after the last applied one.

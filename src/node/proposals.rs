@@ -14,7 +14,7 @@ use super::loads::Staged;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::errand::Errand;
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
-use crate::db::once::Key;
+use crate::db::idempotency::IdempotencyKey;
 use crate::db::outcome::Outcome;
 use crate::db::readers::Gone;
 use crate::memory::{self, Held};
@@ -88,7 +88,7 @@ pub(crate) struct Terms {
     pub(crate) begin_by: Option<Instant>,
     /// When the request arrived, and whether its client has gone.
     pub(crate) client: Option<(Instant, Gone)>,
-    pub(crate) key: Option<Arc<Key>>,
+    pub(crate) key: Option<Arc<IdempotencyKey>>,
     /// When it arrived, if it is a barrier: an empty write that only waits for the earlier ones.
     pub(crate) looks_since: Option<Instant>,
 }

@@ -15,7 +15,7 @@ use crate::api::params::{QueryFlag, Params};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::lineage::{Lineage, TermRange};
-use crate::db::mirror::Position;
+use crate::db::mirror::MirrorPosition;
 use crate::http::Reply;
 use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
 use crate::{memory, os};
@@ -123,7 +123,7 @@ pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
 /// Answers the position in `If-Match` with the steps after it, and waits for one up to `watch`.
 pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
-    let from = tag.and_then(Position::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
+    let from = tag.and_then(MirrorPosition::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
     backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
         let _waiter = call.api.waiters.try_acquire().ok_or_else(|| reply::busy(TOO_MANY))?;
         let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);

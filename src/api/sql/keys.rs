@@ -11,8 +11,8 @@ use crate::api::call::RouteCall;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::command::Batch;
-use crate::db::once::{
-    AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, Key, PLACES_MAX, TABLE, Unrun, is_key,
+use crate::db::idempotency::{
+    AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, IdempotencyKey, SLOTS_MAX, TABLE, SkipReason, is_key,
 };
 use crate::http::{Reply, Request};
 
@@ -83,7 +83,7 @@ pub(super) fn of(
     user: Option<&str>,
     batch: &Batch,
     json: &[u8],
-) -> Option<Arc<Key>> {
+) -> Option<Arc<IdempotencyKey>> {
     if !is_keyed(request) {
         return None;
     }
@@ -91,25 +91,25 @@ pub(super) fn of(
     let options = [batch.transaction, batch.returns_rows, batch.qualify_columns].map(u8::from);
     let request = Sha256::new().chain_update(options).chain_update(json).finalize().into();
     let user = user.unwrap_or_default().to_owned();
-    Some(Arc::new(Key { user, name, request, unrun: Mutex::default() }))
+    Some(Arc::new(IdempotencyKey { user, name, request, skip_reason: Mutex::default() }))
 }
 
 /// The response to a request that has neither run nor is a repeat.
-pub(super) fn refused(skip_reason: &Unrun) -> Reply {
+pub(super) fn refused(skip_reason: &SkipReason) -> Reply {
     let (status, why) = match skip_reason {
-        Unrun::Repeat(_) | Unrun::OtherRequest => {
+        SkipReason::Repeat(_) | SkipReason::OtherRequest => {
             (422, "this key was used for another request: take a new key for each".to_owned())
         }
-        Unrun::TableFull => {
+        SkipReason::TableFull => {
             let why = format!(
-                "the {PLACES_MAX} places for keys were all taken within {} hours: try later, or \
+                "the {SLOTS_MAX} places for keys were all taken within {} hours: try later, or \
                  forget the keys that no client will repeat, as in DELETE FROM {TABLE} WHERE at < \
                  unixepoch('now', '-1 hour')",
                 AGE_SECONDS / 3600
             );
             (507, why)
         }
-        Unrun::AnswerTooLarge => {
+        SkipReason::AnswerTooLarge => {
             let why = format!(
                 "the answer is too large to keep with its key, above {} MiB: return fewer rows, or \
                  put many rows into one statement",
@@ -117,7 +117,7 @@ pub(super) fn refused(skip_reason: &Unrun) -> Reply {
             );
             (413, why)
         }
-        Unrun::BadTable(why) => {
+        SkipReason::BadTable(why) => {
             (409, format!("the table {TABLE} cannot keep keys ({why}): rename it or drop it"))
         }
     };

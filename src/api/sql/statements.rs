@@ -19,7 +19,7 @@ use crate::api::queue;
 use crate::api::remote::ForwardKind;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::command::{Batch, Statement, with_user};
-use crate::db::once::Unrun;
+use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::http::{Method, Reply};
 use crate::memory::{self, Held, Job, Short};
@@ -142,15 +142,15 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let terms =
         Terms { begin_by, client: Some((mode.started, call.gone())), key, looks_since: None };
     let write = || call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
-    Ok(match (stats::timed_write(write), terms.key.and_then(|key| os::lock(&key.unrun).take())) {
+    Ok(match (stats::timed_write(write), terms.key.and_then(|key| os::lock(&key.skip_reason).take())) {
         (Ok(answer), None) => results(call, answer, held, mode),
-        (Ok(answer), Some(Unrun::Repeat(outcomes))) => {
+        (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
             results(call, Answer { outcomes, ..answer }, held, mode).with(keys::REPLAYED, "true")
         }
         (Ok(_), Some(skip_reason))
         | (
             Err(ProposeError::Refused(_)),
-            Some(skip_reason @ (Unrun::AnswerTooLarge | Unrun::BadTable(_))),
+            Some(skip_reason @ (SkipReason::AnswerTooLarge | SkipReason::BadTable(_))),
         ) => keys::refused(&skip_reason),
         (Err(ProposeError::NotLeader), _) => {
             call.retry_elsewhere(&payload[..json_bytes], mode.form)

@@ -25,7 +25,7 @@ use super::session::Session;
 use super::terminal;
 use crate::db::delta::{self, Patched};
 use crate::db::mirror as file;
-use crate::db::mirror::{MirrorError, Position, beside};
+use crate::db::mirror::{MirrorError, MirrorPosition, beside};
 use crate::os;
 use crate::storage::durable;
 
@@ -85,7 +85,7 @@ struct MirrorState<'a> {
 /// A file that has a state of the database.
 struct OpenMirror {
     file: file::Mirror,
-    at: Position,
+    at: MirrorPosition,
     compared: Instant,
 }
 
@@ -187,7 +187,7 @@ impl MirrorState<'_> {
                 }
                 self.prepare_for(&state)?;
                 let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
-                file.mend(&mut delta).map(|()| OpenMirror { file, at, compared: Instant::now() })
+                file.resync(&mut delta).map(|()| OpenMirror { file, at, compared: Instant::now() })
             }
             Err(error) => Err(error),
         };
@@ -265,12 +265,12 @@ fn accepted(response: ServerResponse) -> Result<ServerResponse, Failure> {
 }
 
 /// Returns the position that the rest of the answer leads to.
-fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(Position, ServerResponse), Failure> {
+fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(MirrorPosition, ServerResponse), Failure> {
     let (length, sums) = (sums.len() as u64, std::rc::Rc::<[u8]>::from(sums));
     let mut open = || Ok::<OpenedBody, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
     let timeout_policy = TimeoutPolicy::Transfer(session.client.settings().timeout);
     let call = ClientCall::post("db/mirror", CallBody::Stream(&mut open), SideEffect::None).with_timeout(timeout_policy);
     let mut response = accepted(session.client.send(call)?)?;
-    let at = Position::read(&mut response.reader());
+    let at = MirrorPosition::read(&mut response.reader());
     Ok((at.map_err(|error| super::connection::cut_short(SideEffect::None, &error))?, response))
 }

@@ -12,7 +12,7 @@ use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::db::lineage::{Lineage, TermRange};
-use crate::db::mirror::{Position, beside};
+use crate::db::mirror::{MirrorPosition, beside};
 use crate::storage::durable;
 
 const ENDING: &str = "-mirror-origin";
@@ -22,20 +22,20 @@ const TEXT_BYTES: usize = 127;
 
 /// A state of a cluster's database.
 pub(super) struct TimelinePosition {
-    at: Position,
+    at: MirrorPosition,
     /// `None` from a leader of release 0.4.0.
     stretches: Option<Vec<TermRange>>,
 }
 
 impl TimelinePosition {
-    pub(super) fn of(at: Position, response: &ServerResponse) -> Self {
+    pub(super) fn of(at: MirrorPosition, response: &ServerResponse) -> Self {
         let text = response.header("ETag").and_then(|tag| tag.split('"').nth(1));
         Self { at, stretches: text.map(|text| Lineage::parse(text).term_ranges) }
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
-        let at = Position::parse(words.next()?)?;
+        let at = MirrorPosition::parse(words.next()?)?;
         Some(Self { at, stretches: words.next().map(|text| Lineage::parse(text).term_ranges) })
     }
 

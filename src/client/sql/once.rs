@@ -10,7 +10,7 @@ use crate::client::parts::ResponseParts;
 use crate::client::results::{PartPosition, ResponseBody};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
-use crate::db::once::{KEY_RULE, is_key};
+use crate::db::idempotency::{KEY_RULE, is_key};
 use crate::{duration, os};
 
 /// The first and the longest pause between two attempts. An election takes about a second.

@@ -4,7 +4,7 @@ use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use super::hooks::TransactionEvent;
-use crate::db::write::draft::Scratch;
+use crate::db::write::draft::SpooledFile;
 use crate::os;
 
 /// Events are buffered up to this size, so that a large statement needs few system calls.
@@ -30,7 +30,7 @@ pub(super) struct EventBuffer {
     limit: Option<u64>,
     /// The start of the notice that replaces all further events.
     notice: Option<u64>,
-    stored: Scratch,
+    stored: SpooledFile,
     stored_bytes: u64,
     tail: Vec<u8>,
     /// The end of the kept events, and of those that have gone into an entry.
@@ -51,7 +51,7 @@ impl EventBuffer {
             bytes_max,
             limit: None,
             notice: None,
-            stored: Scratch::new(folder),
+            stored: SpooledFile::new(folder),
             stored_bytes: 0,
             tail: Vec::new(),
             kept: 0,

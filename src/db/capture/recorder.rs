@@ -12,7 +12,7 @@ use super::ddl::{TableSummaries, may_change};
 use super::event::{self, CapturedTable};
 use super::hooks::{self, RowChange, ChangeObserver, TransactionEvent};
 use super::buffer::EventBuffer;
-use crate::db::once;
+use crate::db::idempotency;
 use crate::db::run::raw;
 use crate::db::run::schema::SchemaSummary;
 use crate::db::sql::class::StatementClass;
@@ -121,7 +121,7 @@ impl ChangeRecorder {
 
     fn describe(&self, connection: &Connection, name: &str) -> Result<Option<CapturedTable>> {
         // The stored answers of idempotency keys are not application data.
-        if name.starts_with("sqlite_") || name == once::TABLE || !(self.wanted.table)(name) {
+        if name.starts_with("sqlite_") || name == idempotency::TABLE || !(self.wanted.table)(name) {
             return Ok(None);
         }
         let (mut is_shadow, mut has_rowid) = (false, true);

@@ -72,7 +72,7 @@ fn open_with(
     let mut applier = Applier::open(path, settings, interrupter)?;
     // Few old pages change, so the journal stays tiny. A WAL would write everything twice.
     applier
-        .unguarded(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
+        .as_trusted(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
         .map_err(|error| Fault::of(&error))?;
     Ok(applier)
 }

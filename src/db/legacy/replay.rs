@@ -11,10 +11,10 @@ use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::outcome::Outcome;
 use crate::db::state_machine::StateMachine;
 use crate::db::write::apply::{Applied, Task};
-use crate::db::write::base::{Changed, Unwritten};
-use crate::db::write::changes::Chain;
-use crate::db::write::drafting::{Drafting, Part, Written};
-use crate::db::write::place::Place;
+use crate::db::write::base::{StepChanges, PageWriteError};
+use crate::db::write::changes::ChainChecksum;
+use crate::db::write::drafting::{OpenDraft, DraftPart, Written};
+use crate::db::write::destination::WriteDestination;
 use crate::os;
 use crate::raft::EntryId;
 use crate::storage::durable;
@@ -87,7 +87,7 @@ impl StateMachine {
         let written = if self.standing.changed.index != changed || !self.standing.is_legacy() {
             Written::Void
         } else if self.sum_pages()? == sum {
-            self.standing.chain = Some(Chain::begun_by(id).0);
+            self.standing.chain = Some(ChainChecksum::begun_by(id).0);
             Written::Done
         } else {
             return Ok(Written::Differs);
@@ -98,22 +98,22 @@ impl StateMachine {
 
     /// Returns a draft with no pending batches, for running the SQL of a log entry under the
     /// rules of the release that wrote such entries.
-    fn drafting_for_replay(&mut self) -> Result<&mut Drafting, Fault> {
+    fn drafting_for_replay(&mut self) -> Result<&mut OpenDraft, Fault> {
         self.drafting
-            .take_if(|drafting| !drafting.is_legacy() || !os::lock(&drafting.draft).is_level());
-        self.drafting_at(|files, _| Place::Legacy(files))
+            .take_if(|drafting| !drafting.is_legacy() || !os::lock(&drafting.draft).is_caught_up());
+        self.drafting_at(|files, _| WriteDestination::Legacy(files))
     }
 
     /// Writes the draft's changes straight to the database, after running a SQL log entry.
     pub(in crate::db) fn write_draft(&mut self) -> Result<(), Fault> {
-        let (changes, step, _) = self.take_changes(Part::All)?;
-        let changed = Changed { changes: &mut changes.reader(), step };
+        let (changes, step, _) = self.take_changes(DraftPart::All)?;
+        let changed = StepChanges { changes: &mut changes.reader(), step };
         let written = self.write_steps(&mut [changed]);
         // If the write failed, the draft is dropped.
         let drafting = self.drafting.take();
         written.map_err(|unwritten| match unwritten {
-            Unwritten::Fault(fault) => fault,
-            Unwritten::Differs => Fault::damaged("a page changed unexpectedly during a write"),
+            PageWriteError::Fault(fault) => fault,
+            PageWriteError::Differs => Fault::damaged("a page changed unexpectedly during a write"),
         })?;
         self.drafting = drafting.filter(|drafting| os::lock(&drafting.draft).note_applied(step));
         Ok(())

@@ -236,7 +236,7 @@ pub(in crate::db) fn open_writer(
 
 /// Opens a connection that runs user SQL on a draft.
 pub(in crate::db) fn open_draft(
-    files: draft::Files,
+    files: draft::DraftFiles,
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,

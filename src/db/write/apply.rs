@@ -8,10 +8,10 @@ use std::time::Instant;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::calls::{Call, Called, Served};
-use super::once::Key;
-use super::place::Place;
-use super::size_limit::Growth;
+use super::calls::{SessionCall, CallResult, ActiveSession};
+use super::idempotency::IdempotencyKey;
+use super::destination::WriteDestination;
+use super::size_limit::SizeLimit;
 use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::ConnectionMode;
 use crate::db::run::connection::{WriteConnection, WriterSettings};
@@ -31,10 +31,10 @@ use crate::raft::EntryId;
 use crate::{memory, os};
 
 /// A request that changes this many rows is a bulk request. Ordinary transactions stay below it.
-pub(super) const SWEEPING_ROWS: u64 = 100;
+pub(super) const BULK_ROWS: u64 = 100;
 
 /// The same for the rows that one UPDATE or DELETE names, because those are the usual mistakes.
-const SWEEPING_ROWS_AT_ONCE: u64 = 5;
+const BULK_ROWS_AT_ONCE: u64 = 5;
 
 /// One request to run.
 #[derive(Clone, Copy, Debug)]
@@ -49,13 +49,13 @@ pub struct Task<'a> {
 
 /// A request of any kind.
 #[derive(Clone, Copy)]
-pub(crate) enum Request<'a> {
+pub(crate) enum DraftRequest<'a> {
     Batch(Task<'a>),
-    Keyed(Task<'a>, &'a Key),
-    Call(Stamp, &'a Call),
+    Keyed(Task<'a>, &'a IdempotencyKey),
+    Call(Stamp, &'a SessionCall),
 }
 
-impl Request<'_> {
+impl DraftRequest<'_> {
     pub(super) fn stamp(self) -> Stamp {
         let (Self::Batch(Task { stamp, .. })
         | Self::Keyed(Task { stamp, .. }, _)
@@ -80,38 +80,38 @@ pub struct Applied {
 
 /// Requests that have run, and that end with a commit.
 #[derive(Default)]
-pub(super) struct Committed {
+pub(super) struct CommittedGroup {
     /// It is empty after a session's call that belongs in no entry.
     pub(super) applied: Vec<Applied>,
     /// One for each of `applied`: see [`RequestEffects::finish`].
-    pub(super) trails: Vec<Option<Box<RequestEffects>>>,
+    pub(super) effects: Vec<Option<Box<RequestEffects>>>,
     /// The results of those that are calls.
-    pub(super) called: Vec<Called>,
+    pub(super) called: Vec<CallResult>,
     /// Whether it is one request, which has changed the schema or many rows.
-    pub(super) is_sweeping: bool,
+    pub(super) is_bulk: bool,
 }
 
 /// The write connection that runs user SQL.
 pub struct Applier {
     pub(in crate::db) writer: WriteConnection,
-    pub(super) place: Place,
+    pub(super) destination: WriteDestination,
     interrupter: Interrupter,
     /// The cluster's setting.
     pub(super) foreign_keys: bool,
     /// A session's setting, if the connection still has that one.
-    pub(super) lent_foreign_keys: Option<bool>,
+    pub(super) session_foreign_keys: Option<bool>,
     /// Set while a request with `transaction` runs.
     pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
     /// Set while a request without it runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
-    pub(super) served: Served,
-    pub(super) trail: RefCell<RequestEffects>,
+    pub(super) session: ActiveSession,
+    pub(super) effects: RefCell<RequestEffects>,
     /// Bytes of the rows that the request's statements have returned so far.
-    held_bytes: Cell<u64>,
+    buffered_bytes: Cell<u64>,
     /// Whether one of them has updated or deleted many rows.
-    has_swept: Cell<bool>,
+    has_bulk_change: Cell<bool>,
     pub(super) counts: Cell<RowCounts>,
-    pub(super) growth: Growth,
+    pub(super) size_limit: SizeLimit,
     /// The version of the schema after the last request that may have changed it.
     schema_version: Option<i32>,
     /// The size of the schema at that time, if it is limited.
@@ -125,35 +125,35 @@ impl Applier {
         settings: WriterSettings,
         interrupter: Interrupter,
     ) -> Result<Self, Fault> {
-        Self::at(Place::File(path.to_owned()), settings, interrupter)
+        Self::at(WriteDestination::File(path.to_owned()), settings, interrupter)
     }
 
     pub(super) fn at(
-        place: Place,
+        destination: WriteDestination,
         settings: WriterSettings,
         interrupter: Interrupter,
     ) -> Result<Self, Fault> {
-        let writer = place.open(settings, interrupter.clone())?;
-        let growth = Growth::of(&writer)?;
+        let writer = destination.open(settings, interrupter.clone())?;
+        let size_limit = SizeLimit::of(&writer)?;
         let mut applier = Self {
             writer,
-            place,
+            destination,
             interrupter,
             foreign_keys: settings.foreign_keys,
-            lent_foreign_keys: None,
+            session_foreign_keys: None,
             keys: None,
             uncommitted: None,
-            served: Served::default(),
-            trail: RefCell::default(),
-            held_bytes: Cell::new(0),
-            has_swept: Cell::new(false),
+            session: ActiveSession::default(),
+            effects: RefCell::default(),
+            buffered_bytes: Cell::new(0),
+            has_bulk_change: Cell::new(false),
             counts: Cell::default(),
-            growth,
+            size_limit,
             schema_version: None,
             schema_size: None,
         };
         // SQL from the log is committed already, so only a leader's draft can refuse a schema.
-        if matches!(applier.place, Place::Draft(..)) {
+        if matches!(applier.destination, WriteDestination::Draft(..)) {
             applier.schema_size = Some(applier.measure_schema()?);
         }
         Ok(applier)
@@ -167,7 +167,7 @@ impl Applier {
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         let mut done = Vec::with_capacity(tasks.len());
         let mut runs_alone = vec![false; tasks.len()];
-        let requests: Vec<_> = tasks.iter().copied().map(Request::Batch).collect();
+        let requests: Vec<_> = tasks.iter().copied().map(DraftRequest::Batch).collect();
         while done.len() < tasks.len() {
             match self.apply_next(&requests[done.len()..], &mut runs_alone[done.len()..]) {
                 Ok(committed) => done.extend(committed.applied),
@@ -180,21 +180,21 @@ impl Applier {
 
     /// Runs the server's own `work` between batches, with the authorizer off. `work` must leave the
     /// connection in autocommit mode.
-    pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
+    pub(in crate::db) fn as_trusted<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
         self.writer.meter.start(0);
         self.writer.authorizer.as_trusted(|| work(&self.writer.connection))
     }
 
-    pub(super) fn alone(&mut self, task: &Task<'_>) -> Result<Committed, Fault> {
+    pub(super) fn run_alone(&mut self, task: &Task<'_>) -> Result<CommittedGroup, Fault> {
         self.limit_growth(task.stamp)?;
         self.start(task.stamp);
         self.reset_changes()?;
         let result = if task.batch.transaction {
-            self.as_one(task.batch)
+            self.run_atomically(task.batch)
         } else {
-            self.one_by_one(task.batch)
+            self.run_separately(task.batch)
         };
-        let is_sweeping = self.is_sweeping();
+        let is_bulk = self.is_bulk();
         self.rollback()?;
         // An ALTER or a CREATE INDEX that has failed may have changed the planner's row counts.
         if result.iter().flatten().any(has_failed) {
@@ -203,20 +203,20 @@ impl Applier {
         self.clean_up()?;
         let outcomes = result?;
         let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
-        let trails = vec![self.trail.get_mut().finish()];
-        Ok(Committed { applied, trails, called: Vec::new(), is_sweeping })
+        let effects = vec![self.effects.get_mut().finish()];
+        Ok(CommittedGroup { applied, effects, called: Vec::new(), is_bulk })
     }
 
     /// Whether the request has changed the schema or many rows so far.
-    pub(super) fn is_sweeping(&self) -> bool {
-        self.has_swept.get()
+    pub(super) fn is_bulk(&self) -> bool {
+        self.has_bulk_change.get()
             || self.writer.authorizer.schema_changed.get()
-            || self.writer.counters.total(&self.writer.connection) >= SWEEPING_ROWS
+            || self.writer.counters.total(&self.writer.connection) >= BULK_ROWS
     }
 
     /// A rollback of a whole request leaves its data in free pages, which must not reach its entry.
     pub(super) fn forget_written(&self) {
-        if let Place::Draft(files, _) = &self.place {
+        if let WriteDestination::Draft(files, _) = &self.destination {
             os::lock(&files.draft).forget_written();
         }
     }
@@ -236,14 +236,14 @@ impl Applier {
             // Recompile statements whose authorization depends on the authorizer's state.
             keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
             before_each: &|| self.writer.meter.start(shared.unwrap_or(batch.instructions_max)),
-            effects: Some(&self.trail),
-            ..self.run(rows, is_enclosed)
+            effects: Some(&self.effects),
+            ..self.executor(rows, is_enclosed)
         };
-        let mut held = RowBuffer::after(self.held_bytes.get());
-        let result = match run.execute_into(statement, &mut held) {
+        let mut buffer = RowBuffer::after(self.buffered_bytes.get());
+        let result = match run.execute_into(statement, &mut buffer) {
             Ok(result) => {
-                self.held_bytes.set(held.bytes);
-                result.map_rows(|()| held.into_rows())
+                self.buffered_bytes.set(buffer.bytes);
+                result.map_rows(|()| buffer.into_rows())
             }
             Err(ExecError::Failed(message)) => StatementResult::Failed(message),
             Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
@@ -263,11 +263,11 @@ impl Applier {
 
     /// Notes the end of a text that the entry records.
     pub(super) fn end_text(&self, statement: &Statement, has_succeeded: bool) {
-        let mut trail = self.trail.borrow_mut();
+        let mut effects = self.effects.borrow_mut();
         if !has_succeeded && !self.is_in_transaction() {
-            trail.roll_back();
+            effects.roll_back();
         }
-        trail.end_text(statement, has_succeeded);
+        effects.end_text(statement, has_succeeded);
     }
 
     /// Notes whether a statement was a bulk change. `total` is the connection's count of rows
@@ -275,12 +275,12 @@ impl Applier {
     pub(super) fn note_rows(&self, sql: &str, total: u64) {
         let connection = &self.writer.connection;
         let rows = connection.changes().min(connection.total_changes() - total);
-        if rows >= SWEEPING_ROWS_AT_ONCE && StatementClass::of(sql) != StatementClass::Insert {
-            self.has_swept.set(true);
+        if rows >= BULK_ROWS_AT_ONCE && StatementClass::of(sql) != StatementClass::Insert {
+            self.has_bulk_change.set(true);
         }
     }
 
-    pub(super) fn run(&self, rows: RowsOf, is_enclosed: bool) -> Executor<'_> {
+    pub(super) fn executor(&self, rows: RowsOf, is_enclosed: bool) -> Executor<'_> {
         Executor {
             connection: &self.writer.connection,
             authorizer: &self.writer.authorizer,
@@ -293,7 +293,7 @@ impl Applier {
             may_write_shadows: false,
             counts: &self.counts,
             before_each: &|| (),
-            recorder: self.place.recorder(),
+            recorder: self.destination.recorder(),
             effects: None,
             keys: self.keys.as_ref(),
             uncommitted: self.uncommitted.as_ref(),
@@ -302,9 +302,9 @@ impl Applier {
 
     /// Resets the connection's per-request state.
     pub(super) fn start(&self, stamp: Stamp) {
-        self.held_bytes.set(0);
-        self.has_swept.set(false);
-        self.trail.borrow_mut().start();
+        self.buffered_bytes.set(0);
+        self.has_bulk_change.set(false);
+        self.effects.borrow_mut().start();
         self.writer.vfs.set_time(stamp.unix_milliseconds);
         self.writer.generator.seed(stamp.seed);
         self.writer.counters.start(&self.writer.connection);
@@ -315,9 +315,9 @@ impl Applier {
     fn reset_changes(&mut self) -> Result<(), Fault> {
         // Only a row-changing statement sets the count. This one cannot touch a user table.
         let sql = "DELETE FROM sqlite_dbpage WHERE 0";
-        let reset = self.unguarded(|connection| connection.prepare_cached(sql)?.execute([]));
+        let reset = self.as_trusted(|connection| connection.prepare_cached(sql)?.execute([]));
         // With `auto_vacuum`, that commit may move pages. They stay moved if the request fails.
-        if let Place::Draft(files, _) = &self.place {
+        if let WriteDestination::Draft(files, _) = &self.destination {
             os::lock(&files.draft).keep();
         }
         reset.map(drop).map_err(|error| Fault::of(&error))
@@ -338,24 +338,24 @@ impl Applier {
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
         }
         self.writer.authorizer.take_pragmas();
-        if self.lent_foreign_keys.is_none() {
+        if self.session_foreign_keys.is_none() {
             self.foreign_keys =
                 connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
         }
         if self.writer.authorizer.analyzed.take() && !self.writer.authorizer.is_legacy() {
             self.raise_schema_version().map_err(error)?;
         }
-        let is_reshaped = self.writer.authorizer.schema_changed.get();
+        let has_new_schema = self.writer.authorizer.schema_changed.get();
         if self.writer.authorizer.session_state.get() {
             let settings = WriterSettings { foreign_keys: self.foreign_keys };
-            let writer = self.place.open(settings, self.interrupter.clone())?;
+            let writer = self.destination.open(settings, self.interrupter.clone())?;
             writer.authorizer.inherit(&self.writer.authorizer);
-            (self.writer, self.lent_foreign_keys) = (writer, None);
+            (self.writer, self.session_foreign_keys) = (writer, None);
             self.learn_page_size()?;
         } else if self.writer.authorizer.schema_changed.take() {
             self.load_new_schema().map_err(error)?;
         }
-        if is_reshaped && let Some(before) = self.schema_size {
+        if has_new_schema && let Some(before) = self.schema_size {
             let size = self.measure_schema()?;
             size.admit(before, schema_bytes_max)
                 .map_err(|large| Fault::new(FaultKind::OutOfMemory, large.to_string()))?;
@@ -365,43 +365,43 @@ impl Applier {
     }
 
     fn measure_schema(&self) -> Result<SchemaSize, Fault> {
-        let WriteConnection { connection, authorizer: guard, .. } = &self.writer;
-        guard.as_trusted(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
+        let WriteConnection { connection, authorizer, .. } = &self.writer;
+        authorizer.as_trusted(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
     }
 
     /// The connection that has changed a schema plans differently from one that loads it.
     fn load_new_schema(&mut self) -> rusqlite::Result<()> {
-        let WriteConnection { connection, authorizer: guard, .. } = &self.writer;
-        let version = Some(guard.as_trusted(|| schema::version(connection))?);
-        if std::mem::replace(&mut self.schema_version, version) != version && !guard.is_legacy() {
-            guard.forget_schema(connection)?;
+        let WriteConnection { connection, authorizer, .. } = &self.writer;
+        let version = Some(authorizer.as_trusted(|| schema::version(connection))?);
+        if std::mem::replace(&mut self.schema_version, version) != version && !authorizer.is_legacy() {
+            authorizer.forget_schema(connection)?;
         }
-        guard.refresh_schema(connection)
+        authorizer.refresh_schema(connection)
     }
 
     /// Makes all connections load the schema again, and with it the query planner's statistics.
     pub(super) fn raise_schema_version(&mut self) -> rusqlite::Result<()> {
-        self.unguarded(|connection| {
+        self.as_trusted(|connection| {
             let next = schema::version(connection)?.checked_add(1).unwrap_or(1);
             connection.pragma_update(Some("main"), "schema_version", next)
         })
     }
 
     pub(super) fn learn_page_size(&mut self) -> Result<(), Fault> {
-        self.growth = Growth::of(&self.writer)?;
+        self.size_limit = SizeLimit::of(&self.writer)?;
         Ok(())
     }
 
     /// Sets how large the request with this stamp may make the database.
     pub(super) fn limit_growth(&mut self, stamp: Stamp) -> Result<(), Fault> {
-        self.growth.limit(&self.writer, stamp.database_blocks_max).map(drop)
+        self.size_limit.limit(&self.writer, stamp.database_blocks_max).map(drop)
     }
 
     /// Gives the connection a session's setting, or with `None` the cluster's. It stays until
     /// another is needed, because each change makes SQLite compile all statements again.
-    pub(super) fn lend_foreign_keys(&mut self, lent: Option<bool>) -> Result<(), Fault> {
-        let now = std::mem::replace(&mut self.lent_foreign_keys, lent);
-        let wanted = lent.unwrap_or(self.foreign_keys);
+    pub(super) fn use_foreign_keys(&mut self, of_session: Option<bool>) -> Result<(), Fault> {
+        let now = std::mem::replace(&mut self.session_foreign_keys, of_session);
+        let wanted = of_session.unwrap_or(self.foreign_keys);
         if now.unwrap_or(self.foreign_keys) == wanted {
             return Ok(());
         }
@@ -432,7 +432,7 @@ impl Applier {
         if self.writer.connection.is_autocommit() {
             return Ok(());
         }
-        self.trail.borrow_mut().roll_back();
+        self.effects.borrow_mut().roll_back();
         self.control("ROLLBACK").map_err(|error| Fault::of(&error))
     }
 

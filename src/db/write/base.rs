@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, OptionalExtension as _};
 
-use super::changes::{Chain, PAGE_COUNT, without_counters};
-use super::draft::Step;
-use super::page_writer::Writing;
+use super::changes::{ChainChecksum, PAGE_COUNT, without_counters};
+use super::draft::ChainStep;
+use super::page_writer::PageWriter;
 use crate::db::cache::{WriteBackCache, OldReads, PageSlots, StoredPages};
 use crate::db::files::page_sums::PageSums;
 use crate::db::run::checksum_vfs::{self, ChecksumRegistration};
@@ -33,10 +33,10 @@ pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
 type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 
 /// The connection that writes pages. It must drop before its VFS and before the cache's files.
-pub(in crate::db) struct Base {
+pub(in crate::db) struct BaseDatabase {
     connection: Connection,
     _files: WriterVfs,
-    _watch: ChecksumRegistration,
+    _registration: ChecksumRegistration,
     pub(in crate::db) cache: WriteBackCache,
     pub(in crate::db) slots: Arc<PageSlots>,
     pub(in crate::db) old_reads: OldReads,
@@ -61,36 +61,36 @@ const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
 
 /// A step and its encoded page changes.
-pub(in crate::db) struct Changed<'a> {
+pub(in crate::db) struct StepChanges<'a> {
     pub(in crate::db) changes: &'a mut dyn BufRead,
-    pub(in crate::db) step: Step,
+    pub(in crate::db) step: ChainStep,
 }
 
 /// Why changes were not written. The database is unchanged.
 #[derive(Debug)]
-pub(in crate::db) enum Unwritten {
+pub(in crate::db) enum PageWriteError {
     /// The local pages differ from the ones that the changes were computed from.
     Differs,
     /// A failure local to this node.
     Fault(Fault),
 }
 
-impl From<rusqlite::Error> for Unwritten {
+impl From<rusqlite::Error> for PageWriteError {
     fn from(error: rusqlite::Error) -> Self {
         Self::Fault(Fault::of(&error))
     }
 }
 
-impl From<io::Error> for Unwritten {
+impl From<io::Error> for PageWriteError {
     fn from(error: io::Error) -> Self {
         Self::Fault(Fault::new(FaultKind::Damaged, format!("changes cannot be read: {error}")))
     }
 }
 
-impl Base {
+impl BaseDatabase {
     /// Opens the database for writing, creating it if needed.
     pub(in crate::db) fn open(sums: &PageSums) -> Result<Self, Fault> {
-        let (path, watch, files) = (sums.database(), ChecksumRegistration::new(sums), WriterVfs::register());
+        let (path, registration, files) = (sums.database(), ChecksumRegistration::new(sums), WriterVfs::register());
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
@@ -106,7 +106,7 @@ impl Base {
         let mut base = Self {
             connection,
             _files: files,
-            _watch: watch,
+            _registration: registration,
             cache,
             slots: Arc::new(PageSlots::new(folder, page_bytes, memory::shares().cache_bytes())),
             old_reads: OldReads::default(),
@@ -132,7 +132,7 @@ impl Base {
     }
 
     /// Gives access to the connection between transactions. It sees the files, and not the cache.
-    pub(in crate::db) fn lend<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
+    pub(in crate::db) fn with_connection<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
         self.has_read_tables = true;
         let result = work(&mut self.connection);
         // After a checkpoint, this sends reads straight to the main file.
@@ -151,8 +151,8 @@ impl Base {
     }
 
     /// The checksum of all pages in the files.
-    pub(in crate::db) fn sum(&self) -> rusqlite::Result<Chain> {
-        let mut chain = Chain::default();
+    pub(in crate::db) fn sum(&self) -> rusqlite::Result<ChainChecksum> {
+        let mut chain = ChainChecksum::default();
         let mut page = vec![0; self.page_bytes];
         self.run("BEGIN")?;
         let summed = (1..=self.pages).try_for_each(|number| {
@@ -170,31 +170,31 @@ impl Base {
     /// database shrinks. The cache must be empty.
     pub(super) fn write(
         &mut self,
-        steps: &mut [Changed<'_>],
+        steps: &mut [StepChanges<'_>],
         check_size: CheckSize<'_>,
-    ) -> Result<Written, Unwritten> {
+    ) -> Result<WrittenSteps, PageWriteError> {
         self.begin()?;
         let written = self.write_steps(steps);
         match &written {
-            Ok(written) => self.end(Ok(written.ending), check_size).map_err(Unwritten::Fault)?,
+            Ok(written) => self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?,
             Err(_) => self.rollback()?,
         }
         written
     }
 
-    fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<Written, Unwritten> {
-        let mut writing = Writing::new(self, self.page_bytes, self.pages, &self.stale_counts);
+    fn write_steps(&self, steps: &mut [StepChanges<'_>]) -> Result<WrittenSteps, PageWriteError> {
+        let mut writing = PageWriter::new(self, self.page_bytes, self.pages, &self.stale_counts);
         let mut count = 0;
-        for Changed { changes, step } in steps {
-            writing.take(*changes, *step)?;
+        for StepChanges { changes, step } in steps {
+            writing.apply(*changes, *step)?;
             count += 1;
-            if writing.is_over {
+            if writing.must_commit {
                 break;
             }
         }
         let (pages, has_new_schema) = (writing.pages, writing.has_new_schema);
-        let ending = Ending { pages, has_first: writing.finish()? };
-        Ok(Written { count, has_new_schema, ending })
+        let commit = CommitInfo { pages, has_first: writing.finish()? };
+        Ok(WrittenSteps { count, has_new_schema, commit })
     }
 
     pub(super) fn begin(&mut self) -> rusqlite::Result<()> {
@@ -207,24 +207,24 @@ impl Base {
     /// Commits the transaction and shows it to reads, or rolls it back after a fault.
     pub(super) fn end(
         &mut self,
-        ending: Result<Ending, Fault>,
+        commit: Result<CommitInfo, Fault>,
         check_size: CheckSize<'_>,
     ) -> Result<(), Fault> {
         let of = |error| Fault::of(&error);
-        let committed = ending.and_then(|ending| {
+        let committed = commit.and_then(|commit| {
             if self.unchecked_bytes.get() > UNCHECKED_BYTES_MAX {
                 // The WAL must have its full size before the free space is measured.
                 self.connection.cache_flush().map_err(of)?;
-                check_size(u64::from(ending.pages) * self.page_bytes as u64)?;
+                check_size(u64::from(commit.pages) * self.page_bytes as u64)?;
                 self.unchecked_bytes.set(0);
             }
-            self.run("COMMIT").map(|()| ending).map_err(of)
+            self.run("COMMIT").map(|()| commit).map_err(of)
         });
         if committed.is_err() {
             self.rollback().map_err(of)?;
         }
-        let Ending { pages, has_first } = committed?;
-        self.show_commit(pages)?;
+        let CommitInfo { pages, has_first } = committed?;
+        self.publish_commit(pages)?;
         if has_first {
             // The schema may have changed. Load it now, then drop the pages parsed for it.
             self.has_read_tables = true;
@@ -234,7 +234,7 @@ impl Base {
     }
 
     /// Makes reads use the files as the last commit has left them, in place of the older pages.
-    pub(in crate::db) fn show_commit(&mut self, pages: u32) -> Result<(), Fault> {
+    pub(in crate::db) fn publish_commit(&mut self, pages: u32) -> Result<(), Fault> {
         let stored = self.cache.version().stored.after(pages).map_err(|error| {
             Fault::fatal(format!("the WAL index cannot be read after a commit: {error}"))
         })?;
@@ -279,7 +279,7 @@ pub(super) fn read_page(
 }
 
 /// A database whose pages a transaction writes.
-pub(super) trait Files {
+pub(super) trait PageFile {
     fn connection(&self) -> &Connection;
 
     fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
@@ -289,7 +289,7 @@ pub(super) trait Files {
     fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()>;
 }
 
-impl Files for Base {
+impl PageFile for BaseDatabase {
     fn connection(&self) -> &Connection {
         &self.connection
     }
@@ -302,16 +302,16 @@ impl Files for Base {
 }
 
 /// The result of a write transaction.
-pub(super) struct Written {
+pub(super) struct WrittenSteps {
     /// Number of steps written.
     pub(super) count: usize,
     pub(super) has_new_schema: bool,
-    ending: Ending,
+    commit: CommitInfo,
 }
 
 /// What a transaction leaves behind.
 #[derive(Clone, Copy)]
-pub(super) struct Ending {
+pub(super) struct CommitInfo {
     /// Pages in the database.
     pub(super) pages: u32,
     /// Whether page 1 has changed.

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
-use super::base::{Base, Changed, Ending, Files as _, PENDING_BYTE, SCHEMA_COOKIE};
-use super::changes::{Decoder, without_counters};
+use super::base::{BaseDatabase, StepChanges, CommitInfo, PageFile as _, PENDING_BYTE, SCHEMA_COOKIE};
+use super::changes::{ChangeDecoder, without_counters};
 use crate::db::cache::{CachedPage, CachedPages, ReadPurpose, CacheVersion};
 use crate::db::files::wal;
 use crate::db::run::fault::Fault;
@@ -18,7 +18,7 @@ use crate::os;
 const RESERVED_STEP_BYTES: u64 = 256 << 10;
 
 /// Pages with their numbers.
-type Staged = Vec<(u32, Arc<CachedPage>)>;
+type StagedPages = Vec<(u32, Arc<CachedPage>)>;
 
 /// A transaction that writes the older pages of the cache. It stays open between its slices.
 pub(in crate::db) struct Flush {
@@ -29,14 +29,14 @@ pub(in crate::db) struct Flush {
     pages: u32,
 }
 
-impl Base {
+impl BaseDatabase {
     /// Applies a step to the cache, if that then has `pages_max` at most. Returns how many pages
     /// the step has changed, or `None` if it was not applied. It consumes none of the changes.
     ///
     /// `frames_before` is how many frames the WAL is expected to have before the newer pages.
-    pub(in crate::db) fn hold(
+    pub(in crate::db) fn apply_to_cache(
         &mut self,
-        changed: &mut Changed<'_>,
+        changed: &mut StepChanges<'_>,
         pages_max: usize,
         frames_before: usize,
     ) -> Option<usize> {
@@ -44,8 +44,8 @@ impl Base {
             return None;
         }
         let version = self.cache.version();
-        let room = pages_max.checked_sub(version.cached())?;
-        let (staged, pages) = self.stage(&version, changed, room)?;
+        let pages_left = pages_max.checked_sub(version.cached())?;
+        let (staged, pages) = self.stage(&version, changed, pages_left)?;
         let count = staged.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;
         // A map that nobody else holds is changed in place.
@@ -63,20 +63,20 @@ impl Base {
     fn stage(
         &self,
         version: &CacheVersion,
-        Changed { changes, step }: &mut Changed<'_>,
-        room: usize,
-    ) -> Option<(Staged, u32)> {
+        StepChanges { changes, step }: &mut StepChanges<'_>,
+        pages_left: usize,
+    ) -> Option<(StagedPages, u32)> {
         let page_bytes = version.page_bytes();
-        let mut changes = Decoder::new(changes.fill_buf().ok()?, step.from).ok()?;
+        let mut changes = ChangeDecoder::new(changes.fill_buf().ok()?, step.from).ok()?;
         let added = changes.pages.checked_sub(version.pages)?;
-        if changes.page_bytes != page_bytes || added as usize > room {
+        if changes.page_bytes != page_bytes || added as usize > pages_left {
             return None;
         }
         let mut staged = Vec::new();
         let mut page = vec![0; page_bytes];
         let mut keep = |number, page: &[u8]| {
             staged.push((number, Arc::new(self.slots.store(page)?)));
-            (staged.len() <= room).then_some(())
+            (staged.len() <= pages_left).then_some(())
         };
         let (mut last, unused) = (version.pages, PENDING_BYTE / page_bytes + 1);
         loop {
@@ -154,7 +154,7 @@ impl Base {
         if written.is_ok() && !flush.left.is_empty() {
             return Ok(false);
         }
-        let ending = Ending { pages: flush.pages, has_first: flush.older.get(1).is_some() };
+        let ending = CommitInfo { pages: flush.pages, has_first: flush.older.get(1).is_some() };
         // These pages are applied. Even if no checkpoint fits now, a backup and the mark need them.
         self.end(written.map(|()| ending), &|_| Ok(())).map(|()| true)
     }

@@ -11,7 +11,7 @@ use rusqlite::TransactionState;
 use rusqlite::config::DbConfig;
 use serde_json::json;
 
-use super::apply::{Applied, Applier, Committed};
+use super::apply::{Applied, Applier, CommittedGroup};
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::connection::{WriteConnection, without_foreign_keys};
 use crate::db::run::execute::{RowsOf, Executor, ExecError};
@@ -27,7 +27,7 @@ use crate::memory;
 const DEFER: &str = "defer_foreign_keys";
 
 /// The steps of a batch that are left, with all that is needed to run them again.
-pub(crate) struct Call {
+pub(crate) struct SessionCall {
     pub(crate) steps: Arc<[SessionStep]>,
     /// For each step before this call, whether it has succeeded.
     pub(crate) succeeded: Vec<bool>,
@@ -43,19 +43,19 @@ pub(crate) struct Call {
 }
 
 /// The result of a call.
-pub(crate) struct Called {
+pub(crate) struct CallResult {
     /// At least one.
     pub(crate) done: Vec<SessionStepResult>,
     pub(crate) context: SessionContext,
     pub(crate) results: ResultBudget,
-    pub(crate) end: End,
+    pub(crate) end: CallEnd,
     /// The statements for the log entry.
     pub(crate) asked: Asked,
 }
 
 /// The state of the transaction after a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum CallEnd {
     /// It has committed in the draft, or there was none.
     Committed,
     Open,
@@ -69,14 +69,14 @@ pub(crate) enum End {
 
 /// What the applier remembers of the session that it serves.
 #[derive(Default)]
-pub(super) struct Served {
+pub(super) struct ActiveSession {
     /// The statements as the start of a JSON array. Reads are left out.
-    record: Record,
+    record: RecordedStatements,
     outcomes: Vec<Option<u64>>,
     is_read_only: bool,
 }
 
-impl Call {
+impl SessionCall {
     /// The steps that are left.
     pub(crate) fn rest(&self) -> &[SessionStep] {
         &self.steps[self.succeeded.len()..]
@@ -98,9 +98,9 @@ impl Call {
         [of_reads, self.instructions_max].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
     }
 
-    fn unanswered(&self, end: End) -> Called {
+    fn unanswered(&self, end: CallEnd) -> CallResult {
         let (context, results, asked) = (self.context.clone(), self.results, Asked::default());
-        Called { done: Vec::new(), context, results, end, asked }
+        CallResult { done: Vec::new(), context, results, end, asked }
     }
 
     /// About the bytes that the call takes in an entry.
@@ -125,8 +125,8 @@ impl Call {
 
 impl Applier {
     /// Runs a call. Unless it commits or is the whole of a transaction, it stays out of any entry.
-    pub(super) fn call(&mut self, call: &Call, stamp: Stamp) -> Result<Committed, Fault> {
-        let mut called = call.unanswered(End::Open);
+    pub(super) fn call(&mut self, call: &SessionCall, stamp: Stamp) -> Result<CommittedGroup, Fault> {
+        let mut called = call.unanswered(CallEnd::Open);
         if call.continues != self.is_in_transaction() {
             return Err(Fault::stopped("the draft belongs to another transaction"));
         }
@@ -137,69 +137,69 @@ impl Applier {
             Err(ExecError::Failed(message)) => {
                 let failure = StepError::of_sqlite(self.writer.authorizer.take_code(), message);
                 called.done.push(SessionStepResult::Failed(failure));
-                called.end = if call.opening.is_empty() { End::Committed } else { End::Aborted };
+                called.end = if call.opening.is_empty() { CallEnd::Committed } else { CallEnd::Aborted };
             }
             Err(stop) => return Err(stop.into_fault()),
         }
         let kept = called.results.bytes - call.results.bytes;
         memory::keep(kept).map_err(Fault::short_of)?;
-        let is_sweeping = self.is_sweeping();
-        if called.end != End::Open {
+        let is_bulk = self.is_bulk();
+        if called.end != CallEnd::Open {
             self.leave(&mut called)?;
         }
-        if matches!(called.end, End::RolledBack | End::Aborted) && !call.continues {
+        if matches!(called.end, CallEnd::RolledBack | CallEnd::Aborted) && !call.continues {
             self.forget_written();
         }
         let is_logged = match called.end {
-            End::Committed => true,
-            End::Open => false,
-            End::RolledBack | End::Aborted | End::Stale => !call.continues,
+            CallEnd::Committed => true,
+            CallEnd::Open => false,
+            CallEnd::RolledBack | CallEnd::Aborted | CallEnd::Stale => !call.continues,
         };
-        let mut committed = Committed { called: vec![called], is_sweeping, ..Committed::default() };
+        let mut committed = CommittedGroup { called: vec![called], is_bulk, ..CommittedGroup::default() };
         if is_logged {
             committed.applied =
                 vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
-            committed.trails = vec![self.trail.get_mut().finish()];
+            committed.effects = vec![self.effects.get_mut().finish()];
         }
         Ok(committed)
     }
 
     /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.
-    pub(super) fn shared_call(&mut self, call: &Call, limit: u64) -> Result<Option<Called>, Fault> {
-        let mut called = call.unanswered(End::Committed);
-        self.served = Served::default();
+    pub(super) fn shared_call(&mut self, call: &SessionCall, limit: u64) -> Result<Option<CallResult>, Fault> {
+        let mut called = call.unanswered(CallEnd::Committed);
+        self.session = ActiveSession::default();
         let done = self.run_step(&call.rest()[0], limit, &mut called)?;
         if !done.has_succeeded() {
             return Ok(None);
         }
         memory::keep(called.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
-        (called.done, called.asked) = (vec![done], std::mem::take(&mut self.served).asked());
+        (called.done, called.asked) = (vec![done], std::mem::take(&mut self.session).into_recorded());
         Ok(Some(called))
     }
 
     /// Makes the connection the session's.
-    fn enter(&mut self, call: &Call, stamp: Stamp) -> Result<(), ExecError> {
+    fn enter(&mut self, call: &SessionCall, stamp: Stamp) -> Result<(), ExecError> {
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
         self.start(stamp);
-        self.served = Served::default();
+        self.session = ActiveSession::default();
         if let Some(temporary) = &call.context.temporary {
             self.writer.authorizer.session_state.set(true);
             self.writer.meter.start(0);
-            let WriteConnection { connection, authorizer: guard, .. } = &mut self.writer;
-            let put = guard.as_trusted(|| temporary.put_on(connection.exclusively()));
+            let WriteConnection { connection, authorizer, .. } = &mut self.writer;
+            let put = authorizer.as_trusted(|| temporary.put_on(connection.exclusively()));
             put.map_err(|error| ExecError::Fault(Fault::of(&error)))?;
         }
-        self.run(RowsOf::All, false).set_pragmas(&call.context)?;
+        self.executor(RowsOf::All, false).set_pragmas(&call.context)?;
         for sql in &call.opening {
             let statement = Statement::plain(sql);
-            Executor { effects: Some(&self.trail), ..self.run(RowsOf::All, false) }.execute(&statement)?;
+            Executor { effects: Some(&self.effects), ..self.executor(RowsOf::All, false) }.execute(&statement)?;
             self.end_text(&statement, true);
-            self.served.note(&statement, Some(0));
+            self.session.note(&statement, Some(0));
         }
         Ok(())
     }
 
-    fn run_steps(&mut self, call: &Call, called: &mut Called) -> Result<(), Fault> {
+    fn run_steps(&mut self, call: &SessionCall, called: &mut CallResult) -> Result<(), Fault> {
         let (mut succeeded, mut has_run) = (call.succeeded.clone(), false);
         for step in call.rest() {
             let was_open = self.is_in_transaction();
@@ -224,9 +224,9 @@ impl Applier {
             succeeded.push(done.has_succeeded());
             let end = match &done {
                 _ if !was_open || self.is_in_transaction() => None,
-                SessionStepResult::Failed(failure) if !failure.is_constraint() => Some(End::Aborted),
-                SessionStepResult::Ran(_) if step.class().commits() => Some(End::Committed),
-                _ => Some(End::RolledBack),
+                SessionStepResult::Failed(failure) if !failure.is_constraint() => Some(CallEnd::Aborted),
+                SessionStepResult::Ran(_) if step.class().commits() => Some(CallEnd::Committed),
+                _ => Some(CallEnd::RolledBack),
             };
             called.done.push(done);
             if let Some(end) = end {
@@ -234,14 +234,14 @@ impl Applier {
                 return Ok(());
             }
         }
-        called.end = if self.is_in_transaction() { End::Open } else { End::Committed };
+        called.end = if self.is_in_transaction() { CallEnd::Open } else { CallEnd::Committed };
         Ok(())
     }
 
-    fn run_step(&mut self, step: &SessionStep, limit: u64, called: &mut Called) -> Result<SessionStepResult, Fault> {
+    fn run_step(&mut self, step: &SessionStep, limit: u64, called: &mut CallResult) -> Result<SessionStepResult, Fault> {
         if !self.is_in_transaction() {
-            self.served.is_read_only = step.class() == StatementClass::BeginToRead;
-        } else if self.served.is_read_only && step.class().is_write() {
+            self.session.is_read_only = step.class() == StatementClass::BeginToRead;
+        } else if self.session.is_read_only && step.class().is_write() {
             return Ok(SessionStepResult::Failed(StepError::read_only()));
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
@@ -250,10 +250,10 @@ impl Applier {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
             before_each: &|| self.writer.meter.start(limit),
-            effects: Some(&self.trail),
-            ..self.run(RowsOf::All, false)
+            effects: Some(&self.effects),
+            ..self.executor(RowsOf::All, false)
         };
-        let Called { context, results, .. } = called;
+        let CallResult { context, results, .. } = called;
         let spares_keys = context.suspends_foreign_keys(class);
         let mut perform = || run.perform(step, context, &self.writer.counters, results);
         let done = if spares_keys {
@@ -269,7 +269,7 @@ impl Applier {
             Err(stop) => return Err(stop.into_fault()),
         };
         // The first words do not show every write: a pragma or a function may write too.
-        if self.served.is_read_only && self.has_written() {
+        if self.session.is_read_only && self.has_written() {
             return self.rollback().map(|()| SessionStepResult::Failed(StepError::read_only()));
         }
         self.note_rows(sql, total);
@@ -277,10 +277,10 @@ impl Applier {
         let is_read = class.may_read() && !has_changed && !class.is_pragma();
         if !is_read && class != StatementClass::Blank {
             let rows = if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
-            self.served.note(&step.statement, rows);
+            self.session.note(&step.statement, rows);
             self.end_text(&step.statement, rows.is_some());
         } else {
-            self.trail.get_mut().skip_text();
+            self.effects.get_mut().skip_text();
         }
         Ok(done)
     }
@@ -290,30 +290,30 @@ impl Applier {
     }
 
     /// Takes the session's state off the connection.
-    fn leave(&mut self, called: &mut Called) -> Result<(), Fault> {
+    fn leave(&mut self, called: &mut CallResult) -> Result<(), Fault> {
         self.rollback()?;
         let (context, fault) = (&mut called.context, |error| Fault::of(&error));
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         context.foreign_keys = self.writer.connection.db_config(config).map_err(fault)?;
-        self.lent_foreign_keys = Some(context.foreign_keys);
+        self.session_foreign_keys = Some(context.foreign_keys);
         if context.pragmas.contains_key(DEFER) {
             let ask = |it: &rusqlite::Connection| {
                 it.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
             };
-            let is_deferred = self.unguarded(ask).map_err(fault)?;
+            let is_deferred = self.as_trusted(ask).map_err(fault)?;
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
         if self.writer.authorizer.session_state.get() {
-            context.temporary = self.unguarded(TempDatabase::of).map_err(fault)?;
+            context.temporary = self.as_trusted(TempDatabase::of).map_err(fault)?;
         }
-        let served = std::mem::take(&mut self.served);
+        let session = std::mem::take(&mut self.session);
         called.asked =
-            if called.end == End::Committed { served } else { Served::default() }.asked();
+            if called.end == CallEnd::Committed { session } else { ActiveSession::default() }.into_recorded();
         self.clean_up()
     }
 }
 
-impl Served {
+impl ActiveSession {
     fn note(&mut self, statement: &Statement, rows: Option<u64>) {
         // The error only says that the record is full.
         if self.record.push(statement).is_ok() || self.outcomes.len() < Asked::OUTCOMES_MAX {
@@ -321,8 +321,8 @@ impl Served {
         }
     }
 
-    fn asked(self) -> Asked {
-        let Record(mut payload) = self.record;
+    fn into_recorded(self) -> Asked {
+        let RecordedStatements(mut payload) = self.record;
         if payload.len() < Asked::JSON_BYTES_MAX {
             payload.extend_from_slice(if payload.is_empty() { b"[]" } else { b"]" });
         }
@@ -332,9 +332,9 @@ impl Served {
 
 /// Statements in the form of rqlite's requests, cut at the length that an entry keeps.
 #[derive(Default)]
-struct Record(Vec<u8>);
+struct RecordedStatements(Vec<u8>);
 
-impl Record {
+impl RecordedStatements {
     fn push(&mut self, Statement { sql, parameters }: &Statement) -> io::Result<()> {
         self.write_all(if self.0.is_empty() { b"[[" } else { b",[" })?;
         serde_json::to_writer(&mut *self, sql)?;
@@ -367,7 +367,7 @@ impl Record {
     }
 }
 
-impl Write for Record {
+impl Write for RecordedStatements {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(Asked::JSON_BYTES_MAX - self.0.len());
         self.0.extend_from_slice(&bytes[..count]);

@@ -40,9 +40,9 @@ pub(super) const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
 /// The checksum of all changes since a database began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::db) struct Chain(pub u64);
+pub(in crate::db) struct ChainChecksum(pub u64);
 
-impl Chain {
+impl ChainChecksum {
     /// Returns the initial value of a chain that starts at entry `id`.
     pub(in crate::db) fn begun_by(id: EntryId) -> Self {
         let mut chain = Self::default();
@@ -75,27 +75,27 @@ pub(in crate::db) fn without_counters(number: u32, page: &mut [u8]) {
 }
 
 /// Encodes the page changes of one step.
-pub(super) struct Encoder<W> {
+pub(super) struct ChangeEncoder<W> {
     into: W,
-    chain: Chain,
+    chain: ChainChecksum,
     last: u32,
     has_changes: bool,
     /// Those of the last page. It is kept for its memory.
     runs: Vec<(usize, usize)>,
 }
 
-impl<W: Write> Encoder<W> {
+impl<W: Write> ChangeEncoder<W> {
     /// Writes the header of a step that follows `chain`.
     pub(super) fn new(
         mut into: W,
-        mut chain: Chain,
+        mut chain: ChainChecksum,
         (page_bytes, pages): (usize, u32),
-        mark: u64,
+        nonce: u64,
     ) -> io::Result<Self> {
         write_number(&mut into, page_bytes as u64)?;
         write_number(&mut into, u64::from(pages))?;
-        into.write_all(&mark.to_le_bytes())?;
-        chain.add(0, &mark.to_le_bytes(), &[]);
+        into.write_all(&nonce.to_le_bytes())?;
+        chain.add(0, &nonce.to_le_bytes(), &[]);
         Ok(Self { into, chain, last: 0, has_changes: false, runs: Vec::new() })
     }
 
@@ -122,7 +122,7 @@ impl<W: Write> Encoder<W> {
     }
 
     /// Ends the step. Returns the writer, the new chain and whether any page changed.
-    pub(super) fn finish(mut self) -> io::Result<(W, Chain, bool)> {
+    pub(super) fn finish(mut self) -> io::Result<(W, ChainChecksum, bool)> {
         write_number(&mut self.into, 0)?;
         Ok((self.into, self.chain, self.has_changes))
     }
@@ -155,15 +155,15 @@ fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
 }
 
 /// Decodes the page changes of one step. Malformed input fails with `InvalidData`.
-pub(super) struct Decoder<R> {
+pub(super) struct ChangeDecoder<R> {
     from: R,
     pub(super) page_bytes: usize,
     /// Page count after the step.
     pub(super) pages: u32,
-    chain: Chain,
+    chain: ChainChecksum,
     last: u32,
     /// The chain and page 1 for each of the other forms that the leader may have had of that page.
-    others: Vec<(Chain, Vec<u8>)>,
+    others: Vec<(ChainChecksum, Vec<u8>)>,
 }
 
 /// Returns the page size of a step and consumes nothing.
@@ -171,9 +171,9 @@ pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
     usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
 }
 
-impl<R: BufRead> Decoder<R> {
+impl<R: BufRead> ChangeDecoder<R> {
     /// Reads the header of a step that follows `chain`.
-    pub(super) fn new(mut from: R, mut chain: Chain) -> io::Result<Self> {
+    pub(super) fn new(mut from: R, mut chain: ChainChecksum) -> io::Result<Self> {
         let page_bytes = usize::try_from(read_number(&mut from)?).unwrap_or(usize::MAX);
         if !page_bytes.is_power_of_two() || !(512..=PAGE_BYTES_MAX).contains(&page_bytes) {
             return Err(bad("a page has an impossible size"));
@@ -182,9 +182,9 @@ impl<R: BufRead> Decoder<R> {
         if pages == 0 {
             return Err(bad("the database has an impossible number of pages"));
         }
-        let mut mark = [0; 8];
-        from.read_exact(&mut mark)?;
-        chain.add(0, &mark, &[]);
+        let mut nonce = [0; 8];
+        from.read_exact(&mut nonce)?;
+        chain.add(0, &nonce, &[]);
         Ok(Self { from, page_bytes, pages, chain, last: 0, others: Vec::new() })
     }
 
@@ -247,12 +247,12 @@ impl<R: BufRead> Decoder<R> {
     }
 
     /// Returns the other form of page 1 with which the chain is `expected`, if there is one.
-    pub(super) fn other_first(self, expected: Chain) -> Option<Vec<u8>> {
+    pub(super) fn other_first(self, expected: ChainChecksum) -> Option<Vec<u8>> {
         self.others.into_iter().find(|(chain, _)| *chain == expected).map(|(_, page)| page)
     }
 
     /// The chain after the pages so far.
-    pub(super) fn chain(&self) -> Chain {
+    pub(super) fn chain(&self) -> ChainChecksum {
         self.chain
     }
 }
@@ -307,8 +307,8 @@ mod tests {
             (2, page(&[]), page(&[])),
             (900, vec![0; 512], page(&[(3, 0)])),
         ];
-        let chain = Chain(5);
-        let mut encoder = Encoder::new(Vec::new(), chain, (512, 1000), 3).unwrap();
+        let chain = ChainChecksum(5);
+        let mut encoder = ChangeEncoder::new(Vec::new(), chain, (512, 1000), 3).unwrap();
         let changed: Vec<bool> =
             pairs.iter().map(|(n, old, new)| encoder.page(*n, old, new).unwrap()).collect();
         assert_eq!(changed, [true, false, true]);
@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(bytes[12..16], [1, 3, 0, 5], "near runs are one");
         assert!(has_changes);
         for damaged in [false, true] {
-            let mut decoder = Decoder::new(bytes.as_slice(), chain).unwrap();
+            let mut decoder = ChangeDecoder::new(bytes.as_slice(), chain).unwrap();
             assert_eq!((decoder.page_bytes, decoder.pages), (512, 1000));
             for (number, old, new) in pairs.iter().filter(|(_, old, new)| old != new) {
                 assert_eq!(decoder.next_page().unwrap(), Some(*number));
@@ -333,11 +333,11 @@ mod tests {
 
     #[test]
     fn bytes_that_no_encoder_wrote_are_refused() {
-        let mut encoder = Encoder::new(Vec::new(), Chain(0), (512, 3), 0).unwrap();
+        let mut encoder = ChangeEncoder::new(Vec::new(), ChainChecksum(0), (512, 3), 0).unwrap();
         encoder.page(2, &page(&[]), &page(&[(8, 1), (300, 2)])).unwrap();
         let (bytes, ..) = encoder.finish().unwrap();
         let read = |bytes: &[u8]| -> io::Result<()> {
-            let mut decoder = Decoder::new(bytes, Chain(0))?;
+            let mut decoder = ChangeDecoder::new(bytes, ChainChecksum(0))?;
             while decoder.next_page()?.is_some() {
                 decoder.patch(&mut page(&[]))?;
             }

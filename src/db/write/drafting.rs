@@ -6,11 +6,11 @@ use std::io::BufRead;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::apply::{Applied, Applier, Committed, Request, Task};
-use super::calls::Called;
-use super::changes::Chain;
-use super::draft::{self, Draft, Scratch, Step};
-use super::place::Place;
+use super::apply::{Applied, Applier, CommittedGroup, DraftRequest, Task};
+use super::calls::CallResult;
+use super::changes::ChainChecksum;
+use super::draft::{self, Draft, SpooledFile, ChainStep};
+use super::destination::WriteDestination;
 use crate::command::{Pages, Stamp};
 use crate::db::capture::{ChangeRecorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
@@ -33,17 +33,17 @@ const BYTES_AT_ONCE: usize = 1 << 20;
 ///
 /// A flush moves pages from the cache into the files, and changes none of them. The draft looks for
 /// each page anew. So a snapshot can be pinned in the middle of a statement.
-pub(crate) type Pause<'p> = &'p mut dyn FnMut(&mut StateMachine);
+pub(crate) type PauseHook<'p> = &'p mut dyn FnMut(&mut StateMachine);
 
 /// A draft and its connection. The connection is dropped first.
-pub(in crate::db) struct Drafting {
+pub(in crate::db) struct OpenDraft {
     pub(in crate::db) applier: Applier,
     pub(in crate::db) draft: Arc<Mutex<Draft>>,
 }
 
 /// Which of the draft's changes go into an entry.
 #[derive(Clone, Copy)]
-pub(in crate::db) enum Part {
+pub(in crate::db) enum DraftPart {
     /// Those before the last request.
     Kept,
     All,
@@ -54,7 +54,7 @@ pub struct Drafted {
     /// One result per request run. Later requests are not run once the entry is large enough.
     pub applied: Vec<Applied>,
     /// One for each of `applied`. It is `None` if all values of the request were written.
-    pub(crate) trails: Vec<Option<Box<RequestEffects>>>,
+    pub(crate) effects: Vec<Option<Box<RequestEffects>>>,
     /// The checksums of the database before and after.
     pub checksums: (u64, u64),
     /// Whether anything has changed.
@@ -65,7 +65,7 @@ pub struct Drafted {
     pub(crate) grown_bytes: u64,
     /// Bytes of events at the end of the changes, if changes are captured.
     pub event_bytes: Option<u64>,
-    changes: Scratch,
+    changes: SpooledFile,
 }
 
 impl Drafted {
@@ -121,7 +121,7 @@ impl StateMachine {
 
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
-        let requests: Vec<_> = tasks.iter().copied().map(Request::Batch).collect();
+        let requests: Vec<_> = tasks.iter().copied().map(DraftRequest::Batch).collect();
         self.draft_entries(&requests, false, &mut |_| ()).map(|(mut parts, _)| parts.remove(0))
     }
 
@@ -132,14 +132,14 @@ impl StateMachine {
     /// has rolled back what earlier calls did. Either is the last to run.
     pub(crate) fn draft_entries(
         &mut self,
-        requests: &[Request<'_>],
-        sets_apart: bool,
-        pause: Pause<'_>,
-    ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
-        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
+        requests: &[DraftRequest<'_>],
+        isolates_bulk: bool,
+        pause: PauseHook<'_>,
+    ) -> Result<(Vec<Drafted>, Vec<CallResult>), Fault> {
+        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
         let drafted = self
             .within_budget(Job::of_writer(writer_bytes(), requests.len()), |machine| {
-                machine.draft_requests(requests, sets_apart, pause)
+                machine.draft_requests(requests, isolates_bulk, pause)
             });
         // A rollback leaves its data in free pages, which must not reach the next entry.
         self.drafting.take_if(|drafting| {
@@ -154,8 +154,8 @@ impl StateMachine {
     }
 
     /// Whether the draft builds on no entry that is still to be applied.
-    pub(crate) fn is_level(&self) -> bool {
-        self.drafting.as_ref().is_none_or(|drafting| os::lock(&drafting.draft).is_level())
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.drafting.as_ref().is_none_or(|drafting| os::lock(&drafting.draft).is_caught_up())
     }
 
     /// Charges the work for some requests to the memory budget. A request that could have fitted
@@ -176,14 +176,14 @@ impl StateMachine {
 
     fn draft_requests(
         &mut self,
-        requests: &[Request<'_>],
-        sets_apart: bool,
-        pause: Pause<'_>,
-    ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
+        requests: &[DraftRequest<'_>],
+        isolates_bulk: bool,
+        pause: PauseHook<'_>,
+    ) -> Result<(Vec<Drafted>, Vec<CallResult>), Fault> {
         // The earlier calls of an open transaction had jobs of their own.
         let owed = os::lock(&self.drafting()?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
-        let (mut kept, mut called) = (Committed::default(), Vec::new());
+        let (mut kept, mut called) = (CommittedGroup::default(), Vec::new());
         let began = self.drafting()?.applier.writer.meter.periods();
         let mut runs_alone = vec![false; requests.len()];
         while kept.applied.len() < requests.len() {
@@ -192,28 +192,28 @@ impl StateMachine {
                 applier.apply_next(&requests[next.clone()], &mut runs_alone[next])
             })?;
             called.append(&mut committed.called);
-            if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
-                let parts = [(kept, Part::Kept), (committed, Part::All)];
+            if committed.applied.is_empty() || (isolates_bulk && committed.is_bulk) {
+                let parts = [(kept, DraftPart::Kept), (committed, DraftPart::All)];
                 let parts = parts.into_iter().filter(|(run, _)| !run.applied.is_empty());
                 let parts = parts.map(|(run, part)| self.drafted(run, part));
                 return Ok((parts.collect::<Result<_, _>>()?, called));
             }
             kept.applied.extend(committed.applied);
-            kept.trails.extend(committed.trails);
+            kept.effects.extend(committed.effects);
             let is_full = self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64;
             // The requests behind a long one may have timed out meanwhile.
             if is_full || self.drafting()?.applier.writer.meter.is_long_since(began) {
                 break;
             }
         }
-        Ok((vec![self.drafted(kept, Part::All)?], called))
+        Ok((vec![self.drafted(kept, DraftPart::All)?], called))
     }
 
     /// Runs `work` in the draft. A fault discards the draft, because the partial changes of the
     /// failed request cannot be separated from the rest.
     fn in_draft<T>(
         &mut self,
-        pause: Pause<'_>,
+        pause: PauseHook<'_>,
         work: impl FnOnce(&mut Applier) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         self.drafting()?;
@@ -233,34 +233,34 @@ impl StateMachine {
         &mut self,
         stamp: Stamp,
         path: &Path,
-        pause: Pause<'_>,
+        pause: PauseHook<'_>,
     ) -> Result<Drafted, Fault> {
         let job = Job::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
         self.within_budget(job, |machine| {
-            machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
+            machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
             let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
             let outcome = machine.in_draft(pause, |it| it.apply_script(stamp, &mut file))?;
             let foreign_keys = machine.drafting()?.applier.foreign_keys;
             let applied = vec![Applied { outcomes: vec![outcome], foreign_keys }];
-            let committed = Committed { applied, trails: vec![None], ..Committed::default() };
-            machine.drafted(committed, Part::All)
+            let committed = CommittedGroup { applied, effects: vec![None], ..CommittedGroup::default() };
+            machine.drafted(committed, DraftPart::All)
         })
     }
 
-    fn drafted(&mut self, committed: Committed, part: Part) -> Result<Drafted, Fault> {
+    fn drafted(&mut self, committed: CommittedGroup, part: DraftPart) -> Result<Drafted, Fault> {
         let (mut changes, step, has_changes) = self.take_changes(part)?;
-        let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).room_needed();
-        let recorder = self.drafting()?.applier.place.recorder();
+        let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).space_needed();
+        let recorder = self.drafting()?.applier.destination.recorder();
         let take = |recorder: &ChangeRecorder| match part {
-            Part::Kept => recorder.take_kept(&mut changes),
-            Part::All => recorder.take(&mut changes),
+            DraftPart::Kept => recorder.take_kept(&mut changes),
+            DraftPart::All => recorder.take(&mut changes),
         };
         let taken = recorder.map(take).transpose().inspect_err(|_| self.drop_draft());
         let event_bytes = taken.map_err(|error| Fault::unwritable(&error))?;
         self.drafting.take_if(|drafting| os::lock(&drafting.draft).is_resized());
         Ok(Drafted {
             applied: committed.applied,
-            trails: committed.trails,
+            effects: committed.effects,
             checksums: (step.from.0, step.to.0),
             has_changes,
             room_needed: applied_bytes + grown_bytes,
@@ -271,17 +271,17 @@ impl StateMachine {
     }
 
     /// Frees the draft's disk space. Nothing can run on top of its changes until they are applied.
-    pub(crate) fn shed_draft(&mut self) {
+    pub(crate) fn evict_draft(&mut self) {
         if let Some(drafting) = &self.drafting
             && !drafting.applier.is_in_transaction()
         {
-            os::lock(&drafting.draft).shed();
+            os::lock(&drafting.draft).evict();
         }
     }
 
     /// Whether requests can run on top of changes that are not applied yet.
     pub(crate) fn can_draft_ahead(&self) -> bool {
-        self.drafting.as_ref().is_some_and(|drafting| !drafting.is_shed())
+        self.drafting.as_ref().is_some_and(|drafting| !drafting.is_evicted())
     }
 
     /// Whether there is a draft, which may be ahead of the database.
@@ -301,40 +301,40 @@ impl StateMachine {
     }
 
     /// Returns the draft, creating one from the current database if needed.
-    pub(super) fn drafting(&mut self) -> Result<&mut Drafting, Fault> {
+    pub(super) fn drafting(&mut self) -> Result<&mut OpenDraft, Fault> {
         self.drafting_at(|files, wanted| {
             let recorder = wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder));
-            Place::Draft(files, recorder)
+            WriteDestination::Draft(files, recorder)
         })
     }
 
     pub(in crate::db) fn drafting_at(
         &mut self,
-        place: fn(draft::Files, Option<Wanted>) -> Place,
-    ) -> Result<&mut Drafting, Fault> {
+        destination: fn(draft::DraftFiles, Option<Wanted>) -> WriteDestination,
+    ) -> Result<&mut OpenDraft, Fault> {
         let drafting = if let Some(drafting) = self.drafting.take() {
             drafting
         } else {
             let folder = self.marked.folder().to_owned();
-            let chain = Chain(self.standing.chain.unwrap_or_default());
+            let chain = ChainChecksum(self.standing.chain.unwrap_or_default());
             let draft = Arc::new(Mutex::new(Draft::new(self.base.cache.clone(), &folder, chain)));
-            let files = draft::Files { draft: Arc::clone(&draft), folder };
+            let files = draft::DraftFiles { draft: Arc::clone(&draft), folder };
             let settings = WriterSettings { foreign_keys: self.standing.settings.foreign_keys };
-            let place = place(files, self.capture_options.clone());
-            let applier = Applier::at(place, settings, self.interrupter.clone())?;
-            Drafting { applier, draft }
+            let destination = destination(files, self.capture_options.clone());
+            let applier = Applier::at(destination, settings, self.interrupter.clone())?;
+            OpenDraft { applier, draft }
         };
         Ok(self.drafting.insert(drafting))
     }
 
     pub(in crate::db) fn take_changes(
         &mut self,
-        part: Part,
-    ) -> Result<(Scratch, Step, bool), Fault> {
-        let mut changes = Scratch::new(self.marked.folder());
+        part: DraftPart,
+    ) -> Result<(SpooledFile, ChainStep, bool), Fault> {
+        let mut changes = SpooledFile::new(self.marked.folder());
         let taken = match part {
-            Part::Kept => os::lock(&self.drafting()?.draft).take_kept(&mut changes),
-            Part::All => os::lock(&self.drafting()?.draft).take(&mut changes),
+            DraftPart::Kept => os::lock(&self.drafting()?.draft).take_kept(&mut changes),
+            DraftPart::All => os::lock(&self.drafting()?.draft).take(&mut changes),
         };
         let taken = taken.inspect_err(|_| self.drop_draft());
         let (step, has_changes) = taken.map_err(|error| Fault::unwritable(&error))?;
@@ -342,10 +342,10 @@ impl StateMachine {
     }
 }
 
-impl Drafting {
+impl OpenDraft {
     /// Adds the latest requests to the kept part of the entry. Returns the bytes of its pages.
     fn keep(&self) -> u64 {
-        if let Some(recorder) = self.applier.place.recorder() {
+        if let Some(recorder) = self.applier.destination.recorder() {
             recorder.keep();
         }
         let mut draft = os::lock(&self.draft);
@@ -353,8 +353,8 @@ impl Drafting {
         draft.written_bytes()
     }
 
-    fn is_shed(&self) -> bool {
-        os::lock(&self.draft).is_shed()
+    fn is_evicted(&self) -> bool {
+        os::lock(&self.draft).is_evicted()
     }
 
     pub(in crate::db) fn is_legacy(&self) -> bool {
@@ -489,7 +489,7 @@ mod tests {
         };
         let batch = &batch(false, &["UPDATE t SET a = 2 * a"]);
         let task = Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-        let requests = [super::Request::Batch(task)];
+        let requests = [super::DraftRequest::Batch(task)];
         let (parts, _) = machine.draft_entries(&requests, false, &mut pause).unwrap();
         for drafted in [&ahead, &parts[0]] {
             assert_eq!(write(&mut machine, drafted), Written::Done);
@@ -501,27 +501,27 @@ mod tests {
     }
 
     #[test]
-    fn a_sweeping_request_gets_an_entry_of_its_own() {
+    fn a_bulk_request_gets_an_entry_of_its_own() {
         let insert = batch(false, &["INSERT INTO t VALUES(0)"]);
-        let sweeping = [
+        let bulk = [
             (false, "DELETE FROM t WHERE a > 0", "4 0"),
             (true, "UPDATE t SET a = 2 * a", "9 30"),
             (false, "INSERT INTO t SELECT 1 FROM generate_series(1, 100)", "109 115"),
             (false, "CREATE INDEX i ON t(a)", "9 15"),
             (false, "PRAGMA page_size=512; VACUUM", "9 15"),
         ];
-        for (transaction, sql, expected) in sweeping {
+        for (transaction, sql, expected) in bulk {
             let folder = tempfile::tempdir().unwrap();
             let mut machine = open(folder.path());
             let create =
                 batch(false, &["CREATE TABLE t AS SELECT value a FROM generate_series(1, 5)"]);
             let drafted = draft(&mut machine, &[&create]).unwrap();
             write(&mut machine, &drafted);
-            let sweeping = batch(transaction, &[sql]);
+            let bulk = batch(transaction, &[sql]);
             let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-            let tasks = [&insert, &insert, &sweeping, &insert, &insert]
+            let tasks = [&insert, &insert, &bulk, &insert, &insert]
                 .map(task)
-                .map(super::Request::Batch);
+                .map(super::DraftRequest::Batch);
             let apply = |machine: &mut StateMachine, drafted: &Drafted| {
                 assert_eq!(write(machine, drafted), Written::Done);
                 let sql = "SELECT count(*) || ' ' || sum(a) FROM t";

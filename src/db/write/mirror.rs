@@ -8,7 +8,7 @@
 //!
 //! | response | content |
 //! |---|---|
-//! | to checksums | a [`Position`], then a delta |
+//! | to checksums | a [`MirrorPosition`], then a delta |
 //! | to a position | the last entry covered, the last one applied, then steps |
 //! | a step | its entry, the chain after it, the length of its changes, the changes |
 //!
@@ -26,10 +26,10 @@ use rusqlite::TransactionBehavior::Immediate;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction};
 
-use super::base::{self, Files, SCHEMA_COOKIE, Unwritten};
-use super::changes::{Chain, without_counters};
-use super::draft::Step;
-use super::page_writer::Writing;
+use super::base::{self, PageFile, SCHEMA_COOKIE, PageWriteError};
+use super::changes::{ChainChecksum, without_counters};
+use super::draft::ChainStep;
+use super::page_writer::PageWriter;
 use crate::db::export::delta::{self, Patched};
 pub(crate) use crate::db::files::wal::beside;
 use crate::db::run::fault::{Fault, FaultKind};
@@ -48,14 +48,14 @@ const HEADER_BYTES: usize = 100;
 
 /// Which state of which database a mirror has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct MirrorPosition {
     /// A checksum of the cluster's name. Two clusters may load different files at one index.
     pub(crate) cluster: u64,
     pub(crate) index: u64,
     pub(crate) chain: u64,
 }
 
-impl Position {
+impl MirrorPosition {
     pub(crate) fn text(self) -> String {
         format!("{}-{}-{}", self.cluster, self.index, self.chain)
     }
@@ -108,13 +108,13 @@ impl From<rusqlite::Error> for MirrorError {
     }
 }
 
-impl From<Unwritten> for MirrorError {
-    fn from(error: Unwritten) -> Self {
+impl From<PageWriteError> for MirrorError {
+    fn from(error: PageWriteError) -> Self {
         match error {
-            Unwritten::Differs | Unwritten::Fault(Fault { kind: FaultKind::Damaged, .. }) => {
+            PageWriteError::Differs | PageWriteError::Fault(Fault { kind: FaultKind::Damaged, .. }) => {
                 Self::Changed
             }
-            Unwritten::Fault(fault) => Self::Local(fault.to_string()),
+            PageWriteError::Fault(fault) => Self::Local(fault.to_string()),
         }
     }
 }
@@ -127,12 +127,12 @@ pub(crate) struct Mirror {
     /// Page 1 as the node has it, and the version of the schema that the file has instead.
     first: RefCell<(Vec<u8>, u32)>,
     /// What shows another program's write, as the last commit has left it.
-    traces: Traces,
+    fingerprint: MirrorFingerprint,
 }
 
 /// The signs by which a write of another program is noticed.
 #[derive(Default, PartialEq, Eq)]
-struct Traces {
+struct MirrorFingerprint {
     /// SQLite's count of the commits of other connections.
     data_version: i64,
     main: Option<FileStat>,
@@ -157,7 +157,7 @@ fn has_other_layout(first: &[u8], other: &[u8]) -> bool {
 }
 
 impl Mirror {
-    /// Opens a file of any content. Only [`Self::mend`] makes it a mirror.
+    /// Opens a file of any content. Only [`Self::resync`] makes it a mirror.
     pub(crate) fn open(path: &Path) -> Result<Self, MirrorError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         // SQLite would take a name that begins with "file:" for a URI.
@@ -176,9 +176,9 @@ impl Mirror {
         let mut first = vec![0; page_bytes];
         base::read_page(&connection, 1, &mut first)?;
         let version = u32::from_be_bytes(first[SCHEMA_COOKIE].try_into().expect("it has four"));
-        let (path, first, traces) = (path.to_owned(), (first, version).into(), Traces::default());
-        let mut mirror = Self { connection, path, page_bytes, pages, first, traces };
-        mirror.traces = mirror.find_traces()?;
+        let (path, first, fingerprint) = (path.to_owned(), (first, version).into(), MirrorFingerprint::default());
+        let mut mirror = Self { connection, path, page_bytes, pages, first, fingerprint };
+        mirror.fingerprint = mirror.read_fingerprint()?;
         Ok(mirror)
     }
 
@@ -197,14 +197,14 @@ impl Mirror {
         })
     }
 
-    fn find_traces(&self) -> rusqlite::Result<Traces> {
+    fn read_fingerprint(&self) -> rusqlite::Result<MirrorFingerprint> {
         let commits = self.connection.pragma_query_value(None, "data_version", |row| row.get(0))?;
         let of = |ending| {
             let found = fs::metadata(beside(&self.path, ending)).ok()?;
             let modified = (found.mtime(), found.mtime_nsec());
             Some(FileStat { inode: found.ino(), bytes: found.size(), modified })
         };
-        Ok(Traces {
+        Ok(MirrorFingerprint {
             data_version: commits,
             main: of(""),
             wal: of("-wal"),
@@ -241,7 +241,7 @@ impl Mirror {
     }
 
     /// Applies the delta for [`Self::checksums`], in one transaction.
-    pub(crate) fn mend(&mut self, delta: &mut dyn Read) -> Result<(), MirrorError> {
+    pub(crate) fn resync(&mut self, delta: &mut dyn Read) -> Result<(), MirrorError> {
         self.transaction(|mirror, writing| {
             let mut new = Patched::new(mirror.content(), delta)?;
             let (mut page, mut old) = (vec![0; mirror.page_bytes], vec![0; mirror.page_bytes]);
@@ -260,7 +260,7 @@ impl Mirror {
                     mirror.first.borrow_mut().0.clear();
                 }
                 if number == 1 || number > mirror.pages || page != old {
-                    writing.hold(number, page.clone())?;
+                    writing.buffer(number, page.clone())?;
                 }
             }
             writing.pages = pages;
@@ -274,23 +274,23 @@ impl Mirror {
     pub(crate) fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
         if self.check_untouched().is_ok() {
             self.connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")).ok();
-            let now = self.find_traces()?;
+            let now = self.read_fingerprint()?;
             if now.main.map(|file| file.inode) == self.inode() {
-                self.traces.main = now.main;
-                self.traces.wal = now.wal;
+                self.fingerprint.main = now.main;
+                self.fingerprint.wal = now.wal;
             }
         }
         Ok(())
     }
 
     fn inode(&self) -> Option<u64> {
-        self.traces.main.map(|file| file.inode)
+        self.fingerprint.main.map(|file| file.inode)
     }
 
     /// Applies the response to a position. Returns whether the node had no later entries.
     pub(crate) fn follow(
         &mut self,
-        at: &mut Position,
+        at: &mut MirrorPosition,
         from: &mut dyn BufRead,
     ) -> Result<bool, MirrorError> {
         let [covered, applied] = decode(from)?;
@@ -298,20 +298,20 @@ impl Mirror {
         while !from.fill_buf()?.is_empty() {
             let mut reached = *at;
             self.transaction(|_, writing| {
-                while !writing.is_over && !from.fill_buf()?.is_empty() {
+                while !writing.must_commit && !from.fill_buf()?.is_empty() {
                     let [index, chain, bytes] = decode(from)?;
-                    let step = Step { from: Chain(reached.chain), to: Chain(chain) };
+                    let step = ChainStep { from: ChainChecksum(reached.chain), to: ChainChecksum(chain) };
                     let mut changes = (&mut *from).take(bytes);
-                    let taken = writing.take(&mut changes, step);
+                    let taken = writing.apply(&mut changes, step);
                     // A response that has broken off says nothing about the file.
                     io::copy(&mut changes, &mut io::sink())?;
                     taken?;
-                    reached = Position { index, chain, ..reached };
+                    reached = MirrorPosition { index, chain, ..reached };
                 }
                 Ok(())
             })?;
             *at = reached;
-            if self.traces.wal.is_some_and(|wal| wal.bytes > WAL_BYTES_KEPT) {
+            if self.fingerprint.wal.is_some_and(|wal| wal.bytes > WAL_BYTES_KEPT) {
                 self.checkpoint("PASSIVE")?;
             }
         }
@@ -327,19 +327,19 @@ impl Mirror {
             // A leaf without cells, whose content begins at the end of the page.
             first[HEADER_BYTES] = 13;
             first.copy_within(PAGE_SIZE_AT..=PAGE_SIZE_AT, HEADER_BYTES + 5);
-            Ok(writing.hold(1, first)?)
+            Ok(writing.buffer(1, first)?)
         });
         drop(emptied);
     }
 
     fn check_untouched(&self) -> Result<(), MirrorError> {
-        let is_same = self.find_traces().is_ok_and(|now| now == self.traces);
+        let is_same = self.read_fingerprint().is_ok_and(|now| now == self.fingerprint);
         if is_same { Ok(()) } else { Err(MirrorError::Changed) }
     }
 
     fn transaction(
         &mut self,
-        work: impl FnOnce(&Self, &mut Writing<'_>) -> Result<(), MirrorError>,
+        work: impl FnOnce(&Self, &mut PageWriter<'_>) -> Result<(), MirrorError>,
     ) -> Result<(), MirrorError> {
         let before = self.first.borrow().clone();
         // Loading the schema parses pages, which must not be in the cache when they are written.
@@ -347,7 +347,7 @@ impl Mirror {
         raw::forget_pages(&self.connection);
         let transaction = Transaction::new_unchecked(&self.connection, Immediate)?;
         self.check_untouched()?;
-        let mut writing = Writing::new(self, self.page_bytes, self.pages, &[]);
+        let mut writing = PageWriter::new(self, self.page_bytes, self.pages, &[]);
         // After a failure, dropping the closure rolls the transaction back.
         let done = work(self, &mut writing).and_then(move |()| {
             let pages = writing.pages;
@@ -355,13 +355,13 @@ impl Mirror {
             transaction.commit()?;
             Ok(pages)
         });
-        self.traces.wal = self.find_traces()?.wal;
+        self.fingerprint.wal = self.read_fingerprint()?.wal;
         self.pages = done.inspect_err(|_| *self.first.borrow_mut() = before)?;
         Ok(())
     }
 }
 
-impl Files for Mirror {
+impl PageFile for Mirror {
     fn connection(&self) -> &Connection {
         &self.connection
     }

@@ -8,14 +8,14 @@ pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
 pub(crate) mod mirror;
-pub(crate) mod once;
+pub(crate) mod idempotency;
 mod page_entries;
 mod page_writer;
-pub(super) mod place;
+pub(super) mod destination;
 pub(crate) mod redact;
 mod resize;
 mod script;
-mod sharing;
+mod group_commit;
 pub(super) mod size_limit;
 mod statements;
 #[cfg(test)]

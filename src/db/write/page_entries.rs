@@ -4,10 +4,10 @@
 //! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
 //! do not yield the second, that node is damaged and commits nothing.
 
-use super::base::{Changed, Unwritten};
-use super::changes::Chain;
-use super::draft::Step;
-use super::drafting::{Drafting, PagesTask, Written};
+use super::base::{StepChanges, PageWriteError};
+use super::changes::ChainChecksum;
+use super::draft::ChainStep;
+use super::drafting::{OpenDraft, PagesTask, Written};
 use crate::db::run::fault::Fault;
 use crate::db::state_machine::StateMachine;
 use crate::os;
@@ -32,14 +32,14 @@ impl StateMachine {
         let mut written = Vec::with_capacity(entries.len());
         let mut steps = Vec::with_capacity(entries.len());
         for PagesTask { pages, changes, .. } in &mut *entries {
-            let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
+            let step = ChainStep { from: ChainChecksum(pages.from), to: ChainChecksum(pages.to) };
             if chain == Some(pages.from) {
                 if self.is_resized_by(*changes) {
                     break;
                 }
                 chain = Some(pages.to);
                 written.push(Written::Done);
-                steps.push(Changed { changes: &mut **changes, step });
+                steps.push(StepChanges { changes: &mut **changes, step });
             } else {
                 written.push(Written::Void);
             }
@@ -51,10 +51,10 @@ impl StateMachine {
             let applied = if is_in_wal { self.write_steps(&mut steps) } else { Ok(cached) };
             let count = match applied {
                 Ok(count) => count,
-                Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
+                Err(PageWriteError::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
                 // Retrying the entries one by one will show which one differs.
-                Err(Unwritten::Differs) => return Err(Fault::damaged("pages differ")),
-                Err(Unwritten::Fault(fault)) => return Err(fault),
+                Err(PageWriteError::Differs) => return Err(Fault::damaged("pages differ")),
+                Err(PageWriteError::Fault(fault)) => return Err(fault),
             };
             // The entries after the last applied step are left for the next call.
             let mut done = 0;
@@ -77,9 +77,9 @@ impl StateMachine {
     /// connection's change of the schema, so the readers get new connections after one.
     pub(in crate::db) fn write_steps(
         &mut self,
-        steps: &mut [Changed<'_>],
-    ) -> Result<usize, Unwritten> {
-        self.flush().map_err(Unwritten::Fault)?;
+        steps: &mut [StepChanges<'_>],
+    ) -> Result<usize, PageWriteError> {
+        self.flush().map_err(PageWriteError::Fault)?;
         let check_size = self.growth_check();
         let written = self.base.write(steps, &check_size)?;
         if written.has_new_schema {
@@ -94,8 +94,8 @@ impl StateMachine {
             self.drafting = None;
             return self.advance(*id, Some(*stamp), false);
         }
-        let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
-        let is_other = |drafting: &mut Drafting| !os::lock(&drafting.draft).note_applied(step);
+        let step = ChainStep { from: ChainChecksum(pages.from), to: ChainChecksum(pages.to) };
+        let is_other = |drafting: &mut OpenDraft| !os::lock(&drafting.draft).note_applied(step);
         self.drafting.take_if(is_other);
         self.standing.chain = Some(pages.to);
         self.standing.settings.foreign_keys = pages.foreign_keys;

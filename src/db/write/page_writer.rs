@@ -6,45 +6,45 @@ use std::ops::Range;
 
 use rusqlite::types::Null;
 
-use super::base::{Files, INSERT, PENDING_BYTE, SCHEMA_COOKIE, Unwritten};
-use super::changes::{Decoder, without_counters};
-use super::draft::Step;
+use super::base::{PageFile, INSERT, PENDING_BYTE, SCHEMA_COOKIE, PageWriteError};
+use super::changes::{ChangeDecoder, without_counters};
+use super::draft::ChainStep;
 
 /// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
 /// many steps change it.
-const HELD_MAX: usize = 1024;
+const BUFFERED_MAX: usize = 1024;
 
 /// An open write transaction.
-pub(super) struct Writing<'b> {
-    base: &'b dyn Files,
+pub(super) struct PageWriter<'b> {
+    base: &'b dyn PageFile,
     page_bytes: usize,
     stale_counts: &'b [[u8; 4]],
     /// Page count before the transaction. `pages` is the count after the steps so far.
     before: u32,
     pub(super) pages: u32,
     /// Pages that are yet to be written.
-    held: BTreeMap<u32, Vec<u8>>,
+    buffered: BTreeMap<u32, Vec<u8>>,
     /// Set when no further step may be applied, because `page` could return stale content.
-    pub(super) is_over: bool,
+    pub(super) must_commit: bool,
     pub(super) has_new_schema: bool,
 }
 
-impl<'b> Writing<'b> {
+impl<'b> PageWriter<'b> {
     pub(super) fn new(
-        base: &'b dyn Files,
+        base: &'b dyn PageFile,
         page_bytes: usize,
         pages: u32,
         stale_counts: &'b [[u8; 4]],
     ) -> Self {
-        let (held, is_over, has_new_schema) = Default::default();
-        Self { base, page_bytes, stale_counts, before: pages, pages, held, is_over, has_new_schema }
+        let (buffered, must_commit, has_new_schema) = Default::default();
+        Self { base, page_bytes, stale_counts, before: pages, pages, buffered, must_commit, has_new_schema }
     }
 
     /// Applies one step, which must end with the leader's checksum.
-    pub(super) fn take(&mut self, changes: &mut dyn BufRead, step: Step) -> Result<(), Unwritten> {
-        let mut changes = Decoder::new(changes, step.from)?;
+    pub(super) fn apply(&mut self, changes: &mut dyn BufRead, step: ChainStep) -> Result<(), PageWriteError> {
+        let mut changes = ChangeDecoder::new(changes, step.from)?;
         if changes.page_bytes != self.page_bytes {
-            return Err(Unwritten::Differs);
+            return Err(PageWriteError::Differs);
         }
         let mut last = self.pages;
         while let Some(number) = changes.next_page()? {
@@ -60,24 +60,24 @@ impl<'b> Writing<'b> {
             } else {
                 changes.patch(&mut page)?;
             }
-            self.hold(number, page)?;
+            self.buffer(number, page)?;
         }
         self.add_empty(last + 1..changes.pages.saturating_add(1))?;
         if changes.pages < self.pages {
-            self.held.split_off(&(changes.pages + 1));
-            self.is_over = true;
+            self.buffered.split_off(&(changes.pages + 1));
+            self.must_commit = true;
         }
-        self.is_over |= self.held.len() > HELD_MAX / 2;
+        self.must_commit |= self.buffered.len() > BUFFERED_MAX / 2;
         self.pages = changes.pages;
         if changes.chain() != step.to {
-            self.held.insert(1, changes.other_first(step.to).ok_or(Unwritten::Differs)?);
+            self.buffered.insert(1, changes.other_first(step.to).ok_or(PageWriteError::Differs)?);
         }
         Ok(())
     }
 
     /// Returns a page with the steps so far applied.
     fn page(&self, number: u32) -> rusqlite::Result<Vec<u8>> {
-        if let Some(page) = self.held.get(&number) {
+        if let Some(page) = self.buffered.get(&number) {
             return Ok(page.clone());
         }
         let mut page = vec![0; self.page_bytes];
@@ -92,35 +92,35 @@ impl<'b> Writing<'b> {
     fn add_empty(&mut self, pages: Range<u32>) -> rusqlite::Result<()> {
         let unused = PENDING_BYTE / self.page_bytes + 1;
         for number in pages.filter(|number| *number as usize != unused) {
-            self.hold(number, vec![0; self.page_bytes])?;
+            self.buffer(number, vec![0; self.page_bytes])?;
         }
         Ok(())
     }
 
-    pub(super) fn hold(&mut self, number: u32, page: Vec<u8>) -> rusqlite::Result<()> {
-        self.held.insert(number, page);
-        if self.held.len() > HELD_MAX {
-            self.is_over = true;
-            self.write_held()?;
+    pub(super) fn buffer(&mut self, number: u32, page: Vec<u8>) -> rusqlite::Result<()> {
+        self.buffered.insert(number, page);
+        if self.buffered.len() > BUFFERED_MAX {
+            self.must_commit = true;
+            self.write_buffered()?;
         }
         Ok(())
     }
 
     /// Writes all buffered pages except page 1, which must come last. A schema change in page 1
     /// makes SQLite reload the schema at once, so the other pages must already be there.
-    fn write_held(&mut self) -> rusqlite::Result<()> {
-        let first = self.held.remove(&1);
-        while let Some((number, page)) = self.held.pop_first() {
+    fn write_buffered(&mut self) -> rusqlite::Result<()> {
+        let first = self.buffered.remove(&1);
+        while let Some((number, page)) = self.buffered.pop_first() {
             self.base.insert(number, &page)?;
         }
-        self.held.extend(first.map(|first| (1, first)));
+        self.buffered.extend(first.map(|first| (1, first)));
         Ok(())
     }
 
     /// Writes the remaining pages and returns whether page 1 changed.
     pub(super) fn finish(mut self) -> rusqlite::Result<bool> {
-        self.write_held()?;
-        let first = self.held.remove(&1);
+        self.write_buffered()?;
+        let first = self.buffered.remove(&1);
         if let Some(first) = &first {
             self.base.insert(1, first)?;
         }

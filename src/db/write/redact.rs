@@ -27,24 +27,24 @@ pub(crate) fn set_keeps_parameters(keeps: bool) {
 }
 
 /// Redacts a recorded request, which may be cut short. Without `effects`, all of it was written.
-pub(crate) fn request(payload: Vec<u8>, trail: Option<&RequestEffects>) -> Vec<u8> {
+pub(crate) fn request(payload: Vec<u8>, effects: Option<&RequestEffects>) -> Vec<u8> {
     let keeps = KEEPS_PARAMETERS.load(Ordering::Relaxed);
-    if keeps && trail.is_none() {
+    if keeps && effects.is_none() {
         return payload;
     }
     let (json, user) = payload.split_at(split_user(&payload).0.len());
-    let fate = |place| {
-        let mut fate = trail.map_or(TextEffects::WRITTEN, |trail| trail.of_text(place));
-        fate.taken = if keeps { fate.taken } else { 0 };
-        fate
+    let effect = |position| {
+        let mut effect = effects.map_or(TextEffects::WRITTEN, |effects| effects.of_text(position));
+        effect.taken = if keeps { effect.taken } else { 0 };
+        effect
     };
-    let mut redacted = array(json, fate);
+    let mut redacted = array(json, effect);
     redacted.extend_from_slice(user);
     redacted
 }
 
 /// Redacts SQL that has changed nothing.
-pub(crate) fn idle_sql(sql: &str) -> String {
+pub(crate) fn no_op_sql(sql: &str) -> String {
     without_literals(sql, |_, _| true)
 }
 
@@ -54,8 +54,8 @@ pub(crate) fn script(sql: &str) -> String {
 }
 
 /// Copies what stands between the texts, because it tells queued requests apart.
-fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8> {
-    let (mut redacted, mut place) = (Vec::with_capacity(rest.len()), 0);
+fn array<'t>(mut rest: &[u8], effect: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8> {
+    let (mut redacted, mut position) = (Vec::with_capacity(rest.len()), 0);
     while let [b'[' | b',', element @ ..] = rest.trim_ascii_start()
         && !element.starts_with(b"]")
     {
@@ -64,13 +64,13 @@ fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8
         let parts = match values.next() {
             Some(Ok(Value::Array(parts))) => parts,
             Some(Ok(sql)) => vec![sql],
-            Some(Err(_)) | None => return [redacted, cut_text(element, fate(place))].concat(),
+            Some(Err(_)) | None => return [redacted, cut_text(element, effect(position))].concat(),
         };
         let (whole, behind) = element.split_at(values.byte_offset());
         let sql = parts.first().and_then(Value::as_str).unwrap_or_default();
         // An empty text is dropped before the request runs.
-        let own = if sql.is_empty() { TextEffects::default() } else { fate(place) };
-        place += usize::from(!sql.is_empty());
+        let own = if sql.is_empty() { TextEffects::default() } else { effect(position) };
+        position += usize::from(!sql.is_empty());
         match text(sql, parts.get(1..).unwrap_or_default(), own) {
             Some(text) => redacted.extend(text.to_string().into_bytes()),
             None => redacted.extend_from_slice(whole),
@@ -82,14 +82,14 @@ fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8
 }
 
 /// Returns `None` if nothing is left out.
-fn text(sql: &str, parameters: &[Value], fate: TextEffects<'_>) -> Option<Value> {
-    let mut taken = fate.taken;
-    let shown = without_literals(sql, |place, piece| {
+fn text(sql: &str, parameters: &[Value], effect: TextEffects<'_>) -> Option<Value> {
+    let mut taken = effect.taken;
+    let shown = without_literals(sql, |position, piece| {
         // Several statements may share a value, so one without an effect redacts all values.
-        if fate.is_no_op(place) && Tokens::of(piece).any(is_variable) {
+        if effect.is_no_op(position) && Tokens::of(piece).any(is_variable) {
             taken = 0;
         }
-        fate.is_no_op(place)
+        effect.is_no_op(position)
     });
     let kept = bound(sql, parameters, taken);
     (shown != sql || kept != parameters)
@@ -117,10 +117,10 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
 }
 
 /// Redacts the text in which the record ends. It keeps no parameters.
-fn cut_text(element: &[u8], fate: TextEffects<'_>) -> Vec<u8> {
+fn cut_text(element: &[u8], effect: TextEffects<'_>) -> Vec<u8> {
     let element = element.trim_ascii_start();
     let string = element.strip_prefix(b"[").unwrap_or(element);
-    let shown = |sql: &str| without_literals(sql, |place, _| fate.is_no_op(place));
+    let shown = |sql: &str| without_literals(sql, |position, _| effect.is_no_op(position));
     if let Some(Ok(sql)) = Deserializer::from_slice(string).into_iter::<String>().next() {
         return json!([shown(&sql), [LEFT_OUT]]).to_string().into_bytes();
     }
@@ -135,13 +135,13 @@ fn cut_text(element: &[u8], fate: TextEffects<'_>) -> Vec<u8> {
 }
 
 /// Puts `?` for the strings, blobs and numbers of each statement that `is_no_op`.
-fn without_literals(sql: &str, mut is_idle: impl FnMut(usize, &str) -> bool) -> String {
+fn without_literals(sql: &str, mut is_no_op: impl FnMut(usize, &str) -> bool) -> String {
     let (mut shown, mut rest) = (String::with_capacity(sql.len()), sql);
-    for (place, piece) in Splitter::pieces(sql).into_iter().enumerate() {
+    for (position, piece) in Splitter::pieces(sql).into_iter().enumerate() {
         let Some((before, behind)) = rest.split_once(piece) else { break };
         shown.push_str(before);
         // A savepoint's name may be a string, and the history needs it.
-        if is_idle(place, piece) && !StatementClass::of(piece).names_savepoint() {
+        if is_no_op(position, piece) && !StatementClass::of(piece).names_savepoint() {
             shown.extend(Tokens::of(piece).map(masked));
         } else {
             shown.push_str(piece);

@@ -8,8 +8,8 @@ use std::io::BufRead;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::base::Unwritten;
-use super::changes::{Chain, Decoder, peek_page_bytes};
+use super::base::PageWriteError;
+use super::changes::{ChainChecksum, ChangeDecoder, peek_page_bytes};
 use super::drafting::{PagesTask, Written};
 use crate::db::files::replace;
 use crate::db::run::fault::Fault;
@@ -31,8 +31,8 @@ impl StateMachine {
         let file = durable::temporary_path(&self.marked.folder().join("resized"));
         let done = match write_file(entry, &file) {
             Ok(()) => self.take_over(entry, &file).map(|()| Written::Done),
-            Err(Unwritten::Differs) => Ok(Written::Differs),
-            Err(Unwritten::Fault(fault)) => Err(fault),
+            Err(PageWriteError::Differs) => Ok(Written::Differs),
+            Err(PageWriteError::Fault(fault)) => Err(fault),
         };
         if let Err(error) = durable::remove(&file) {
             log::warn!("a temporary file stays until the next start: {error}");
@@ -50,9 +50,9 @@ impl StateMachine {
     }
 }
 
-fn write_file(entry: &mut PagesTask<'_>, path: &Path) -> Result<(), Unwritten> {
-    let unwritable = |error| Unwritten::Fault(Fault::unwritable(&durable::at(path, &error)));
-    let mut changes = Decoder::new(&mut *entry.changes, Chain(entry.pages.from))?;
+fn write_file(entry: &mut PagesTask<'_>, path: &Path) -> Result<(), PageWriteError> {
+    let unwritable = |error| PageWriteError::Fault(Fault::unwritable(&durable::at(path, &error)));
+    let mut changes = ChangeDecoder::new(&mut *entry.changes, ChainChecksum(entry.pages.from))?;
     let page_bytes = changes.page_bytes as u64;
     let file = File::create(path).map_err(unwritable)?;
     file.set_len(u64::from(changes.pages) * page_bytes).map_err(unwritable)?;
@@ -64,5 +64,5 @@ fn write_file(entry: &mut PagesTask<'_>, path: &Path) -> Result<(), Unwritten> {
         stats::add(Stat::WrittenBodies, page_bytes);
         meanwhile::run();
     }
-    if changes.chain() == Chain(entry.pages.to) { Ok(()) } else { Err(Unwritten::Differs) }
+    if changes.chain() == ChainChecksum(entry.pages.to) { Ok(()) } else { Err(PageWriteError::Differs) }
 }

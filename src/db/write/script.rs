@@ -53,13 +53,13 @@ impl Applier {
     ) -> Result<Outcome, Fault> {
         let started = Instant::now();
         let foreign_keys = self.foreign_keys;
-        self.lend_foreign_keys(None)?;
-        self.defend(false)?;
+        self.use_foreign_keys(None)?;
+        self.set_defensive(false)?;
         let result = self.script(stamp, sql);
         // The authorizer would refuse some of a script's statements in a request.
         self.writer.connection.forget_compiled();
         self.rollback()?;
-        self.defend(self.writer.authorizer.is_legacy())?;
+        self.set_defensive(self.writer.authorizer.is_legacy())?;
         self.enforce_foreign_keys(foreign_keys)?;
         let result = match result {
             Ok(result) => result,
@@ -117,7 +117,7 @@ impl Applier {
                         self.define(&mut loosened, name, sql, number)?;
                         has_added = true;
                     } else if part == ScriptStatement::SequenceTable {
-                        self.unguarded(add_counters).map_err(|error| ExecError::of(&error))?;
+                        self.as_trusted(add_counters).map_err(|error| ExecError::of(&error))?;
                     } else if let Some(written) =
                         self.script_work(sql, &mut statements, &mut number, &mut checks_keys_last)?
                     {
@@ -182,7 +182,7 @@ impl Applier {
 
     /// Fails if any row lacks its parent.
     fn check_keys(&mut self) -> Result<(), ExecError> {
-        let orphan = self.unguarded(|connection| {
+        let orphan = self.as_trusted(|connection| {
             // This forgets SQLite's count of deferred violations, which has missed the later rows.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF")?;
             let sql = "SELECT \"table\" || ' has a row without its parent in ' || parent
@@ -205,7 +205,7 @@ impl Applier {
         let run = Executor {
             before_each: &|| self.writer.meter.start(0),
             may_write_shadows: true,
-            ..self.run(RowsOf::Returning, true)
+            ..self.executor(RowsOf::Returning, true)
         };
         let ran = run
             .execute(statement)
@@ -233,7 +233,7 @@ impl Applier {
         }
         // A rollback would not remove the table from this connection's cached schema.
         self.writer.authorizer.session_state.set(true);
-        let added = self.unguarded(|connection| {
+        let added = self.as_trusted(|connection| {
             let known = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE name=?1 COLLATE NOCASE)";
             if connection.query_row(known, [name], |row| row.get(0))? {
                 return Ok(false);
@@ -250,7 +250,7 @@ impl Applier {
     /// Lets a pragma choose the layout of a database that is still empty.
     fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), ExecError> {
         if schema::is_empty(&self.writer.connection).map_err(|error| ExecError::of(&error))? {
-            self.run(RowsOf::Returning, false).execute(&Statement::plain(sql))?;
+            self.executor(RowsOf::Returning, false).execute(&Statement::plain(sql))?;
             self.learn_page_size().and_then(|()| self.limit_growth(stamp)).map_err(ExecError::Fault)?;
         }
         Ok(())
@@ -266,14 +266,14 @@ impl Applier {
     ) -> Result<(), ExecError> {
         // A rollback would not undo the change in this connection's cached schema.
         self.writer.authorizer.session_state.set(true);
-        let is_done = self.unguarded(|connection| loosened.define(connection, name, sql));
+        let is_done = self.as_trusted(|connection| loosened.define(connection, name, sql));
         if is_done.map_err(|error| ExecError::of(&error))? {
             return Ok(());
         }
         Err(failed_at(number, "table sqlite_master may not be modified"))
     }
 
-    fn defend(&self, on: bool) -> Result<(), Fault> {
+    fn set_defensive(&self, on: bool) -> Result<(), Fault> {
         let set = self.writer.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on);
         set.map(drop).map_err(|error| Fault::of(&error))
     }

@@ -15,13 +15,13 @@ pub(in crate::db) const FULL: &str = "database or disk is full";
 const PAGES_MAX: u64 = 0xffff_fffe;
 
 /// The limit of one connection.
-pub(super) struct Growth {
+pub(super) struct SizeLimit {
     page_bytes: u64,
     /// The page limit last set, unless the database already exceeded it.
     in_force: Option<u64>,
 }
 
-impl Growth {
+impl SizeLimit {
     /// Creates the state for a connection that has no limit yet.
     pub(super) fn of(writer: &WriteConnection) -> Result<Self, Fault> {
         let found = writer.connection.pragma_query_value(None, "page_size", |row| row.get(0));

@@ -17,7 +17,7 @@ const NOT_RUN: &str = "not run, because an earlier statement exceeded a limit in
 
 impl Applier {
     /// Runs a request without `transaction`. The caller rolls back what it leaves open.
-    pub(super) fn one_by_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
+    pub(super) fn run_separately(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         // SQL from the log must do what its release did.
         self.uncommitted = (!self.writer.authorizer.is_legacy()).then(RefCell::default);
         let outcomes = self.until_aborted(batch);
@@ -49,7 +49,7 @@ impl Applier {
     }
 
     /// Runs all statements of a request in one transaction.
-    pub(super) fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
+    pub(super) fn run_atomically(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         self.begin()?;
         self.writer.authorizer.in_request_transaction.set(true);
         if !self.writer.authorizer.is_legacy() {
@@ -72,7 +72,7 @@ impl Applier {
             self.forget_written();
         } else if let Err(error) = self.commit() {
             self.rollback()?;
-            self.trail.get_mut().roll_back();
+            self.effects.get_mut().roll_back();
             self.forget_written();
             fail_last(&mut outcomes, &fault::classify(&error)?);
         }

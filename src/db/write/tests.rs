@@ -5,11 +5,11 @@ use std::time::Duration;
 use rusqlite::{Connection, ffi};
 use tempfile::TempDir;
 
-use super::apply::{Applier, Request, Task};
-use super::base::{Base, Changed};
-use super::calls::{Call, End};
-use super::changes::{Chain, Encoder, PAGE_COUNT, without_counters};
-use super::draft::Step;
+use super::apply::{Applier, DraftRequest, Task};
+use super::base::{BaseDatabase, StepChanges};
+use super::calls::{SessionCall, CallEnd};
+use super::changes::{ChainChecksum, ChangeEncoder, PAGE_COUNT, without_counters};
+use super::draft::ChainStep;
 use crate::command::{Batch, Stamp, Statement, Value};
 use crate::db::check::rehearse;
 use crate::db::export::snapshot::Limits;
@@ -134,7 +134,7 @@ fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
     db.machine.drop_draft();
     let damage = "UPDATE sqlite_dbpage SET data=zeroblob(4096) WHERE pgno=2";
     db.machine.on_base(|base| base.execute(damage, [])).unwrap();
-    db.machine.base.show_commit(3).unwrap();
+    db.machine.base.publish_commit(3).unwrap();
     // The pragma makes the request run alone.
     let sql = ["INSERT INTO t VALUES(1)", "PRAGMA user_version", "INSERT INTO broken VALUES(1)"];
     let statements = sql.map(Statement::plain);
@@ -224,7 +224,7 @@ fn no_entry_is_lost_or_doubled_by_a_failing_write() {
             assert_eq!(applied[0].outcomes[1].result, StatementResult::Failed(failure));
             let sql = "SELECT count(*) || ' ' || sum(a) || ' ' || user_version
                        FROM t, pragma_user_version";
-            let found = applier.unguarded(|c| c.query_row(sql, [], |row| row.get(0)));
+            let found = applier.as_trusted(|c| c.query_row(sql, [], |row| row.get(0)));
             assert_eq!(found, Ok("2 3 7".to_owned()), "{writes} writes");
             if !failed {
                 assert!(writes > 5, "some writes have failed");
@@ -276,7 +276,7 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         run(&new, "INSERT INTO t VALUES(zeroblob(5000))");
         let mut after = std::fs::read(&new).unwrap();
         before.resize(after.len(), 0);
-        let mut encoder = Encoder::new(Vec::new(), Chain(1), (4096, 3), 0).unwrap();
+        let mut encoder = ChangeEncoder::new(Vec::new(), ChainChecksum(1), (4096, 3), 0).unwrap();
         for (number, pages) in (1..).zip(before.chunks_mut(4096).zip(after.chunks_mut(4096))) {
             without_counters(number, pages.0);
             without_counters(number, pages.1);
@@ -285,16 +285,16 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         let (changes, to, _) = encoder.finish().unwrap();
 
         let sums = crate::db::files::page_sums::PageSums::of_file(&old);
-        let mut base = Base::open(&sums).unwrap();
+        let mut base = BaseDatabase::open(&sums).unwrap();
         // An entry without changes comes first. SQLite corrects the header then.
         base.write(&mut [], &|_| Ok(())).unwrap();
         if is_restarted {
-            base = Base::open(&sums).unwrap();
+            base = BaseDatabase::open(&sums).unwrap();
         }
-        let step = Step { from: Chain(1), to };
-        base.write(&mut [Changed { changes: &mut &changes[..], step }], &|_| Ok(())).unwrap();
+        let step = ChainStep { from: ChainChecksum(1), to };
+        base.write(&mut [StepChanges { changes: &mut &changes[..], step }], &|_| Ok(())).unwrap();
         let sql = "SELECT length(a) || (SELECT * FROM pragma_integrity_check) FROM t";
-        let found = base.lend(|base| base.query_row(sql, [], |row| row.get(0)));
+        let found = base.with_connection(|base| base.query_row(sql, [], |row| row.get(0)));
         assert_eq!(found, Ok("5000ok".to_owned()), "{stale}");
     }
 }
@@ -312,8 +312,8 @@ fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
     }
 }
 
-fn call(statements: &[&str]) -> Call {
-    Call {
+fn call(statements: &[&str]) -> SessionCall {
+    SessionCall {
         steps: statements.iter().map(|sql| session::SessionStep::new(Statement::plain(*sql))).collect(),
         succeeded: Vec::new(),
         context: SessionContext::default(),
@@ -330,14 +330,14 @@ fn call(statements: &[&str]) -> Call {
 fn a_read_only_transaction_in_the_draft_changes_nothing() {
     // What its words show to be a write is refused before it runs, so the COMMIT runs too.
     for (sql, steps, end) in [
-        ("WITH a AS (SELECT 1) DELETE FROM t", 4, End::Committed),
-        ("PRAGMA user_version=7", 3, End::Aborted),
+        ("WITH a AS (SELECT 1) DELETE FROM t", 4, CallEnd::Committed),
+        ("PRAGMA user_version=7", 3, CallEnd::Aborted),
     ] {
         let mut db = Database::with("CREATE TABLE t AS SELECT 1 AS a");
         let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
         let (parts, all) = db
             .machine
-            .draft_entries(&[Request::Call(Stamp::default(), &call)], true, &mut |_| ())
+            .draft_entries(&[DraftRequest::Call(Stamp::default(), &call)], true, &mut |_| ())
             .unwrap();
         assert_eq!(all[0].done[2], SessionStepResult::Failed(StepError::read_only()), "{sql}");
         assert_eq!(all[0].done.len(), steps, "{sql}");
@@ -355,7 +355,7 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
         call(&["BEGIN", large, "ROLLBACK"]),
         call(&["INSERT INTO t SELECT * FROM t", "SELECT * FROM pragma_integrity_check, t"]),
     ];
-    let calls: Vec<_> = calls.iter().map(|call| Request::Call(Stamp::default(), call)).collect();
+    let calls: Vec<_> = calls.iter().map(|call| DraftRequest::Call(Stamp::default(), call)).collect();
     let (mut all, mut bytes) = (Vec::new(), 0);
     while all.len() < calls.len() {
         let (parts, called) =

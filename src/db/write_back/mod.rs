@@ -14,7 +14,7 @@ use super::files::mark::Standing;
 use super::run::fault::Fault;
 use super::run::sliced_checkpoint::SlicedCheckpoint;
 use super::state_machine::StateMachine;
-use super::write::base::Changed;
+use super::write::base::StepChanges;
 use super::write::caching::Flush;
 use crate::os::{self, Aside, Assistant};
 use crate::storage::durable;
@@ -117,7 +117,7 @@ impl StateMachine {
     }
 
     /// Applies the first steps to the cache, and returns how many.
-    pub(super) fn hold_steps(&mut self, steps: &mut [Changed<'_>]) -> usize {
+    pub(super) fn hold_steps(&mut self, steps: &mut [StepChanges<'_>]) -> usize {
         let pages_max = 2 * self.cached_pages_due();
         if pages_max == 0 {
             return 0;
@@ -129,7 +129,7 @@ impl StateMachine {
             None => version.stored.frames_in_use() + version.older.size(),
         };
         drop(version);
-        let held = steps.iter_mut().map_while(|step| self.base.hold(step, pages_max, frames));
+        let held = steps.iter_mut().map_while(|step| self.base.apply_to_cache(step, pages_max, frames));
         held.inspect(|pages| self.write_back.changed += pages).count()
     }
 
@@ -209,7 +209,7 @@ impl StateMachine {
             (!old_reads.exist()).then_some(patience)
         };
         let (marked, standing) = (&mut self.marked, &self.standing);
-        let done = self.base.lend(|base| marked.checkpoint_with(base, standing, &mut on_marked));
+        let done = self.base.with_connection(|base| marked.checkpoint_with(base, standing, &mut on_marked));
         // After any failure, the WAL may be fully copied without the mark recording it.
         self.write_back.owed = done.is_err().then(|| self.standing.clone());
         done.map_err(|error| error.fault())
@@ -217,7 +217,7 @@ impl StateMachine {
 
     fn retry_checkpoint(&mut self) -> Result<(), Fault> {
         let Some(standing) = &self.write_back.owed else { return Ok(()) };
-        let marked = self.base.lend(|base| self.marked.mark_if_copied(base, standing));
+        let marked = self.base.with_connection(|base| self.marked.mark_if_copied(base, standing));
         marked.map(|()| self.write_back.owed = None).map_err(|error| error.fault())
     }
 
@@ -301,7 +301,7 @@ impl StateMachine {
             (Ok(self.position()?.copied), false)
         } else {
             copying.slices.attempt(pages.max(least), || {
-                self.base.lend(|base| checkpoint::copy_unsynced(base))
+                self.base.with_connection(|base| checkpoint::copy_unsynced(base))
             })
         };
         if !is_cut || copied.is_err() {

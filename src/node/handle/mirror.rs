@@ -7,7 +7,7 @@ use std::io::{Cursor, Read};
 
 use super::{Handle, backups};
 use crate::command::{Changes, Command, Work};
-use crate::db::mirror::{Position, encode};
+use crate::db::mirror::{MirrorPosition, encode};
 use crate::memory;
 use crate::node::requests::{Backup, BackupError, Format};
 use crate::raft::{EntryKind, Index};
@@ -25,14 +25,14 @@ pub(crate) struct Steps {
 
 impl Steps {
     /// Starts a plain backup, and returns its position.
-    pub(crate) fn first_backup(node: &Handle) -> Result<(Backup, Position), BackupError> {
+    pub(crate) fn first_backup(node: &Handle) -> Result<(Backup, MirrorPosition), BackupError> {
         let (backup, chain) = backups::start(node, &Format::Binary, false)?;
         let position = position(node, backup.id.index, chain);
         Ok((backup, position))
     }
 
     /// Returns `None` if the log does not lead from `from` to the database.
-    pub(crate) fn after(node: &Handle, from: Position) -> Option<Self> {
+    pub(crate) fn after(node: &Handle, from: MirrorPosition) -> Option<Self> {
         let disk = node.inner.board.writer.disk();
         let now = position(node, disk.applied.index, disk.chain);
         // Equal chains mean equal data, even if the entries in between are compacted.
@@ -86,7 +86,7 @@ impl Steps {
     }
 }
 
-fn position(node: &Handle, index: Index, chain: Option<u64>) -> Position {
+fn position(node: &Handle, index: Index, chain: Option<u64>) -> MirrorPosition {
     let cluster = crc32c::crc32c(node.cluster_name().as_bytes()).into();
-    Position { cluster, index, chain: chain.unwrap_or_default() }
+    MirrorPosition { cluster, index, chain: chain.unwrap_or_default() }
 }

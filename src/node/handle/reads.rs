@@ -324,7 +324,7 @@ impl Handle {
 
 /// Formats a strong read's statements for the log, without their parameters and literals.
 fn describe(statements: &[Statement]) -> String {
-    let texts: Vec<String> = statements.iter().map(|it| redact::idle_sql(&it.sql)).collect();
+    let texts: Vec<String> = statements.iter().map(|it| redact::no_op_sql(&it.sql)).collect();
     serde_json::json!(texts).to_string()
 }
 

@@ -4,21 +4,21 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::command::{Asked, with_user};
-use crate::db::calls::{Call, Called};
+use crate::db::calls::{SessionCall, CallResult};
 use crate::db::session::StepError;
 use crate::os;
 use crate::raft::EntryId;
 
 /// A session's call to the writer.
 pub(in crate::node) struct Errand {
-    pub(in crate::node) call: Call,
-    /// `Call::recorded_bytes`, which walks all steps and so is not left to the writer.
+    pub(in crate::node) call: SessionCall,
+    /// `SessionCall::recorded_bytes`, which walks all steps and so is not left to the writer.
     pub(in crate::node) recorded_bytes: usize,
     pub(in crate::node) ticket: Arc<Ticket>,
     /// The last change that the transaction's snapshot holds, if it has read one.
     pub(in crate::node) read_at: Option<EntryId>,
     /// The writer fills this each time it runs the call. It counts once the caller has its answer.
-    pub(in crate::node) called: Mutex<Option<Called>>,
+    pub(in crate::node) called: Mutex<Option<CallResult>>,
 }
 
 impl Errand {

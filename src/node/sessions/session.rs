@@ -11,7 +11,7 @@ pub(crate) use super::batch::SessionError;
 pub(in crate::node) use super::batch::{Need, Progress};
 use super::errand::{Errand, LOST, Ticket, lost};
 pub(crate) use super::visit::Visit;
-use crate::db::calls::{Call, Called, End};
+use crate::db::calls::{SessionCall, CallResult, CallEnd};
 use crate::db::class::StatementClass;
 use crate::db::readers::Readers;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
@@ -360,7 +360,7 @@ impl Session {
             Transaction::Reading(reading) => (None, Some(reading)),
             Transaction::None | Transaction::Lost(_) => (None, None),
         };
-        let call = Call {
+        let call = SessionCall {
             steps: Arc::clone(&progress.steps),
             succeeded: progress.succeeded.clone(),
             context: self.context.clone(),
@@ -409,21 +409,21 @@ impl Session {
         &mut self,
         (progress, visit): (&mut Progress, &mut Visit),
         errand: &Errand,
-        called: Called,
+        called: CallResult,
     ) {
-        let Called { done, context, results, end, .. } = called;
+        let CallResult { done, context, results, end, .. } = called;
         done.into_iter().for_each(|done| self.finish_step(progress, done));
         (self.context, visit.results) = (context, results);
         visit.charge_results();
-        visit.has_committed |= end == End::Committed;
+        visit.has_committed |= end == CallEnd::Committed;
         match end {
-            End::Committed | End::RolledBack => self.transaction = Transaction::None,
-            End::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
-            End::Aborted => {
+            CallEnd::Committed | CallEnd::RolledBack => self.transaction = Transaction::None,
+            CallEnd::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
+            CallEnd::Aborted => {
                 self.lose(lost(LOST, "a statement has failed and could not be undone alone"));
                 self.end_lost(progress.steps[progress.done.len() - 1].class());
             }
-            End::Stale => {}
+            CallEnd::Stale => {}
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum Kept {
 
 /// Builds the entry for a batch.
 pub(super) fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
-    let Drafted { applied, trails, checksums, has_changes, event_bytes, .. } = drafted;
+    let Drafted { applied, effects: trails, checksums, has_changes, event_bytes, .. } = drafted;
     let returns_rows = |request: &Request| match &request.job {
         Job::Batch(batch) => batch.returns_rows,
         Job::Script(_) | Job::Call(_) => false,
@@ -69,7 +69,7 @@ fn asked(request: &Request, applied: &Applied, trail: Option<&RequestEffects>) -
         Job::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
         Job::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
         Job::Script(staged) => {
-            let redact = if outcomes.contains(&None) { redact::idle_sql } else { redact::script };
+            let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
             Asked { payload: beginning_of(staged, redact), outcomes }
         }
         Job::Call(errand) => errand.take_asked(),

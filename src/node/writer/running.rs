@@ -252,7 +252,7 @@ impl Writer {
         if self.machine.draft_bytes()
             > DRAFT_BYTES_KEPT_MAX.min(self.board.writer.room().free_bytes / 8)
         {
-            self.machine.shed_draft();
+            self.machine.evict_draft();
         }
         let body_bytes = if bytes > changes_in_entry_max() { bytes } else { 0 };
         self.check_room_for(drafted, bytes + before.first().map_or(Ok(0), bytes_of)?, body_bytes)
@@ -274,10 +274,10 @@ impl Writer {
             all.push(match job {
                 Job::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &terms.key);
-                    let keyed = |key| apply::Request::Keyed(task, key);
-                    key.as_deref().map_or(apply::Request::Batch(task), keyed)
+                    let keyed = |key| apply::DraftRequest::Keyed(task, key);
+                    key.as_deref().map_or(apply::DraftRequest::Batch(task), keyed)
                 }
-                Job::Call(errand) => apply::Request::Call(stamp, &errand.call),
+                Job::Call(errand) => apply::DraftRequest::Call(stamp, &errand.call),
                 Job::Script(staged) => {
                     let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
                     return Ok((vec![drafted], 1));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Writer;
 use crate::command::Asked;
-use crate::db::calls::{Called, End};
+use crate::db::calls::{CallResult, CallEnd};
 use crate::db::session::{SessionStepResult, StepError};
 use crate::flaw::{Flaw, planted};
 use crate::node::board::Holding;
@@ -74,7 +74,7 @@ impl Writer {
     }
 
     fn shows_only_committed(&self) -> bool {
-        self.machine.is_level() || planted(Flaw::ShowsUncommitted)
+        self.machine.is_caught_up() || planted(Flaw::ShowsUncommitted)
     }
 
     /// Deals with a call that has run and is in no entry.
@@ -162,7 +162,7 @@ impl Writer {
 
     /// Drops a draft that builds on an entry which the log has refused.
     pub(super) fn drop_draft_if_orphaned(&mut self) {
-        if self.is_idle() && self.detaching.is_none() && !self.machine.is_level() {
+        if self.is_idle() && self.detaching.is_none() && !self.machine.is_caught_up() {
             self.machine.drop_draft();
         }
     }
@@ -184,11 +184,11 @@ impl Writer {
         if planted(Flaw::WritesOnStaleRead) {
             return Some(request);
         }
-        *os::lock(called) = Some(Called {
+        *os::lock(called) = Some(CallResult {
             done: vec![SessionStepResult::Failed(StepError::new("SQLITE_BUSY", STALE))],
             context: call.context.after_failure(&call.rest()[0].statement.sql),
             results: call.results,
-            end: End::Stale,
+            end: CallEnd::Stale,
             asked: Asked::default(),
         });
         request.answer_without_entry();

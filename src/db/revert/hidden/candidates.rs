@@ -181,7 +181,7 @@ impl<'p> ReplayCandidates<'p> {
         }
         let is_full = self.bytes > memory::scaled(BYTES_MAX);
         if is_full {
-            write.sql = redact::idle_sql(&write.sql);
+            write.sql = redact::no_op_sql(&write.sql);
             (write.parameters, write.is_exact) = (Vec::new(), false);
         }
         if write.matched == RowsMatched::None && !write.is_exact {

@@ -40,7 +40,7 @@ impl Renames {
 
     pub(super) fn note_write(&mut self, mut write: ReplayCandidate) {
         if self.bytes > BYTES_MAX {
-            (write.sql, write.parameters) = (redact::idle_sql(&write.sql), Vec::new());
+            (write.sql, write.parameters) = (redact::no_op_sql(&write.sql), Vec::new());
         }
         self.writes.entry(write.text()).or_insert_with_key(|text| {
             self.bytes += size_of::<ReplayCandidate>() + 2 * text.len();

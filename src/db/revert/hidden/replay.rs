@@ -102,7 +102,7 @@ impl ScratchReplay<'_> {
         ))?;
         for (stage, schema) in [(GONE, &preview.new), (MADE, &preview.old)] {
             self.execute(&format!("CREATE TABLE {stage}(id,n,own,other,{columns})"))?;
-            self.applier.unguarded(|scratch| fill(stage, shape, schema, scratch))?;
+            self.applier.as_trusted(|scratch| fill(stage, shape, schema, scratch))?;
             self.execute(&format!(
                 "UPDATE {stage} SET other=NULL; CREATE INDEX {stage}_key ON {stage}({})",
                 self.staged_key("")
@@ -311,17 +311,17 @@ impl ScratchReplay<'_> {
     }
 
     fn execute(&mut self, sql: &str) -> rusqlite::Result<()> {
-        self.applier.unguarded(|scratch| scratch.execute_batch(sql))
+        self.applier.as_trusted(|scratch| scratch.execute_batch(sql))
     }
 
     /// `rows` is the rest of a query.
     fn has(&mut self, rows: &str) -> rusqlite::Result<bool> {
-        self.applier.unguarded(|it| it.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([]))
+        self.applier.as_trusted(|it| it.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([]))
     }
 
     /// Adds the statements whose numbers a query gives.
     fn list_statements(&mut self, query: &str, named: &mut StatementList) -> rusqlite::Result<()> {
-        self.applier.unguarded(|scratch| {
+        self.applier.as_trusted(|scratch| {
             for number in scratch.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
                 let write = &self.table.writes[number? as usize];
                 if write.may_hide {
@@ -338,7 +338,7 @@ impl ScratchReplay<'_> {
         let columns = staged("", values.len()).join(",");
         writeln!(sql, "CREATE TEMP TABLE {name}({columns},UNIQUE({columns}));")?;
         let query = format!("SELECT {} FROM {rows}", values.join(","));
-        self.applier.unguarded(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
+        self.applier.as_trusted(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
         Ok(TempTableSql { name, sql })
     }
 }

@@ -79,7 +79,7 @@ fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
     let play = |(sql, entry): (&str, u64)| {
         let total = live.total_changes();
         live.prepare(sql).unwrap().query_map([], |_| Ok(())).unwrap().for_each(Result::unwrap);
-        let sql = if live.total_changes() == total { redact::idle_sql(sql) } else { sql.into() };
+        let sql = if live.total_changes() == total { redact::no_op_sql(sql) } else { sql.into() };
         json!({ "entry": entry, "sql": sql, "rows": live.changes() })
     };
     later.split("; ").zip(8..).map(play).collect()

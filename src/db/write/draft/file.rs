@@ -9,33 +9,33 @@ use std::{io, ptr};
 
 use rusqlite::ffi;
 
-use super::{Draft, Scratch};
+use super::{Draft, SpooledFile};
 use crate::db::run::fault::{PageCorruption, note_disk_full};
 use crate::db::run::{meanwhile, vfs};
 use crate::os;
 
 /// The state that the VFS needs to open a draft's files.
 #[derive(Clone)]
-pub(in crate::db) struct Files {
+pub(in crate::db) struct DraftFiles {
     pub(in crate::db) draft: Arc<Mutex<Draft>>,
     pub(in crate::db) folder: PathBuf,
 }
 
 /// The storage behind an open file.
-enum Content {
+enum FileStorage {
     Database(Arc<Mutex<Draft>>),
-    Journal(Scratch),
+    Journal(SpooledFile),
 }
 
 /// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
 #[repr(C)]
-struct File {
+struct DraftFile {
     base: ffi::sqlite3_file,
-    content: *mut Content,
+    content: *mut FileStorage,
 }
 
 /// Bytes that SQLite must set aside for an open file.
-pub(in crate::db) const FILE_BYTES: usize = size_of::<File>();
+pub(in crate::db) const FILE_BYTES: usize = size_of::<DraftFile>();
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xClose: Some(close),
@@ -51,21 +51,21 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
 /// # Safety
 /// `file` must point to [`FILE_BYTES`] bytes allocated by SQLite.
 pub(in crate::db) unsafe fn open(
-    files: &Files,
+    files: &DraftFiles,
     file: *mut ffi::sqlite3_file,
     flags: c_int,
 ) -> Option<c_int> {
     let content = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
-        Content::Database(Arc::clone(&files.draft))
+        FileStorage::Database(Arc::clone(&files.draft))
     } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
-        Content::Journal(Scratch::new(Path::new(&files.folder)))
+        FileStorage::Journal(SpooledFile::new(Path::new(&files.folder)))
     } else {
         return None;
     };
     let content = Box::into_raw(Box::new(content));
     let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
     // SAFETY: the caller guarantees that `file` is large enough.
-    unsafe { ptr::write(file.cast::<File>(), File { base, content }) };
+    unsafe { ptr::write(file.cast::<DraftFile>(), DraftFile { base, content }) };
     Some(ffi::SQLITE_OK)
 }
 
@@ -88,14 +88,14 @@ fn code(result: io::Result<()>, other: c_int) -> c_int {
 ///
 /// # Safety
 /// `file` must come from `open`, still be open, and be used by one thread at a time.
-unsafe fn content<'a>(file: *mut ffi::sqlite3_file) -> &'a mut Content {
+unsafe fn content<'a>(file: *mut ffi::sqlite3_file) -> &'a mut FileStorage {
     // SAFETY: the caller guarantees an open file and exclusive access.
-    unsafe { &mut *(*file.cast::<File>()).content }
+    unsafe { &mut *(*file.cast::<DraftFile>()).content }
 }
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     // SAFETY: SQLite closes a file once, and uses it no more.
-    drop(unsafe { Box::from_raw((*file.cast::<File>()).content) });
+    drop(unsafe { Box::from_raw((*file.cast::<DraftFile>()).content) });
     ffi::SQLITE_OK
 }
 
@@ -109,8 +109,8 @@ unsafe extern "C" fn read(
     let (into, at) = (unsafe { vfs::zeroed(into, length) }, at.cast_unsigned());
     // SAFETY: as for `content`.
     let read = match unsafe { content(file) } {
-        Content::Database(draft) => os::lock(draft).read_at(into, at),
-        Content::Journal(scratch) => scratch.read_at(into, at),
+        FileStorage::Database(draft) => os::lock(draft).read_at(into, at),
+        FileStorage::Journal(scratch) => scratch.read_at(into, at),
     };
     match read {
         Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
@@ -135,8 +135,8 @@ unsafe extern "C" fn write(
     let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), length) };
     // SAFETY: as for `content`.
     let written = match unsafe { content(file) } {
-        Content::Database(draft) => os::lock(draft).write_at(bytes, at),
-        Content::Journal(scratch) => scratch.write_at(bytes, at),
+        FileStorage::Database(draft) => os::lock(draft).write_at(bytes, at),
+        FileStorage::Journal(scratch) => scratch.write_at(bytes, at),
     };
     code(written, ffi::SQLITE_IOERR_WRITE)
 }
@@ -144,11 +144,11 @@ unsafe extern "C" fn write(
 unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3_int64) -> c_int {
     // SAFETY: as for `content`.
     let cut = match unsafe { content(file) } {
-        Content::Database(draft) => {
+        FileStorage::Database(draft) => {
             os::lock(draft).truncate(length.cast_unsigned());
             Ok(())
         }
-        Content::Journal(scratch) => scratch.truncate(length.cast_unsigned()),
+        FileStorage::Journal(scratch) => scratch.truncate(length.cast_unsigned()),
     };
     code(cut, ffi::SQLITE_IOERR_TRUNCATE)
 }
@@ -156,8 +156,8 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3
 unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
     // SAFETY: as for `content`.
     let length = match unsafe { content(file) } {
-        Content::Database(draft) => Ok(os::lock(draft).length),
-        Content::Journal(scratch) => scratch.len(),
+        FileStorage::Database(draft) => Ok(os::lock(draft).length),
+        FileStorage::Journal(scratch) => scratch.len(),
     };
     // SAFETY: SQLite passes a valid output pointer.
     let told = length.map(|length| unsafe { *size = length.cast_signed() });

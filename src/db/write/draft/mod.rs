@@ -17,13 +17,13 @@ use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::path::Path;
 
-use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
+use super::changes::{ChainChecksum, ChangeEncoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use crate::db::cache::WriteBackCache;
 use crate::db::cache::ReadPurpose::{self, Change};
 use crate::os;
 
-pub(in crate::db) use file::{FILE_BYTES, Files, open};
-pub(in crate::db) use scratch::Scratch;
+pub(in crate::db) use file::{FILE_BYTES, DraftFiles, open};
+pub(in crate::db) use scratch::SpooledFile;
 
 /// Already applied pages kept in the overlay, because later requests often change them again.
 const APPLIED_VERSIONS_MAX: usize = 256;
@@ -47,7 +47,7 @@ const PAGE_SIZE_AT: u64 = 16;
 
 /// A page stored in the overlay.
 #[derive(Clone, Copy)]
-struct Version {
+struct OverlayPage {
     /// Offset in the scratch file, in pages.
     slot: u64,
     /// The batch that wrote it.
@@ -56,8 +56,8 @@ struct Version {
 
 /// A finished batch that is not yet applied to the database.
 #[derive(Clone, Copy)]
-struct Taken {
-    step: Step,
+struct PendingBatch {
+    step: ChainStep,
     /// Page count after the batch. `pages_min` is the lowest count during the batch.
     pages: u32,
     pages_min: u32,
@@ -66,15 +66,15 @@ struct Taken {
 }
 
 /// The part of the current batch that is kept so far. It can still become a batch of its own.
-struct Kept {
+struct BatchPrefix {
     /// The pages written, each with its previous version.
-    written: BTreeMap<u32, Option<Version>>,
+    written: BTreeMap<u32, Option<OverlayPage>>,
     /// As in `PendingBatch`.
     pages: u32,
     pages_min: u32,
 }
 
-impl Kept {
+impl BatchPrefix {
     fn nothing(pages: u32) -> Self {
         Self { written: BTreeMap::new(), pages, pages_min: pages }
     }
@@ -89,21 +89,21 @@ pub(in crate::db) struct Draft {
     is_resized: bool,
     /// Whether the overlay lacks pages of unapplied batches. Nothing may run until they are
     /// applied.
-    is_shed: bool,
+    is_evicted: bool,
     /// Bytes of the file that SQLite sees. With smaller pages, it can end inside one of ours.
     length: u64,
     /// Pages in the database.
     base_pages: u32,
     /// Finished batches that are not yet applied, oldest first.
-    ahead: VecDeque<Taken>,
+    ahead: VecDeque<PendingBatch>,
     /// The draft's page count. `pages_min` is the lowest count since the last `keep`.
     pages: u32,
     pages_min: u32,
-    versions: BTreeMap<u32, Version>,
-    kept: Kept,
+    versions: BTreeMap<u32, OverlayPage>,
+    kept: BatchPrefix,
     /// Pages written since the last `keep`, each with its previous version.
-    written: BTreeMap<u32, Option<Version>>,
-    bytes: Scratch,
+    written: BTreeMap<u32, Option<OverlayPage>>,
+    bytes: SpooledFile,
     /// Unused slots in `bytes`. `slots` is the total number of slots.
     free: Vec<u64>,
     slots: u64,
@@ -112,43 +112,43 @@ pub(in crate::db) struct Draft {
     /// Number of the current batch. `first_unapplied` is the number of the first unapplied batch.
     batch: u64,
     first_unapplied: u64,
-    chain: Chain,
+    chain: ChainChecksum,
     /// A random value that distinguishes this draft's steps from those of other drafts.
-    mark: u64,
+    nonce: u64,
 }
 
 /// The chain checksums before and after one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) struct Step {
-    pub(super) from: Chain,
-    pub(super) to: Chain,
+pub(in crate::db) struct ChainStep {
+    pub(super) from: ChainChecksum,
+    pub(super) to: ChainChecksum,
 }
 
 impl Draft {
     /// Creates an empty overlay on the current database.
-    pub(super) fn new(base: WriteBackCache, folder: &Path, chain: Chain) -> Self {
+    pub(super) fn new(base: WriteBackCache, folder: &Path, chain: ChainChecksum) -> Self {
         let (page_bytes, pages) = (base.version().page_bytes(), base.version().pages);
         Self {
             base,
             page_bytes,
             is_resized: false,
-            is_shed: false,
+            is_evicted: false,
             length: u64::from(pages) * page_bytes as u64,
             base_pages: pages,
             ahead: VecDeque::new(),
             pages,
             pages_min: pages,
             versions: BTreeMap::new(),
-            kept: Kept::nothing(pages),
+            kept: BatchPrefix::nothing(pages),
             written: BTreeMap::new(),
-            bytes: Scratch::new(folder),
+            bytes: SpooledFile::new(folder),
             free: Vec::new(),
             slots: 0,
             versions_max: APPLIED_VERSIONS_MAX,
             batch: 0,
             first_unapplied: 0,
             chain,
-            mark: os::random_u64(),
+            nonce: os::random_u64(),
         }
     }
 
@@ -174,7 +174,7 @@ impl Draft {
     }
 
     /// Ends the batch and encodes its changes. Returns its step and whether any page changed.
-    pub(super) fn take(&mut self, into: &mut dyn Write) -> io::Result<(Step, bool)> {
+    pub(super) fn take(&mut self, into: &mut dyn Write) -> io::Result<(ChainStep, bool)> {
         self.keep();
         if let Some(page_bytes) = self.new_page_bytes()? {
             self.is_resized = true;
@@ -185,14 +185,14 @@ impl Draft {
 
     /// Like `take`, but the writes since the last `keep` begin the next batch. The kept part must
     /// not have changed the page size.
-    pub(super) fn take_kept(&mut self, into: &mut dyn Write) -> io::Result<(Step, bool)> {
+    pub(super) fn take_kept(&mut self, into: &mut dyn Write) -> io::Result<(ChainStep, bool)> {
         let (from, pages) = (self.chain, self.kept.pages);
-        let Kept { mut written, pages_min, .. } =
-            std::mem::replace(&mut self.kept, Kept::nothing(pages));
-        let mark = self.mark.wrapping_add(self.batch);
+        let BatchPrefix { mut written, pages_min, .. } =
+            std::mem::replace(&mut self.kept, BatchPrefix::nothing(pages));
+        let nonce = self.nonce.wrapping_add(self.batch);
         let bytes = written.len().saturating_mul(self.page_bytes).min(BUFFER_BYTES_MAX);
         let into = BufWriter::with_capacity(bytes, into);
-        let mut encoder = Encoder::new(into, from, (self.page_bytes, pages), mark)?;
+        let mut encoder = ChangeEncoder::new(into, from, (self.page_bytes, pages), nonce)?;
         let (mut before, mut after) = (vec![0; self.page_bytes], vec![0; self.page_bytes]);
         // Pages that were truncated and then regrown are zero unless they were written.
         for number in pages_min + 1..=pages {
@@ -216,8 +216,8 @@ impl Draft {
         let (mut into, to, has_changes) = encoder.finish()?;
         into.flush()?;
         self.free.extend(written.into_values().flatten().map(|version| version.slot));
-        let step = Step { from, to };
-        self.ahead.push_back(Taken { step, pages, pages_min, frames });
+        let step = ChainStep { from, to };
+        self.ahead.push_back(PendingBatch { step, pages, pages_min, frames });
         self.batch += 1;
         self.chain = to;
         for number in self.written.keys() {
@@ -238,10 +238,10 @@ impl Draft {
     }
 
     /// Encodes all pages in their new size, compared with zeros.
-    fn take_whole(&self, into: &mut dyn Write, page_bytes: usize) -> io::Result<Step> {
+    fn take_whole(&self, into: &mut dyn Write, page_bytes: usize) -> io::Result<ChainStep> {
         let pages = u32::try_from(self.length / page_bytes as u64).map_err(io::Error::other)?;
-        let (size, mark) = ((page_bytes, pages), self.mark.wrapping_add(self.batch));
-        let mut encoder = Encoder::new(BufWriter::new(into), self.chain, size, mark)?;
+        let (size, nonce) = ((page_bytes, pages), self.nonce.wrapping_add(self.batch));
+        let mut encoder = ChangeEncoder::new(BufWriter::new(into), self.chain, size, nonce)?;
         let (zeros, mut page) = (vec![0; page_bytes], vec![0; page_bytes]);
         for number in 1..=pages {
             self.read_at(&mut page, u64::from(number - 1) * page_bytes as u64)?;
@@ -253,7 +253,7 @@ impl Draft {
         }
         let (mut into, to, _) = encoder.finish()?;
         into.flush()?;
-        Ok(Step { from: self.chain, to })
+        Ok(ChainStep { from: self.chain, to })
     }
 
     pub(super) fn is_resized(&self) -> bool {
@@ -262,12 +262,12 @@ impl Draft {
 
     /// Records that the database has applied `step`. Returns false if that is not the oldest
     /// pending step, in which case the draft must be dropped.
-    pub(in crate::db) fn note_applied(&mut self, step: Step) -> bool {
-        let Some(taken) = self.ahead.pop_front_if(|taken| taken.step == step) else { return false };
-        self.base_pages = taken.pages;
+    pub(in crate::db) fn note_applied(&mut self, step: ChainStep) -> bool {
+        let Some(pending) = self.ahead.pop_front_if(|pending| pending.step == step) else { return false };
+        self.base_pages = pending.pages;
         self.first_unapplied += 1;
         // A rollback leaves few versions in a large file, so the file's size counts too.
-        if self.is_shed || self.versions.len() > self.versions_max || self.bytes.is_spilled() {
+        if self.is_evicted || self.versions.len() > self.versions_max || self.bytes.is_spilled() {
             let first_unapplied = self.first_unapplied;
             let free = &mut self.free;
             self.versions.retain(|_, version| {
@@ -279,22 +279,22 @@ impl Draft {
             });
             self.versions_max = APPLIED_VERSIONS_MAX + 2 * self.versions.len();
             if self.versions.is_empty() && self.written_bytes() == 0 {
-                self.shed();
+                self.evict();
             }
         }
         true
     }
 
     /// Frees the overlay between two batches. The database has the pages once it has caught up.
-    pub(super) fn shed(&mut self) {
-        self.is_shed = !self.is_level() && (self.is_shed || !self.versions.is_empty());
+    pub(super) fn evict(&mut self) {
+        self.is_evicted = !self.is_caught_up() && (self.is_evicted || !self.versions.is_empty());
         (self.versions, self.slots, self.free) = (BTreeMap::new(), 0, Vec::new());
         // Truncating to zero only closes the file, so it cannot fail.
         drop(self.bytes.truncate(0));
     }
 
-    pub(super) fn is_shed(&self) -> bool {
-        self.is_shed
+    pub(super) fn is_evicted(&self) -> bool {
+        self.is_evicted
     }
 
     /// Bytes of pages that were written since the last batch.
@@ -308,12 +308,12 @@ impl Draft {
     }
 
     /// Bytes that the finished batches add to the disk: when applied, and in the next checkpoint.
-    pub(super) fn room_needed(&self) -> (u64, u64) {
+    pub(super) fn space_needed(&self) -> (u64, u64) {
         if self.is_resized {
             return (self.length, 0);
         }
-        let frames: u64 = self.ahead.iter().map(|taken| taken.frames).sum();
-        let pages = self.ahead.iter().map(|taken| taken.pages).max().unwrap_or(0);
+        let frames: u64 = self.ahead.iter().map(|pending| pending.frames).sum();
+        let pages = self.ahead.iter().map(|pending| pending.pages).max().unwrap_or(0);
         let (grown, size) = (pages.saturating_sub(self.base_pages), self.page_bytes as u64);
         (frames * (size + FRAME_EXTRA_BYTES), u64::from(grown) * size)
     }
@@ -324,13 +324,13 @@ impl Draft {
     }
 
     /// Whether all finished batches have been applied to the database.
-    pub(in crate::db) fn is_level(&self) -> bool {
+    pub(in crate::db) fn is_caught_up(&self) -> bool {
         self.ahead.is_empty()
     }
 
     /// The value of `shared` at the end of the previous batch.
     fn shared_before(&self) -> u32 {
-        let cut = self.ahead.iter().map(|taken| taken.pages_min).min();
+        let cut = self.ahead.iter().map(|pending| pending.pages_min).min();
         self.base_pages.min(cut.unwrap_or(u32::MAX))
     }
 
@@ -343,7 +343,7 @@ impl Draft {
         &self,
         purpose: ReadPurpose,
         number: u32,
-        version: Option<Version>,
+        version: Option<OverlayPage>,
         shared: u32,
         into: &mut [u8],
     ) -> io::Result<()> {

@@ -19,14 +19,14 @@ const BLOCK_BYTES: u64 = 512;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Random-access temporary storage.
-pub(in crate::db) struct Scratch {
+pub(in crate::db) struct SpooledFile {
     /// The folder for the spill file.
     folder: PathBuf,
     memory: Vec<u8>,
     file: Option<File>,
 }
 
-impl Scratch {
+impl SpooledFile {
     pub(in crate::db) fn new(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), memory: Vec::new(), file: None }
     }
@@ -98,8 +98,8 @@ impl Scratch {
     }
 
     /// Returns a reader positioned at the start.
-    pub(in crate::db) fn reader(&self) -> io::BufReader<Reader<'_>> {
-        io::BufReader::with_capacity(BUFFER_BYTES, Reader { scratch: self, at: 0 })
+    pub(in crate::db) fn reader(&self) -> io::BufReader<SpooledReader<'_>> {
+        io::BufReader::with_capacity(BUFFER_BYTES, SpooledReader { scratch: self, at: 0 })
     }
 
     fn file(&mut self) -> io::Result<&File> {
@@ -114,7 +114,7 @@ impl Scratch {
 }
 
 /// Appends to the data.
-impl Write for Scratch {
+impl Write for SpooledFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_at(bytes, self.len()?)?;
         Ok(bytes.len())
@@ -125,13 +125,13 @@ impl Write for Scratch {
     }
 }
 
-/// A sequential reader of a `Scratch`.
-pub(in crate::db) struct Reader<'s> {
-    scratch: &'s Scratch,
+/// A sequential reader of a `SpooledFile`.
+pub(in crate::db) struct SpooledReader<'s> {
+    scratch: &'s SpooledFile,
     at: u64,
 }
 
-impl Read for Reader<'_> {
+impl Read for SpooledReader<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.scratch.read_at(into, self.at)?;
         self.at += count as u64;
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn it_is_the_same_in_memory_and_on_the_disk() {
         let folder = tempfile::tempdir().unwrap();
-        let mut scratch = Scratch::new(folder.path());
+        let mut scratch = SpooledFile::new(folder.path());
         let far = MEMORY_BYTES_MAX as u64;
         for (at, is_file) in [(3, false), (far, true)] {
             scratch.write_at(b"abc", at).unwrap();

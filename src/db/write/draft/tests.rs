@@ -10,7 +10,7 @@ use crate::chance::Random;
 use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, WriteConnection, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
-use crate::db::write::base::{Base, Changed};
+use crate::db::write::base::{BaseDatabase, StepChanges};
 
 /// Statement templates. `?` is replaced by a random number.
 const STATEMENTS: &[&str] = &[
@@ -40,10 +40,10 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE f USING fts5(x); CREATE VIRTUAL TABLE r USING rtree(id, x0, x1);
     CREATE TABLE log(x); CREATE TRIGGER tr AFTER INSERT ON t BEGIN INSERT INTO log VALUES(new.a); END";
 
-fn begin(base: &Base, folder: &Path, chain: Chain) -> (WriteConnection, Arc<Mutex<Draft>>) {
+fn begin(base: &BaseDatabase, folder: &Path, chain: ChainChecksum) -> (WriteConnection, Arc<Mutex<Draft>>) {
     let draft = Draft::new(base.cache.clone(), folder, chain);
     let draft = Arc::new(Mutex::new(draft));
-    let files = Files { draft: Arc::clone(&draft), folder: folder.to_owned() };
+    let files = DraftFiles { draft: Arc::clone(&draft), folder: folder.to_owned() };
     let settings = WriterSettings::default();
     let writer =
         connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
@@ -72,12 +72,12 @@ fn run(seed: u64) {
         let made = Connection::open(&path).unwrap();
         made.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
     }
-    let mut base = Base::open(&crate::db::files::page_sums::PageSums::of_file(&path)).unwrap();
+    let mut base = BaseDatabase::open(&crate::db::files::page_sums::PageSums::of_file(&path)).unwrap();
     let mut random = Random::new(seed);
-    let mut chain = Chain::default();
+    let mut chain = ChainChecksum::default();
     let (mut writer, mut draft) = begin(&base, folder.path(), chain);
     writer.connection.execute_batch(SCHEMA).unwrap();
-    let mut ahead: VecDeque<(Vec<u8>, Step)> = VecDeque::new();
+    let mut ahead: VecDeque<(Vec<u8>, ChainStep)> = VecDeque::new();
     for batch in 0..120 {
         for _ in 0..random.between(1, 4) {
             let at = usize::try_from(random.below(STATEMENTS.len() as u64)).unwrap();
@@ -104,7 +104,7 @@ fn run(seed: u64) {
             drop(writer);
             ahead.clear();
             (writer, draft) = begin(&base, folder.path(), chain);
-            if chain == Chain::default() {
+            if chain == ChainChecksum::default() {
                 writer.connection.execute_batch(SCHEMA).unwrap();
             }
             continue;
@@ -114,8 +114,8 @@ fn run(seed: u64) {
             let mut sources: Vec<_> =
                 ahead.iter().map(|(changes, step)| (changes.as_slice(), *step)).collect();
             sources.truncate(ahead.len() - stays);
-            let changed = |(changes, step)| Changed { changes, step };
-            let mut steps: Vec<Changed<'_>> =
+            let changed = |(changes, step)| StepChanges { changes, step };
+            let mut steps: Vec<StepChanges<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
             let written = base.write(&mut steps, &|_| Ok(()));
             let count = written

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Range;
 
-use super::{Draft, JOURNAL_BYTES, VERSION_BYTES, Version, WITH_WAL, WITHOUT_WAL};
+use super::{Draft, JOURNAL_BYTES, VERSION_BYTES, OverlayPage, WITH_WAL, WITHOUT_WAL};
 use crate::db::cache::ReadPurpose::Lookup;
 use crate::memory;
 
@@ -82,7 +82,7 @@ impl Draft {
             self.bytes.write_at(bytes, slot * size)?;
         }
         self.written.entry(number).or_insert(known);
-        self.versions.insert(number, Version { slot, batch: self.batch });
+        self.versions.insert(number, OverlayPage { slot, batch: self.batch });
         self.pages = self.pages.max(number);
         Ok(())
     }

@@ -11,15 +11,15 @@ use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::Interrupter;
 
 /// The storage that an applier writes to.
-pub(in crate::db) enum Place {
+pub(in crate::db) enum WriteDestination {
     File(PathBuf),
     /// The leader's draft, with a recorder if changes are captured.
-    Draft(draft::Files, Option<Arc<ChangeRecorder>>),
+    Draft(draft::DraftFiles, Option<Arc<ChangeRecorder>>),
     /// A draft for SQL from the log. All nodes must run it alike, so it has no extensions.
-    Legacy(draft::Files),
+    Legacy(draft::DraftFiles),
 }
 
-impl Place {
+impl WriteDestination {
     pub(super) fn open(
         &self,
         settings: WriterSettings,

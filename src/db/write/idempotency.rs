@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use rusqlite::{Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Applied, Applier, Committed, Task};
+use super::apply::{Applied, Applier, CommittedGroup, Task};
 use crate::command::Value;
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, Rows, StatementResult};
@@ -23,13 +23,13 @@ pub(crate) const TABLE: &str = "quorlite_keys";
 pub(crate) const AGE_SECONDS: i64 = 24 * 3600;
 
 /// The bytes of an answer that take one slot in the table. An ordinary answer takes one.
-const PLACE_BYTES: usize = 256;
+const SLOT_BYTES: usize = 256;
 
 /// The slots of all keys: eleven keys a second for a day. The table then has about 200 MB.
-pub(crate) const PLACES_MAX: i64 = 1_000_000;
+pub(crate) const SLOTS_MAX: i64 = 1_000_000;
 
 /// The newest slots stay whatever their age, because a machine's clock may jump when it is set.
-const PLACES_KEPT: i64 = 1000;
+const SLOTS_KEPT: i64 = 1000;
 
 /// Limit on a kept answer. It holds the counts of about 50,000 statements.
 pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -63,19 +63,19 @@ pub(crate) fn is_key(name: &str) -> bool {
 
 /// The key of a request.
 #[derive(Debug)]
-pub(crate) struct Key {
+pub(crate) struct IdempotencyKey {
     /// Empty if everybody may write.
     pub(crate) user: String,
     pub(crate) name: String,
     /// The SHA-256 of all that decides what the request does.
     pub(crate) request: [u8; 32],
     /// What the last run has found. `None` if the request itself has run.
-    pub(crate) unrun: Mutex<Option<Unrun>>,
+    pub(crate) skip_reason: Mutex<Option<SkipReason>>,
 }
 
 /// Why a request with a key has changed nothing.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Unrun {
+pub(crate) enum SkipReason {
     /// It has run before, with these outcomes.
     Repeat(Vec<Outcome>),
     OtherRequest,
@@ -88,15 +88,15 @@ pub(crate) enum Unrun {
 /// A result as the table keeps it, in JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Kept {
+enum StoredResult {
     Written(i64, u64),
     Failed(String),
-    Rows { columns: Vec<String>, types: Vec<String>, values: Vec<KeptValue> },
+    Rows { columns: Vec<String>, types: Vec<String>, values: Vec<StoredValue> },
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum KeptValue {
+enum StoredValue {
     Null,
     Integer(i64),
     Text(String),
@@ -111,46 +111,46 @@ enum KeptValue {
 
 impl Applier {
     /// Runs a request unless its key is known. If the key cannot be kept, the fault ends the draft.
-    pub(super) fn once(&mut self, task: &Task<'_>, key: &Key) -> Result<Committed, Fault> {
+    pub(super) fn run_once(&mut self, task: &Task<'_>, key: &IdempotencyKey) -> Result<CommittedGroup, Fault> {
         let now = task.stamp.unix_milliseconds / 1000;
         self.start(task.stamp);
-        let unrun = self.unguarded(|connection| find(connection, key, now)).or_else(bad_table)?;
-        let is_new = unrun.is_none();
-        *os::lock(&key.unrun) = unrun;
+        let skip_reason = self.as_trusted(|connection| find(connection, key, now)).or_else(bad_table)?;
+        let is_new = skip_reason.is_none();
+        *os::lock(&key.skip_reason) = skip_reason;
         if !is_new {
             let applied = vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
-            return Ok(Committed { applied, trails: vec![None], ..Committed::default() });
+            return Ok(CommittedGroup { applied, effects: vec![None], ..CommittedGroup::default() });
         }
-        let committed = self.alone(task)?;
+        let committed = self.run_alone(task)?;
         let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
-        let unrun = match encode(outcomes) {
-            Some(answer) => self.keep_key(key, now, &answer)?,
-            None => Some(Unrun::AnswerTooLarge),
+        let skip_reason = match encode(outcomes) {
+            Some(answer) => self.store_key(key, now, &answer)?,
+            None => Some(SkipReason::AnswerTooLarge),
         };
-        let Some(unrun) = unrun else { return Ok(committed) };
-        *os::lock(&key.unrun) = Some(unrun);
+        let Some(skip_reason) = skip_reason else { return Ok(committed) };
+        *os::lock(&key.skip_reason) = Some(skip_reason);
         Err(Fault::new(FaultKind::Unavailable, "its key cannot be kept".to_owned()))
     }
 
-    fn keep_key(&mut self, key: &Key, now: i64, answer: &str) -> Result<Option<Unrun>, Fault> {
+    fn store_key(&mut self, key: &IdempotencyKey, now: i64, answer: &str) -> Result<Option<SkipReason>, Fault> {
         // The database may grow by a key beyond its limit. Else a DELETE with a key could fail.
-        self.growth.limit(&self.writer, 0)?;
+        self.size_limit.limit(&self.writer, 0)?;
         self.begin()?;
         let connection = &self.writer.connection;
-        let places = i64::try_from(answer.len().div_ceil(PLACE_BYTES)).unwrap_or(PLACES_MAX);
+        let slots = i64::try_from(answer.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
         let keep = || {
             if !has_table(connection)? {
                 connection.execute_batch(CREATE)?;
             }
-            let old = (FORGOTTEN_AT_ONCE.max(places), now - AGE_SECONDS, PLACES_KEPT);
+            let old = (FORGOTTEN_AT_ONCE.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
             connection.prepare_cached(FORGET)?.execute(old)?;
-            let row = (places, &key.user, &key.name, now, key.request, answer);
+            let row = (slots, &key.user, &key.name, now, key.request, answer);
             connection.prepare_cached(INSERT)?.execute(row)?;
             self.commit()
         };
-        let unrun = keep().map(|()| None).or_else(bad_table)?;
+        let skip_reason = keep().map(|()| None).or_else(bad_table)?;
         self.rollback()?;
-        self.clean_up().map(|()| unrun)
+        self.clean_up().map(|()| skip_reason)
     }
 }
 
@@ -158,47 +158,47 @@ fn has_table(connection: &Connection) -> rusqlite::Result<bool> {
     connection.table_exists(Some("main"), TABLE)
 }
 
-fn find(connection: &Connection, key: &Key, now: i64) -> rusqlite::Result<Option<Unrun>> {
+fn find(connection: &Connection, key: &IdempotencyKey, now: i64) -> rusqlite::Result<Option<SkipReason>> {
     if !has_table(connection)? {
         return Ok(None);
     }
     let read = |row: &rusqlite::Row<'_>| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, String>(1)?));
     match connection.prepare_cached(FIND)?.query_row((&key.user, &key.name), read).optional()? {
-        Some((request, _)) if request != key.request => Ok(Some(Unrun::OtherRequest)),
+        Some((request, _)) if request != key.request => Ok(Some(SkipReason::OtherRequest)),
         Some((_, answer)) => Ok(Some(decode(&answer).map_or_else(
-            || Unrun::BadTable("the answer of this key was changed".to_owned()),
-            Unrun::Repeat,
+            || SkipReason::BadTable("the answer of this key was changed".to_owned()),
+            SkipReason::Repeat,
         ))),
         None => {
             let mut is_full = connection.prepare_cached(IS_FULL)?;
-            let is_full = is_full.query_row((PLACES_MAX, now - AGE_SECONDS), |row| row.get(0));
-            Ok((is_full.optional()? == Some(true)).then_some(Unrun::TableFull))
+            let is_full = is_full.query_row((SLOTS_MAX, now - AGE_SECONDS), |row| row.get(0));
+            Ok((is_full.optional()? == Some(true)).then_some(SkipReason::TableFull))
         }
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is given to `or_else`")]
-fn bad_table(error: rusqlite::Error) -> Result<Option<Unrun>, Fault> {
-    fault::classify(&error).map(|message| Some(Unrun::BadTable(message)))
+fn bad_table(error: rusqlite::Error) -> Result<Option<SkipReason>, Fault> {
+    fault::classify(&error).map(|message| Some(SkipReason::BadTable(message)))
 }
 
 /// Returns `None` if the answer is too large to keep.
 fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<String> {
     let value = |value: &Value| match value {
-        Value::Null => KeptValue::Null,
-        Value::Integer(integer) => KeptValue::Integer(*integer),
-        Value::Real(real) => KeptValue::Real { real: format!("{real:?}") },
-        Value::Text(text) => KeptValue::Text(text.clone()),
-        Value::Blob(bytes) => KeptValue::Blob { blob: STANDARD.encode(bytes) },
+        Value::Null => StoredValue::Null,
+        Value::Integer(integer) => StoredValue::Integer(*integer),
+        Value::Real(real) => StoredValue::Real { real: format!("{real:?}") },
+        Value::Text(text) => StoredValue::Text(text.clone()),
+        Value::Blob(bytes) => StoredValue::Blob { blob: STANDARD.encode(bytes) },
     };
     let result = |outcome: &Outcome| match &outcome.result {
         StatementResult::Written { last_insert_id, rows_affected } => {
-            Kept::Written(*last_insert_id, *rows_affected)
+            StoredResult::Written(*last_insert_id, *rows_affected)
         }
-        StatementResult::Failed(message) => Kept::Failed(message.clone()),
+        StatementResult::Failed(message) => StoredResult::Failed(message.clone()),
         StatementResult::Rows(Rows { columns, declared, values }) => {
             let values = values.iter().map(value).collect();
-            Kept::Rows { columns: columns.clone(), types: declared.clone(), values }
+            StoredResult::Rows { columns: columns.clone(), types: declared.clone(), values }
         }
     };
     // The JSON is copied twice more, so what is far too large is not even encoded.
@@ -211,19 +211,19 @@ fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<Str
 
 fn decode(answer: &str) -> Option<Vec<Outcome>> {
     let value = |kept| match kept {
-        KeptValue::Null => Some(Value::Null),
-        KeptValue::Integer(integer) => Some(Value::Integer(integer)),
-        KeptValue::Text(text) => Some(Value::Text(text)),
-        KeptValue::Real { real } => real.parse().ok().map(Value::Real),
-        KeptValue::Blob { blob } => STANDARD.decode(blob).ok().map(Value::Blob),
+        StoredValue::Null => Some(Value::Null),
+        StoredValue::Integer(integer) => Some(Value::Integer(integer)),
+        StoredValue::Text(text) => Some(Value::Text(text)),
+        StoredValue::Real { real } => real.parse().ok().map(Value::Real),
+        StoredValue::Blob { blob } => STANDARD.decode(blob).ok().map(Value::Blob),
     };
     let outcome = |kept| {
         let result = match kept {
-            Kept::Written(last_insert_id, rows_affected) => {
+            StoredResult::Written(last_insert_id, rows_affected) => {
                 StatementResult::Written { last_insert_id, rows_affected }
             }
-            Kept::Failed(message) => StatementResult::Failed(message),
-            Kept::Rows { columns, types, values } => {
+            StoredResult::Failed(message) => StatementResult::Failed(message),
+            StoredResult::Rows { columns, types, values } => {
                 let values: Vec<_> = values.into_iter().map(value).collect::<Option<_>>()?;
                 let is_whole = values.len().is_multiple_of(columns.len());
                 if !is_whole || types.len() != columns.len() {
@@ -234,7 +234,7 @@ fn decode(answer: &str) -> Option<Vec<Outcome>> {
         };
         Some(Outcome { result, seconds: None })
     };
-    serde_json::from_str::<Vec<Kept>>(answer).ok()?.into_iter().map(outcome).collect()
+    serde_json::from_str::<Vec<StoredResult>>(answer).ok()?.into_iter().map(outcome).collect()
 }
 
 #[cfg(test)]
