@@ -84,4 +84,4 @@ pub(crate) use sql::{class, nesting, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
 pub(crate) use write::{calls, mirror, idempotency, redact};
-pub(crate) use write_back::Goal;
+pub(crate) use write_back::WriteBackGoal;

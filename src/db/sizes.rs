@@ -52,7 +52,7 @@ impl StateMachine {
 
     /// Truncates a fully checkpointed WAL to free disk space.
     pub fn shrink_wal(&mut self) -> Result<(), Fault> {
-        self.settle()?;
+        self.finish_write_back()?;
         self.base.reserved_bytes = 0;
         self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::of(&error))
     }

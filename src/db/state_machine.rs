@@ -174,7 +174,7 @@ impl StateMachine {
     /// # Errors
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
-        self.settle()?;
+        self.finish_write_back()?;
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
             .map_err(|error| error.fault())?;
         self.switch_to(&path, standing)
@@ -182,7 +182,7 @@ impl StateMachine {
 
     /// Switches to the file that the mark now names.
     pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
-        (self.standing, self.drafting, self.write_back.owed) = (standing, None, None);
+        (self.standing, self.drafting, self.write_back.pending_mark) = (standing, None, None);
         // The mark no longer names the old database, so a failure here needs a restart.
         let base = BaseDatabase::open(self.marked.sums())
             .map_err(|fault| Fault { needs_restart: true, ..fault })?;
@@ -303,7 +303,7 @@ impl StateMachine {
         &mut self,
         work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>,
     ) -> Result<T, Fault> {
-        self.settle()?;
+        self.finish_write_back()?;
         if self.cached_bytes() > 0 {
             self.flush()?;
         }

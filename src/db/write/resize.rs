@@ -41,7 +41,7 @@ impl StateMachine {
     }
 
     fn take_over(&mut self, entry: &PagesTask<'_>, file: &Path) -> Result<(), Fault> {
-        self.settle()?;
+        self.finish_write_back()?;
         let mut after = self.standing_after(entry.id, entry.stamp);
         after.chain = Some(entry.pages.to);
         after.settings.foreign_keys = entry.pages.foreign_keys;

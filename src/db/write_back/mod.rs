@@ -25,10 +25,10 @@ const PAGES_PER_CHANGED: usize = 2;
 
 /// If the cache fills up during a sync, entries pause for a multiple of this for each changed page.
 /// Writes then slow down to the pace of the disk, and do not stop at a full cache.
-const BRAKE_PER_PAGE: Duration = Duration::from_micros(10);
+const PAUSE_PER_PAGE: Duration = Duration::from_micros(10);
 
 /// The longest such pause. The writer saves no entry and no vote meanwhile.
-const BRAKE_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The least pages in a slice of a flush. They take a quarter of a millisecond.
 const FLUSHED_PAGES_MIN: usize = 32;
@@ -45,7 +45,7 @@ const POLL_EVERY: Duration = Duration::from_millis(2);
 
 /// How far the pages are to get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Goal {
+pub(crate) enum WriteBackGoal {
     Flush,
     Checkpoint,
 }
@@ -55,22 +55,22 @@ pub(super) struct WriteBack {
     /// The size at which the cache wants a checkpoint. It takes twice as much. 0 turns it off.
     bytes_max: u64,
     /// The work under way, and the position in the log that it writes.
-    run: Option<(Stage, Standing)>,
+    run: Option<(WriteBackPhase, Standing)>,
     /// Pages that entries have changed since the last slice.
     changed: usize,
     /// The end of the last checkpoint, or the failure of a flush, until the writer takes it.
     ended: Option<Result<Checkpoint, Fault>>,
     /// Set after a failed checkpoint, whose mark may have to be written before the next
     /// transaction.
-    pub(super) owed: Option<Standing>,
-    assistant: Assistant,
+    pub(super) pending_mark: Option<Standing>,
+    background: Assistant,
 }
 
-enum Stage {
-    Flushing(Option<Flush>, Goal),
+enum WriteBackPhase {
+    Flushing(Option<Flush>, WriteBackGoal),
     Marking(Aside<(Marked, Result<Draining, CheckpointError>)>),
     Copying(Copying),
-    CopyingAside(Aside<Copying>),
+    CopyingInBackground(Aside<Copying>),
     Syncing(Aside<(Marked, Result<Checkpoint, CheckpointError>)>),
 }
 
@@ -79,24 +79,24 @@ struct Copying {
     slices: SlicedCheckpoint,
     since: Instant,
     /// Whether the background thread has had its turn.
-    was_aside: bool,
+    ran_in_background: bool,
 }
 
 /// How much one slice does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Pace {
+struct SliceBudget {
     pages: usize,
     /// How long it waits for a sync.
-    brake: Duration,
+    pause: Duration,
 }
 
-impl Pace {
+impl SliceBudget {
     /// The fuller the cache is, the larger are the slices and the longer the pauses.
     fn of(changed: usize, cached: usize, cached_max: usize) -> Self {
-        let urge = (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
-        let brakes = changed.saturating_mul((urge - PAGES_PER_CHANGED).saturating_pow(2));
-        let brake = BRAKE_PER_PAGE.saturating_mul(u32::try_from(brakes).unwrap_or(u32::MAX));
-        Self { pages: changed.saturating_mul(urge), brake: brake.min(BRAKE_MAX) }
+        let pressure = (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
+        let pauses = changed.saturating_mul((pressure - PAGES_PER_CHANGED).saturating_pow(2));
+        let pause = PAUSE_PER_PAGE.saturating_mul(u32::try_from(pauses).unwrap_or(u32::MAX));
+        Self { pages: changed.saturating_mul(pressure), pause: pause.min(PAUSE_MAX) }
     }
 }
 
@@ -144,10 +144,10 @@ impl StateMachine {
     }
 
     /// Begins to write all that is applied. Nothing may be under way.
-    pub(crate) fn begin_write_back(&mut self, goal: Goal) -> Result<(), Fault> {
+    pub(crate) fn begin_write_back(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {
         self.retry_checkpoint()?;
-        let stage = Stage::Flushing(self.base.begin_flush()?, goal);
-        (self.write_back.run, self.write_back.changed) = (Some((stage, self.standing.clone())), 0);
+        let phase = WriteBackPhase::Flushing(self.base.begin_flush()?, goal);
+        (self.write_back.run, self.write_back.changed) = (Some((phase, self.standing.clone())), 0);
         Ok(())
     }
 
@@ -157,9 +157,9 @@ impl StateMachine {
         if !self.is_writing_back() {
             return None;
         }
-        let pace =
-            Pace::of(changed, self.base.cache.version().cached(), 2 * self.cached_pages_due());
-        let has_worked = self.take_step(Some(pace));
+        let budget =
+            SliceBudget::of(changed, self.base.cache.version().cached(), 2 * self.cached_pages_due());
+        let has_worked = self.take_step(Some(budget));
         self.is_writing_back().then_some(if has_worked { Duration::ZERO } else { POLL_EVERY })
     }
 
@@ -169,7 +169,7 @@ impl StateMachine {
     }
 
     /// Finishes what is under way. Fails only with a fault that needs a restart.
-    pub(crate) fn settle(&mut self) -> Result<(), Fault> {
+    pub(crate) fn finish_write_back(&mut self) -> Result<(), Fault> {
         while self.take_step(None) {}
         match &self.write_back.ended {
             Some(Err(fault)) if fault.needs_restart => Err(fault.clone()),
@@ -179,7 +179,7 @@ impl StateMachine {
 
     /// Writes the whole cache to the WAL now. A transaction may begin afterwards.
     pub(super) fn flush(&mut self) -> Result<(), Fault> {
-        self.settle()?;
+        self.finish_write_back()?;
         self.retry_checkpoint()?;
         let Some(mut flush) = self.base.begin_flush()? else { return Ok(()) };
         self.base.flush_some(&mut flush, usize::MAX)?;
@@ -195,7 +195,7 @@ impl StateMachine {
     /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
     pub(crate) fn checkpoint_with(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         on_marked: &mut dyn FnMut(),
     ) -> Result<Checkpoint, Fault> {
         self.on_base(|_| Ok(()))?;
@@ -203,85 +203,85 @@ impl StateMachine {
         let mut on_marked = || {
             on_marked();
             let began = Instant::now();
-            while old_reads.exist() && began.elapsed() < os::patience(patience) {
+            while old_reads.exist() && began.elapsed() < os::patience(timeout) {
                 std::thread::sleep(POLL_EVERY);
             }
-            (!old_reads.exist()).then_some(patience)
+            (!old_reads.exist()).then_some(timeout)
         };
         let (marked, standing) = (&mut self.marked, &self.standing);
         let done = self.base.with_connection(|base| marked.checkpoint_with(base, standing, &mut on_marked));
         // After any failure, the WAL may be fully copied without the mark recording it.
-        self.write_back.owed = done.is_err().then(|| self.standing.clone());
+        self.write_back.pending_mark = done.is_err().then(|| self.standing.clone());
         done.map_err(|error| error.fault())
     }
 
     fn retry_checkpoint(&mut self) -> Result<(), Fault> {
-        let Some(standing) = &self.write_back.owed else { return Ok(()) };
+        let Some(standing) = &self.write_back.pending_mark else { return Ok(()) };
         let marked = self.base.with_connection(|base| self.marked.mark_if_copied(base, standing));
-        marked.map(|()| self.write_back.owed = None).map_err(|error| error.fault())
+        marked.map(|()| self.write_back.pending_mark = None).map_err(|error| error.fault())
     }
 
     /// Does one slice, or with `None` ends the phase however long that takes. Returns false if
     /// there was nothing to do.
-    fn take_step(&mut self, pace: Option<Pace>) -> bool {
-        let brake = pace.unwrap_or_default().brake;
+    fn take_step(&mut self, budget: Option<SliceBudget>) -> bool {
+        let pause = budget.unwrap_or_default().pause;
         let is_waiting = match &self.write_back.run {
             None => return false,
-            Some((Stage::Flushing(..), _)) => false,
-            Some((Stage::Marking(aside), _)) => !aside.ends_within(brake),
-            Some((Stage::Syncing(aside), _)) => !aside.ends_within(brake),
-            Some((Stage::CopyingAside(aside), _)) => !aside.ends_within(brake),
-            Some((Stage::Copying(Copying { since, .. }), _)) => {
+            Some((WriteBackPhase::Flushing(..), _)) => false,
+            Some((WriteBackPhase::Marking(aside), _)) => !aside.ends_within(pause),
+            Some((WriteBackPhase::Syncing(aside), _)) => !aside.ends_within(pause),
+            Some((WriteBackPhase::CopyingInBackground(aside), _)) => !aside.ends_within(pause),
+            Some((WriteBackPhase::Copying(Copying { since, .. }), _)) => {
                 self.has_old_readers()
                     && os::since(*since) < READS_WAIT_MAX
                     && !self.is_cache_full()
             }
         };
-        if is_waiting && pace.is_some() {
+        if is_waiting && budget.is_some() {
             return false;
         }
-        let Some((stage, standing)) = self.write_back.run.take() else { return false };
-        match self.stage_after(stage, &standing, pace.map_or(usize::MAX, |pace| pace.pages)) {
+        let Some((phase, standing)) = self.write_back.run.take() else { return false };
+        match self.phase_after(phase, &standing, budget.map_or(usize::MAX, |budget| budget.pages)) {
             Ok(next) => self.write_back.run = next.map(|next| (next, standing)),
             Err(fault) => self.write_back.ended = Some(Err(fault)),
         }
         true
     }
 
-    fn stage_after(
+    fn phase_after(
         &mut self,
-        stage: Stage,
+        phase: WriteBackPhase,
         standing: &Standing,
         pages: usize,
-    ) -> Result<Option<Stage>, Fault> {
-        Ok(match stage {
-            Stage::Flushing(mut flush, goal) => {
+    ) -> Result<Option<WriteBackPhase>, Fault> {
+        Ok(match phase {
+            WriteBackPhase::Flushing(mut flush, goal) => {
                 let pages = pages.max(FLUSHED_PAGES_MIN);
                 let write = |flush| self.base.flush_some(flush, pages);
                 if !flush.as_mut().map_or(Ok(true), write)? {
-                    return Ok(Some(Stage::Flushing(flush, goal)));
+                    return Ok(Some(WriteBackPhase::Flushing(flush, goal)));
                 }
                 if flush.is_some() {
                     self.note_commit(standing);
                 }
                 match goal {
-                    Goal::Flush => None,
-                    Goal::Checkpoint => Some(self.mark_aside(standing, flush)?),
+                    WriteBackGoal::Flush => None,
+                    WriteBackGoal::Checkpoint => Some(self.mark_in_background(standing, flush)?),
                 }
             }
-            Stage::Marking(aside) => {
+            WriteBackPhase::Marking(aside) => {
                 let draining;
                 (self.marked, draining) = aside.wait();
                 let draining = draining.map_err(|error| error.fault())?;
                 let (slices, since) = (SlicedCheckpoint::default(), os::now());
-                Some(Stage::Copying(Copying { draining, slices, since, was_aside: false }))
+                Some(WriteBackPhase::Copying(Copying { draining, slices, since, ran_in_background: false }))
             }
-            Stage::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),
-            Stage::CopyingAside(aside) => Some(Stage::Copying(aside.wait())),
-            Stage::Syncing(aside) => {
+            WriteBackPhase::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),
+            WriteBackPhase::CopyingInBackground(aside) => Some(WriteBackPhase::Copying(aside.wait())),
+            WriteBackPhase::Syncing(aside) => {
                 let done;
                 (self.marked, done) = aside.wait();
-                self.write_back.owed = done.is_err().then(|| standing.clone());
+                self.write_back.pending_mark = done.is_err().then(|| standing.clone());
                 self.write_back.ended = Some(done.map_err(|error| error.fault()));
                 None
             }
@@ -295,7 +295,7 @@ impl StateMachine {
         mut copying: Copying,
         standing: &Standing,
         pages: usize,
-    ) -> Result<Stage, Fault> {
+    ) -> Result<WriteBackPhase, Fault> {
         let least = COPIED_PAGES_MIN.max(copying.draining.frames as usize / COPY_SLICES_MAX);
         let (copied, is_cut) = if self.base.old_reads.exist() {
             (Ok(self.position()?.copied), false)
@@ -305,23 +305,23 @@ impl StateMachine {
             })
         };
         if !is_cut || copied.is_err() {
-            return Ok(self.sync_aside(standing, copying.draining, copied));
+            return Ok(self.sync_in_background(standing, copying.draining, copied));
         }
         let stored = self.base.cache.version().stored;
-        if copying.was_aside || !stored.may_copy_all() {
-            return Ok(Stage::Copying(copying));
+        if copying.ran_in_background || !stored.may_copy_all() {
+            return Ok(WriteBackPhase::Copying(copying));
         }
-        Ok(Stage::CopyingAside(self.write_back.assistant.start("checkpoint", move || {
+        Ok(WriteBackPhase::CopyingInBackground(self.write_back.background.start("checkpoint", move || {
             stored.copy_rest(&mut copying.slices);
-            Copying { was_aside: true, ..copying }
+            Copying { ran_in_background: true, ..copying }
         })))
     }
 
     /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.
-    fn mark_aside(&mut self, standing: &Standing, flushed: Option<Flush>) -> Result<Stage, Fault> {
+    fn mark_in_background(&mut self, standing: &Standing, flushed: Option<Flush>) -> Result<WriteBackPhase, Fault> {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
-        Ok(Stage::Marking(self.write_back.assistant.start("checkpoint", move || {
+        Ok(WriteBackPhase::Marking(self.write_back.background.start("checkpoint", move || {
             drop(flushed);
             let draining = durable::sync_gently(stored.wal())
                 .map_err(CheckpointError::Sync)
@@ -331,15 +331,15 @@ impl StateMachine {
     }
 
     /// Syncs the main file, and marks it if it is whole.
-    fn sync_aside(
+    fn sync_in_background(
         &mut self,
         standing: &Standing,
         draining: Draining,
         copied: rusqlite::Result<u32>,
-    ) -> Stage {
+    ) -> WriteBackPhase {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let stored = self.base.cache.version().stored;
-        Stage::Syncing(self.write_back.assistant.start("checkpoint", move || {
+        WriteBackPhase::Syncing(self.write_back.background.start("checkpoint", move || {
             let done = durable::sync_gently(stored.main())
                 .map_err(CheckpointError::Sync)
                 .and_then(|()| marked.end(&standing, &draining, copied));

@@ -93,8 +93,8 @@ impl World {
     /// Does the next slice, after waiting for the thread that syncs.
     fn slice(&mut self) {
         let is_aside =
-            matches!(self.machine.write_back.run, Some((Stage::Marking(_) | Stage::Syncing(_), _)));
-        self.machine.take_step((!is_aside).then_some(Pace::default()));
+            matches!(self.machine.write_back.run, Some((WriteBackPhase::Marking(_) | WriteBackPhase::Syncing(_), _)));
+        self.machine.take_step((!is_aside).then_some(SliceBudget::default()));
     }
 }
 
@@ -143,7 +143,7 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
                     "old read beside a checkpoint",
                     !old_reads.is_empty() && !world.machine.is_whole(),
                 );
-                world.machine.settle().unwrap();
+                world.machine.finish_write_back().unwrap();
                 for (read, expected) in old_reads.drain(..) {
                     assert_eq!(content(&read), expected, "seed {seed}, step {step}");
                 }
@@ -175,8 +175,8 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
     assert_main_file_is_complete(&mut world, seed);
 }
 
-fn random_goal(random: &mut Random) -> Goal {
-    if random.chance(700) { Goal::Checkpoint } else { Goal::Flush }
+fn random_goal(random: &mut Random) -> WriteBackGoal {
+    if random.chance(700) { WriteBackGoal::Checkpoint } else { WriteBackGoal::Flush }
 }
 
 fn assert_main_file_is_complete(world: &mut World, seed: u64) {
@@ -210,10 +210,10 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
     let mut world = World::new(folder.path(), 64 << 20);
     world.run("UPDATE t SET b = replace(b, 'x', 'y')");
     let expected = world.expected();
-    world.machine.begin_write_back(Goal::Checkpoint).unwrap();
+    world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
     let mut slices = 0;
     while let Some((stage, _)) = &world.machine.write_back.run {
-        slices += u32::from(matches!(stage, Stage::Copying(_) | Stage::CopyingAside(_)));
+        slices += u32::from(matches!(stage, WriteBackPhase::Copying(_) | WriteBackPhase::CopyingInBackground(_)));
         world.slice();
         world.run("UPDATE t SET a = a + 1 WHERE id = 7");
     }
@@ -234,10 +234,10 @@ fn frames_are_copied_aside_only_if_no_reader_of_the_files_is_behind() {
             reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").unwrap();
         }
         world.run("UPDATE t SET b = replace(b, 'y', 'z') WHERE id > 1000");
-        world.machine.begin_write_back(Goal::Checkpoint).unwrap();
+        world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
         let mut was_aside = false;
         while let Some((stage, _)) = &world.machine.write_back.run {
-            was_aside |= matches!(stage, Stage::CopyingAside(_));
+            was_aside |= matches!(stage, WriteBackPhase::CopyingInBackground(_));
             world.slice();
         }
         assert_eq!([was_aside, world.machine.is_whole()], [!has_reader; 2]);
@@ -271,9 +271,9 @@ fn the_cache_is_flushed_although_no_checkpoint_fits() {
 
 #[test]
 fn a_filling_cache_makes_slices_larger_and_brakes_writes() {
-    let pace = |cached| Pace::of(10, cached, 1000);
-    assert_eq!([pace(0), pace(600)], [Pace { pages: 20, brake: Duration::ZERO }; 2]);
-    assert_eq!(pace(900), Pace { pages: 100, brake: Duration::from_micros(6400) });
-    assert_eq!(pace(1200).brake, BRAKE_MAX);
-    assert_eq!(Pace::of(0, 1000, 1000), Pace::default());
+    let pace = |cached| SliceBudget::of(10, cached, 1000);
+    assert_eq!([pace(0), pace(600)], [SliceBudget { pages: 20, pause: Duration::ZERO }; 2]);
+    assert_eq!(pace(900), SliceBudget { pages: 100, pause: Duration::from_micros(6400) });
+    assert_eq!(pace(1200).pause, PAUSE_MAX);
+    assert_eq!(SliceBudget::of(0, 1000, 1000), SliceBudget::default());
 }

@@ -9,7 +9,7 @@ use crossbeam_channel::Sender;
 
 use super::Writer;
 use super::disk_space::SMALL_BYTES;
-use crate::db::Goal;
+use crate::db::WriteBackGoal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};
 use crate::node::board::RaftView;
@@ -218,7 +218,7 @@ impl Writer {
             return;
         }
         stats::add(Stat::DbCheckpointAttempts, 1);
-        match self.save_outbox().and_then(|()| self.begin_slices(Goal::Checkpoint)) {
+        match self.save_outbox().and_then(|()| self.begin_slices(WriteBackGoal::Checkpoint)) {
             Ok(()) => self.checkpoints.begun = Some(begun),
             Err(fault) => {
                 let ended = self.note_checkpoint(Err(fault), begun.at, 0);
@@ -284,10 +284,10 @@ impl Writer {
         if is_recent(self.checkpoints.unflushed_at) {
             return false;
         }
-        self.begin_slices(Goal::Flush).inspect_err(|fault| self.note_failed_flush(fault)).is_ok()
+        self.begin_slices(WriteBackGoal::Flush).inspect_err(|fault| self.note_failed_flush(fault)).is_ok()
     }
 
-    fn begin_slices(&mut self, goal: Goal) -> Result<(), Fault> {
+    fn begin_slices(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {
         self.checkpoints.flushed_at = os::now();
         self.machine.begin_write_back(goal)?;
         self.checkpoints.pause = Some(Duration::ZERO);
@@ -440,7 +440,7 @@ impl Writer {
     /// need, or every restart would force a database transfer.
     pub(super) fn last_checkpoint(&mut self) {
         // The result of this is collected next.
-        self.machine.settle().ok();
+        self.machine.finish_write_back().ok();
         self.collect_written_back();
         let trailing = self.tail();
         if self.machine.applied() > self.checkpoints.last
