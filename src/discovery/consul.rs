@@ -6,8 +6,8 @@ use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::web::{self, Endpoint, RequestError, Tls};
-use super::{StartError, finish};
+use super::web::{self, KvEndpoint, KvRequestError, KvTls};
+use super::{DiscoveryError, finish};
 use crate::auth::Credentials;
 use crate::fields::expand::Lookup;
 use crate::fields::{ConfigError, Fields};
@@ -17,13 +17,13 @@ use crate::text;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
 pub(super) struct Consul {
-    endpoint: Endpoint,
+    endpoint: KvEndpoint,
     key: String,
     /// The path and the common parameters, ready for one more parameter.
     target: String,
-    token: Token,
+    token: ConsulToken,
     login: Option<String>,
-    _tls: Tls,
+    _tls: KvTls,
 }
 
 impl Consul {
@@ -31,7 +31,7 @@ impl Consul {
         fields: &mut Fields,
         prefix: &str,
         lookup: Lookup<'_>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, DiscoveryError> {
         let key = format!("{prefix}/leader").trim_start_matches('/').to_owned();
         let mut target = format!("/v1/kv/{}?", utf8_percent_encode(&key, ESCAPED));
         for (parameter, value) in [
@@ -43,18 +43,18 @@ impl Consul {
                 target += &format!("{parameter}={}&", utf8_percent_encode(&value, ESCAPED));
             }
         }
-        let (token, login) = (Token::new(fields, lookup)?, login(fields, lookup)?);
+        let (token, login) = (ConsulToken::new(fields, lookup)?, login(fields, lookup)?);
         let address = fields.filled("address")?.or_else(|| lookup("CONSUL_HTTP_ADDR"));
         let address = address.as_deref().unwrap_or("127.0.0.1:8500");
         let usual =
             if web::switch(lookup, "CONSUL_HTTP_SSL") == Some(true) { "https" } else { "http" };
         let scheme = fields.filled("scheme")?.unwrap_or_else(|| usual.to_owned());
-        let tls = Tls::read(fields, lookup)?;
-        let endpoint = Endpoint::new(address, &scheme, &tls, web::REQUEST_MAX)?;
+        let tls = KvTls::read(fields, lookup)?;
+        let endpoint = KvEndpoint::new(address, &scheme, &tls, web::REQUEST_MAX)?;
         Ok(Self { endpoint, key, target, token, login, _tls: tls })
     }
 
-    fn headers(&self) -> Result<Vec<(&'static str, String)>, RequestError> {
+    fn headers(&self) -> Result<Vec<(&'static str, String)>, KvRequestError> {
         let token = self.token.read()?.map(|token| ("X-Consul-Token", token));
         let login = self.login.clone().map(|login| ("Authorization", login));
         Ok(token.into_iter().chain(login).collect())
@@ -89,13 +89,13 @@ impl Register for Consul {
 }
 
 /// A file comes before a token, and the configuration comes before the environment.
-struct Token {
+struct ConsulToken {
     file: Option<String>,
     given: Option<String>,
 }
 
-impl Token {
-    fn new(fields: &mut Fields, lookup: Lookup<'_>) -> Result<Self, StartError> {
+impl ConsulToken {
+    fn new(fields: &mut Fields, lookup: Lookup<'_>) -> Result<Self, DiscoveryError> {
         let (file, given) = match (fields.filled("token_file")?, fields.filled("token")?) {
             (None, None) => (lookup("CONSUL_HTTP_TOKEN_FILE"), lookup("CONSUL_HTTP_TOKEN")),
             both => both,
@@ -106,10 +106,10 @@ impl Token {
     }
 
     /// Reads the file each time, because tokens are replaced while nodes run.
-    fn read(&self) -> Result<Option<String>, RequestError> {
+    fn read(&self) -> Result<Option<String>, KvRequestError> {
         let Some(file) = &self.file else { return Ok(self.given.clone()) };
         let text = text::read(Path::new(file));
-        let text = text.map_err(|error| RequestError::NoToken(file.clone(), error))?;
+        let text = text.map_err(|error| KvRequestError::NoToken(file.clone(), error))?;
         let text = text.trim();
         Ok(if text.is_empty() { self.given.clone() } else { Some(text.to_owned()) })
     }

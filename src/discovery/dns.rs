@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
-use super::{PLACE, variable};
+use super::{CONFIG_LOCATION, variable};
 use crate::config::Address;
 use crate::fields::{ConfigError, Fields};
 use crate::node::List;
@@ -32,12 +32,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The mode `dns`.
-pub(super) enum Hosts {
+pub(super) enum DnsHosts {
     Named(String, u16),
     Given(Vec<String>),
 }
 
-impl Hosts {
+impl DnsHosts {
     pub(super) fn new(
         fields: &mut Fields,
         own_port: u16,
@@ -46,7 +46,7 @@ impl Hosts {
         let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let port =
             fields.count("port")?.filter(|port| *port > 0).map_or(Ok(own_port), u16::try_from);
-        let port = port.map_err(|_| ConfigError::wrong("port", PLACE, "at most 65535"))?;
+        let port = port.map_err(|_| ConfigError::wrong("port", CONFIG_LOCATION, "at most 65535"))?;
         status["name"] = json!(name);
         status["port"] = json!(port);
         let Some(list) = variable(OVERRIDE) else { return Ok(Self::Named(name, port)) };
@@ -59,7 +59,7 @@ impl Hosts {
     }
 }
 
-impl List for Hosts {
+impl List for DnsHosts {
     fn addresses(&self) -> Result<Vec<String>, String> {
         match self {
             Self::Named(name, port) => {
@@ -71,9 +71,9 @@ impl List for Hosts {
 }
 
 /// The mode `dns-srv`, with the name of its records.
-pub(super) struct Services(String);
+pub(super) struct SrvRecords(String);
 
-impl Services {
+impl SrvRecords {
     pub(super) fn new(fields: &mut Fields, status: &mut Value) -> Result<Self, ConfigError> {
         let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let service = fields.filled("service")?.unwrap_or_else(|| DEFAULT.to_owned());
@@ -83,7 +83,7 @@ impl Services {
     }
 }
 
-impl List for Services {
+impl List for SrvRecords {
     fn addresses(&self) -> Result<Vec<String>, String> {
         let targets = Resolver::of_system().services(&self.0);
         let targets = targets.map_err(|why| format!("cannot look up {}: {why}", self.0))?;
@@ -100,7 +100,7 @@ fn look_up(host: &str, port: u16) -> io::Result<Vec<String>> {
 }
 
 /// Hosts with their ports.
-type Targets = Vec<(String, u16)>;
+type SrvTargets = Vec<(String, u16)>;
 
 pub(super) struct Resolver {
     servers: Vec<IpAddr>,
@@ -111,7 +111,7 @@ pub(super) struct Resolver {
 
 /// The last failure of a lookup.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotFound {
+pub(super) enum SrvLookupError {
     #[error("it has no SRV records")]
     NoRecords,
     #[error("name server {0} does not answer")]
@@ -149,17 +149,17 @@ impl Resolver {
         Self { servers, search, dots_min }
     }
 
-    pub(super) fn services(&self, name: &str) -> Result<Targets, NotFound> {
-        let mut failure = NotFound::NoRecords;
+    pub(super) fn services(&self, name: &str) -> Result<SrvTargets, SrvLookupError> {
+        let mut failure = SrvLookupError::NoRecords;
         for name in self.candidates(name) {
             for server in &self.servers {
                 match ask(SocketAddr::new(*server, PORT), &name) {
                     Ok(targets) if targets.is_empty() => break,
                     Ok(targets) => return Ok(targets),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                        failure = NotFound::Silent(*server);
+                        failure = SrvLookupError::Silent(*server);
                     }
-                    Err(error) => failure = NotFound::Failed(*server, error),
+                    Err(error) => failure = SrvLookupError::Failed(*server, error),
                 }
             }
         }
@@ -172,13 +172,13 @@ impl Resolver {
         }
         let domains = self.search.iter().filter(|domain| *domain != ".");
         let mut names: Vec<_> = domains.map(|domain| format!("{name}.{domain}")).collect();
-        let place = if name.matches('.').count() >= self.dots_min { 0 } else { names.len() };
-        names.insert(place, name.to_owned());
+        let position = if name.matches('.').count() >= self.dots_min { 0 } else { names.len() };
+        names.insert(position, name.to_owned());
         names
     }
 }
 
-fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
+fn ask(server: SocketAddr, name: &str) -> io::Result<SrvTargets> {
     let mut id = [0; 2];
     os::fill_random(&mut id);
     let mut query = Packet::new_query(u16::from_be_bytes(id));

@@ -8,14 +8,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::web::{self, Endpoint, RequestError, Tls};
-use super::{PLACE, finish};
+use super::web::{self, KvEndpoint, KvRequestError, KvTls};
+use super::{CONFIG_LOCATION, finish};
 use crate::fields::{ConfigError, Fields, whole};
 use crate::node::Register;
 use crate::os;
 
 /// Settings of the gRPC client that rqlite uses.
-const OF_GRPC: [&str; 10] = [
+const GRPC_SETTINGS: [&str; 10] = [
     "auto-sync-interval",
     "backoff-jitter-fraction",
     "backoff-wait-between",
@@ -32,13 +32,13 @@ const OF_GRPC: [&str; 10] = [
 const NO_LOGIN: &str = "authentication is not enabled";
 
 pub(super) struct Etcd {
-    endpoints: Vec<Endpoint>,
+    endpoints: Vec<KvEndpoint>,
     key: String,
     /// The body of the request for a token.
     login: Option<Value>,
     /// The endpoint that answered last, and its token. The token is kept because a login is slow.
     session: Mutex<Option<(usize, Option<String>)>>,
-    _tls: Tls,
+    _tls: KvTls,
 }
 
 impl Etcd {
@@ -46,7 +46,7 @@ impl Etcd {
         let listed = fields.take("endpoints").unwrap_or_else(|| json!(["localhost:2379"]));
         let addresses: Vec<String> = serde_json::from_value(listed).unwrap_or_default();
         if addresses.is_empty() {
-            return Err(ConfigError::wrong("endpoints", PLACE, "a list such as [\"host:2379\"]"));
+            return Err(ConfigError::wrong("endpoints", CONFIG_LOCATION, "a list such as [\"host:2379\"]"));
         }
         let has_tls = ["TLS", "tls_config"].iter().any(|name| fields.peek(name).is_some());
         let scheme = if has_tls { "https" } else { "http" };
@@ -58,12 +58,12 @@ impl Etcd {
             fields.duration("dial-timeout")?
         };
         let timeout = web::REQUEST_MAX.max(dial.unwrap_or_default());
-        let endpoints = addresses.iter().map(|one| Endpoint::new(one, scheme, &tls, timeout));
+        let endpoints = addresses.iter().map(|one| KvEndpoint::new(one, scheme, &tls, timeout));
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         let password = fields.text("password")?.unwrap_or_default();
         let login =
             fields.filled("username")?.map(|name| json!({ "name": name, "password": password }));
-        for name in OF_GRPC.into_iter().filter(|name| fields.take(name).is_some()) {
+        for name in GRPC_SETTINGS.into_iter().filter(|name| fields.take(name).is_some()) {
             log::warn!("{name} in -disco-config has no effect: Quorlite does not use gRPC");
         }
         let key = format!("/{prefix}/leader");
@@ -71,22 +71,22 @@ impl Etcd {
     }
 
     /// Uses the last session, or else tries every endpoint. Both requests are safe to repeat.
-    fn call(&self, path: &str, body: &Value) -> Result<Value, RequestError> {
+    fn call(&self, path: &str, body: &Value) -> Result<Value, KvRequestError> {
         let mut session = os::lock(&self.session);
         let mut first = 0;
-        if let Some((place, token)) = session.take() {
-            if let Ok(answer) = post(&self.endpoints[place], path, token.as_deref(), body) {
-                *session = Some((place, token));
+        if let Some((index, token)) = session.take() {
+            if let Ok(answer) = post(&self.endpoints[index], path, token.as_deref(), body) {
+                *session = Some((index, token));
                 return Ok(answer);
             }
-            first = place + 1;
+            first = index + 1;
         }
         let mut failures = Vec::new();
-        for place in (first..self.endpoints.len()).chain(0..first) {
-            let endpoint = &self.endpoints[place];
+        for index in (first..self.endpoints.len()).chain(0..first) {
+            let endpoint = &self.endpoints[index];
             let tried = self.log_in(endpoint).and_then(|token| {
                 let answer = post(endpoint, path, token.as_deref(), body)?;
-                *session = Some((place, token));
+                *session = Some((index, token));
                 Ok(answer)
             });
             match tried {
@@ -94,14 +94,14 @@ impl Etcd {
                 Err(why) => failures.push(why),
             }
         }
-        Err(RequestError::All(failures))
+        Err(KvRequestError::All(failures))
     }
 
-    fn log_in(&self, endpoint: &Endpoint) -> Result<Option<String>, RequestError> {
+    fn log_in(&self, endpoint: &KvEndpoint) -> Result<Option<String>, KvRequestError> {
         let Some(login) = &self.login else { return Ok(None) };
         match post(endpoint, "/v3/auth/authenticate", None, login) {
             Ok(answer) => Ok(answer["token"].as_str().map(str::to_owned)),
-            Err(RequestError::Unexpected { text, .. }) if text.contains(NO_LOGIN) => Ok(None),
+            Err(KvRequestError::Unexpected { text, .. }) if text.contains(NO_LOGIN) => Ok(None),
             Err(why) => Err(why),
         }
     }
@@ -130,8 +130,8 @@ impl Register for Etcd {
 }
 
 /// Reads `tls_config`, and `TLS`, which is what JSON can express of Go's TLS settings.
-fn read_tls(outer: &mut Fields) -> Result<Tls, ConfigError> {
-    let mut tls = Tls::read(outer, &|_| None)?;
+fn read_tls(outer: &mut Fields) -> Result<KvTls, ConfigError> {
+    let mut tls = KvTls::read(outer, &|_| None)?;
     let mut fields = outer.section("TLS", "in TLS")?;
     tls.trust.trusts_any |= fields.flag("InsecureSkipVerify")?.unwrap_or(false);
     tls.trust.server_name = fields.filled("ServerName")?.or(tls.trust.server_name);
@@ -140,11 +140,11 @@ fn read_tls(outer: &mut Fields) -> Result<Tls, ConfigError> {
 }
 
 fn post(
-    endpoint: &Endpoint,
+    endpoint: &KvEndpoint,
     path: &str,
     token: Option<&str>,
     body: &Value,
-) -> Result<Value, RequestError> {
+) -> Result<Value, KvRequestError> {
     let mut headers = vec![("Content-Type", "application/json".to_owned())];
     headers.extend(token.map(|token| ("Authorization", token.to_owned())));
     let response = endpoint.send("POST", path, &headers, body.to_string().as_bytes())?;
@@ -154,7 +154,7 @@ fn post(
     }
     let error = endpoint.unexpected(&response);
     Err(match remedy(response.status, &response.text) {
-        Some(remedy) => RequestError::Remedied(Box::new(error), remedy),
+        Some(remedy) => KvRequestError::Remedied(Box::new(error), remedy),
         None => error,
     })
 }

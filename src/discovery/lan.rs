@@ -25,7 +25,7 @@ use simple_dns::rdata::{RData, TXT};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
 use socket2::{Domain, Socket, Type};
 
-use super::StartError;
+use super::DiscoveryError;
 use crate::config::{Also, Config};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::node::List;
@@ -54,7 +54,7 @@ const ADDRESS_BYTES_MAX: usize = 152;
 const LIFETIME_SECONDS: u32 = 1;
 
 pub(super) struct Lan {
-    key: Key,
+    key: LanKey,
     interface: Ipv4Addr,
 }
 
@@ -68,10 +68,10 @@ impl Lan {
         fields: &mut Fields,
         name: &str,
         config: &Config,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, DiscoveryError> {
         let secret = config.cluster.secret.as_ref();
         let secret = secret.ok_or_else(|| ConfigError::rule("lan requires -cluster-secret"))?;
-        let interface = interface(fields, config)?.ok_or(StartError::NoIpv4)?;
+        let interface = interface(fields, config)?.ok_or(DiscoveryError::NoIpv4)?;
         if interface.is_loopback() {
             log::warn!(
                 "only nodes on this machine can find this node: use -raft-addr 0.0.0.0:4002"
@@ -80,14 +80,14 @@ impl Lan {
         let address = config.raft_advertised.to_string();
         let rule = format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes");
         forbid(address.len() > ADDRESS_BYTES_MAX, &rule)?;
-        let mut keys = vec![Key::new(secret.bytes(), name)];
+        let mut keys = vec![LanKey::new(secret.bytes(), name)];
         if let Some(Also::Other(bytes)) = secret.also() {
-            keys.push(Key::new(bytes, name));
+            keys.push(LanKey::new(bytes, name));
         }
         open(interface)
             .and_then(|socket| os::spawn("lan", move || answer(&socket, &keys, &address)))
             .map_err(|error| NoMulticast(interface, error))?;
-        Ok(Self { key: Key::new(secret.bytes(), name), interface })
+        Ok(Self { key: LanKey::new(secret.bytes(), name), interface })
     }
 
     fn ask(&self) -> io::Result<Vec<String>> {
@@ -123,7 +123,7 @@ impl List for Lan {
     }
 }
 
-fn answer(socket: &UdpSocket, keys: &[Key], address: &str) {
+fn answer(socket: &UdpSocket, keys: &[LanKey], address: &str) {
     let mut buffer = [0; MESSAGE_BYTES_MAX];
     loop {
         if let Ok(length) = socket.recv(&mut buffer) {
@@ -154,8 +154,8 @@ fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
 pub(super) fn interface(
     fields: &mut Fields,
     config: &Config,
-) -> Result<Option<Ipv4Addr>, StartError> {
-    let all = if_addrs::get_if_addrs().map_err(StartError::Interfaces)?;
+) -> Result<Option<Ipv4Addr>, DiscoveryError> {
+    let all = if_addrs::get_if_addrs().map_err(DiscoveryError::Interfaces)?;
     let first = |fits: &dyn Fn(&if_addrs::Interface) -> bool| {
         all.iter().filter(|one| fits(one)).find_map(|one| match one.ip() {
             IpAddr::V4(ip) => Some(ip),
@@ -179,14 +179,14 @@ pub(super) fn interface(
     Ok(preferred.or_else(|| first(&|one| is_lan(one) && one.is_oper_up())))
 }
 
-struct Key(LessSafeKey);
+struct LanKey(LessSafeKey);
 
-struct Query {
+struct LanQuery {
     name: String,
     packet: Vec<u8>,
 }
 
-impl Key {
+impl LanKey {
     /// Derives the key. The hash that nodes send to each other does not reveal it.
     fn new(secret: &[u8], cluster_name: &str) -> Self {
         let extracted = Salt::new(HKDF_SHA256, b"quorlite lan 1").extract(secret);
@@ -195,14 +195,14 @@ impl Key {
         Self(LessSafeKey::new(key.into()))
     }
 
-    fn query(&self) -> Query {
+    fn query(&self) -> LanQuery {
         let challenge = self.seal(SERVICE, Vec::new());
         let name = hex::encode(&challenge) + SERVICE;
         let mut packet = Packet::new_query(0);
         let asked = Name::new_unchecked(&name);
         packet.questions.push(Question::new(asked, TYPE::TXT.into(), CLASS::IN.into(), false));
         let packet = packet.build_bytes_vec().expect("a Vec takes everything");
-        Query { name, packet }
+        LanQuery { name, packet }
     }
 
     /// Returns the answer if the packet is a question that was made with this key.
@@ -222,7 +222,7 @@ impl Key {
     }
 
     /// Returns the address if the packet answers this very query.
-    fn address(&self, query: &Query, packet: &[u8]) -> Option<String> {
+    fn address(&self, query: &LanQuery, packet: &[u8]) -> Option<String> {
         let RData::TXT(text) = Packet::parse(packet).ok()?.answers.pop()?.rdata else {
             return None;
         };
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn only_a_fresh_answer_with_the_same_secret_counts() {
-        let key = Key::new(b"secret", "a");
+        let key = LanKey::new(b"secret", "a");
         let query = key.query();
         let answer = key.answer(&query.packet, "board:4002").unwrap();
         assert_eq!(key.address(&query, &answer).as_deref(), Some("board:4002"));
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(key.answer(&answer, "b:1"), None, "an answer is no question");
         let longest = key.answer(&query.packet, &"x".repeat(ADDRESS_BYTES_MAX)).unwrap();
         assert_eq!(longest.len(), answer.len(), "the length tells nothing");
-        for stranger in [Key::new(b"other", "a"), Key::new(b"secret", "b")] {
+        for stranger in [LanKey::new(b"other", "a"), LanKey::new(b"secret", "b")] {
             assert_eq!(key.answer(&stranger.query().packet, "board:4002"), None);
             assert_eq!(stranger.address(&query, &answer), None);
         }
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn no_altered_packet_gives_another_address() {
-        let key = Key::new(b"secret", "a");
+        let key = LanKey::new(b"secret", "a");
         let query = key.query();
         for packet in [query.packet.clone(), key.answer(&query.packet, "b:1").unwrap()] {
             for (at, bit) in (0..packet.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {

@@ -29,20 +29,20 @@ use crate::node::{Discovery, List, Register};
 use crate::{os, text};
 
 /// Where the fields are, for error messages.
-const PLACE: &str = "in -disco-config";
+const CONFIG_LOCATION: &str = "in -disco-config";
 
 /// The section `disco` of `/status`.
-pub(crate) type Status = Arc<Mutex<Value>>;
+pub(crate) type DiscoveryStatus = Arc<Mutex<Value>>;
 
 /// The client of the configured service.
-pub(crate) struct Service {
+pub(crate) struct DiscoveryClient {
     pub(crate) discovery: Discovery,
-    pub(crate) status: Status,
+    pub(crate) status: DiscoveryStatus,
 }
 
 /// Why the node cannot start with this service.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartError {
+pub(crate) enum DiscoveryError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error("-disco-config is neither a JSON object nor a readable file: {0}")]
@@ -50,7 +50,7 @@ pub(crate) enum StartError {
     #[error("-disco-config: {0}")]
     Syntax(ConfigError),
     #[error(transparent)]
-    Token(#[from] web::RequestError),
+    Token(#[from] web::KvRequestError),
     #[error("cannot list the network interfaces: {0}")]
     Interfaces(io::Error),
     #[error("this machine has no IPv4 address")]
@@ -59,20 +59,20 @@ pub(crate) enum StartError {
     Multicast(#[from] lan::NoMulticast),
 }
 
-impl Service {
-    pub(crate) fn new(wanted: &DiscoveryConfig, config: &Config) -> Result<Self, StartError> {
+impl DiscoveryClient {
+    pub(crate) fn new(wanted: &DiscoveryConfig, config: &Config) -> Result<Self, DiscoveryError> {
         let mut read = read_fields(&wanted.config)?;
         let (fields, key) = (&mut read, wanted.key.as_str());
         let status = Arc::new(Mutex::new(json!({ "mode": wanted.mode.name() })));
-        let list = |client: Box<dyn List>| Discovery::List(Shown::new(client, &status));
-        let register = |client: Box<dyn Register>| Discovery::Register(Shown::new(client, &status));
+        let list = |client: Box<dyn List>| Discovery::List(WithStatus::new(client, &status));
+        let register = |client: Box<dyn Register>| Discovery::Register(WithStatus::new(client, &status));
         let discovery = match wanted.mode {
             DiscoveryMode::Dns => {
                 let port = config.raft_address.port;
-                list(Box::new(dns::Hosts::new(fields, port, &mut os::lock(&status))?))
+                list(Box::new(dns::DnsHosts::new(fields, port, &mut os::lock(&status))?))
             }
             DiscoveryMode::DnsSrv => {
-                list(Box::new(dns::Services::new(fields, &mut os::lock(&status))?))
+                list(Box::new(dns::SrvRecords::new(fields, &mut os::lock(&status))?))
             }
             DiscoveryMode::Lan => list(Box::new(lan::Lan::start(fields, key, config)?)),
             DiscoveryMode::Consul => {
@@ -89,18 +89,18 @@ impl Service {
 pub(crate) fn lan_address(
     wanted: &DiscoveryConfig,
     config: &Config,
-) -> Result<Option<Ipv4Addr>, StartError> {
+) -> Result<Option<Ipv4Addr>, DiscoveryError> {
     lan::interface(&mut read_fields(&wanted.config)?, config)
 }
 
 /// A client whose results appear in `/status`.
-struct Shown<C> {
+struct WithStatus<C> {
     client: C,
-    status: Status,
+    status: DiscoveryStatus,
 }
 
-impl<C> Shown<C> {
-    fn new(client: C, status: &Status) -> Arc<Self> {
+impl<C> WithStatus<C> {
+    fn new(client: C, status: &DiscoveryStatus) -> Arc<Self> {
         Arc::new(Self { client, status: Arc::clone(status) })
     }
 
@@ -117,7 +117,7 @@ impl<C> Shown<C> {
     }
 }
 
-impl List for Shown<Box<dyn List>> {
+impl List for WithStatus<Box<dyn List>> {
     fn addresses(&self) -> Result<Vec<String>, String> {
         let mut addresses = self.note(self.client.addresses())?;
         addresses.sort();
@@ -127,7 +127,7 @@ impl List for Shown<Box<dyn List>> {
     }
 }
 
-impl Register for Shown<Box<dyn Register>> {
+impl Register for WithStatus<Box<dyn Register>> {
     fn name(&self) -> String {
         self.client.name()
     }
@@ -143,14 +143,14 @@ impl Register for Shown<Box<dyn Register>> {
 }
 
 /// Reads `-disco-config`. Errors do not quote it, because it may hold a password.
-fn read_fields(given: &str) -> Result<Fields, StartError> {
+fn read_fields(given: &str) -> Result<Fields, DiscoveryError> {
     let text = match given.trim() {
         "" => "{}".to_owned(),
         literal if literal.starts_with('{') => literal.to_owned(),
-        _ => text::read(Path::new(given)).map_err(StartError::Unreadable)?,
+        _ => text::read(Path::new(given)).map_err(DiscoveryError::Unreadable)?,
     };
-    let value = expand::parse(&text, &variable).map_err(StartError::Syntax)?;
-    Ok(Fields::new(PLACE, value)?)
+    let value = expand::parse(&text, &variable).map_err(DiscoveryError::Syntax)?;
+    Ok(Fields::new(CONFIG_LOCATION, value)?)
 }
 
 /// An unknown field is only a warning, because rqlite starts with it.

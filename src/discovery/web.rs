@@ -33,19 +33,19 @@ const BUFFER_BYTES: usize = 16 << 10;
 const SHOWN_CHARACTERS_MAX: usize = 200;
 
 /// One server.
-pub(super) struct Endpoint {
+pub(super) struct KvEndpoint {
     url: String,
     agent: Agent,
 }
 
-pub(super) struct Response {
+pub(super) struct KvResponse {
     pub(super) status: u16,
     pub(super) text: String,
 }
 
 /// Why a request has no usable answer. Another server may give one.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RequestError {
+pub(crate) enum KvRequestError {
     #[error("cannot read the token in {0}: {1}")]
     NoToken(String, io::Error),
     #[error("no answer from {url}: {error}")]
@@ -53,25 +53,25 @@ pub(crate) enum RequestError {
     #[error("{url} gives the unexpected answer {status} {text:?}")]
     Unexpected { url: String, status: u16, text: String },
     #[error("{0}: {1}")]
-    Remedied(Box<RequestError>, &'static str),
+    Remedied(Box<KvRequestError>, &'static str),
     /// The failure of each server. None is left to try.
     #[error("{}", .0.iter().map(Self::to_string).collect::<Vec<_>>().join("; "))]
-    All(Vec<RequestError>),
+    All(Vec<KvRequestError>),
 }
 
 /// A `Register` reports in words.
-impl From<RequestError> for String {
-    fn from(error: RequestError) -> Self {
+impl From<KvRequestError> for String {
+    fn from(error: KvRequestError) -> Self {
         error.to_string()
     }
 }
 
-impl Endpoint {
+impl KvEndpoint {
     /// `scheme` applies if the address has none.
     pub(super) fn new(
         address: &str,
         scheme: &str,
-        tls: &Tls,
+        tls: &KvTls,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
         let rule = "an address holds a user: use the fields username and password";
@@ -98,29 +98,29 @@ impl Endpoint {
         target: &str,
         headers: &[(&str, String)],
         body: &[u8],
-    ) -> Result<Response, RequestError> {
+    ) -> Result<KvResponse, KvRequestError> {
         let mut request = Request::builder().method(method).uri(format!("{}{target}", self.url));
         for (name, value) in headers {
             request = request.header(*name, value);
         }
-        let exchange = || -> Result<Response, ureq::Error> {
+        let exchange = || -> Result<KvResponse, ureq::Error> {
             let (head, mut body) = self.agent.run(request.body(body)?)?.into_parts();
             let text = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?;
-            Ok(Response { status: head.status.as_u16(), text })
+            Ok(KvResponse { status: head.status.as_u16(), text })
         };
-        exchange().map_err(|error| RequestError::NoAnswer { url: self.url.clone(), error })
+        exchange().map_err(|error| KvRequestError::NoAnswer { url: self.url.clone(), error })
     }
 
     /// Describes a response that the caller cannot use.
-    pub(super) fn unexpected(&self, response: &Response) -> RequestError {
+    pub(super) fn unexpected(&self, response: &KvResponse) -> KvRequestError {
         let json = response.json();
         let text = json["message"].as_str().unwrap_or(response.text.trim());
         let text: String = text.chars().take(SHOWN_CHARACTERS_MAX).collect();
-        RequestError::Unexpected { url: self.url.clone(), status: response.status, text }
+        KvRequestError::Unexpected { url: self.url.clone(), status: response.status, text }
     }
 }
 
-impl Response {
+impl KvResponse {
     /// Returns `null` if the body is not JSON.
     pub(super) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
@@ -134,13 +134,13 @@ pub(super) fn decode(value: &Value) -> Option<Vec<u8>> {
 
 /// The settings of `tls_config`. They must outlive the endpoints that use them.
 #[derive(Default)]
-pub(super) struct Tls {
+pub(super) struct KvTls {
     pub(super) trust: Trust,
     /// [`Trust`] takes files. PEM from these fields is in memory files, so no key reaches a disk.
     held: Vec<(&'static str, File)>,
 }
 
-impl Tls {
+impl KvTls {
     /// `lookup` provides Consul's variables, which are the defaults.
     pub(super) fn read(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Self, ConfigError> {
         let mut fields = outer.section("tls_config", "in tls_config")?;

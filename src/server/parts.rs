@@ -11,7 +11,7 @@ use crate::auth::{Credentials, Users};
 use crate::backup::{Board, Configured, Peers, ReloadingBackups};
 use crate::cdc;
 use crate::config::{Config, DiscoveryMode, Tls};
-use crate::discovery::Service;
+use crate::discovery::DiscoveryClient;
 use crate::node::{Capture, Handle, JoinAs};
 use crate::otlp::Collector;
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};
@@ -27,7 +27,7 @@ pub(super) struct Parts {
     /// `None` disables authentication.
     pub(super) users: Option<Arc<Users>>,
     /// The client of the discovery service.
-    pub(super) discovery: Option<Service>,
+    pub(super) discovery: Option<DiscoveryClient>,
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
     /// Automatic backups, until they are started.
@@ -56,7 +56,7 @@ impl Parts {
         let cdc = config.cdc.as_deref().map(cdc::CdcConfig::read).transpose();
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
-        let discovery = config.cluster.discovery.as_ref().map(|it| Service::new(it, config));
+        let discovery = config.cluster.discovery.as_ref().map(|it| DiscoveryClient::new(it, config));
         let discovery = discovery.transpose().map_err(failed_to("start discovery"))?;
         Ok(Self {
             api_tls,

@@ -99,7 +99,7 @@ pub struct SnapshotStream {
 
 /// Provides the detached bodies to send to peers.
 pub trait BodySource: Send + Sync {
-    /// Returns a body's length and its open file, or `NotFound` if it does not exist.
+    /// Returns a body's length and its open file, or `SrvLookupError` if it does not exist.
     fn open(&self, sha256: &str) -> io::Result<(u64, File)>;
 }
 
@@ -142,7 +142,7 @@ pub trait Inbox: Send + Sync {
     /// Reads the stored body of an entry that was sent in pieces.
     ///
     /// # Errors
-    /// `NotFound` if it is missing or corrupt. `Unsupported` if only whole entries are accepted.
+    /// `SrvLookupError` if it is missing or corrupt. `Unsupported` if only whole entries are accepted.
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
         let _ = sha256;
         Err(io::ErrorKind::Unsupported.into())
