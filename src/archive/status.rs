@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::encrypt::Keys;
+use crate::encrypt::EncryptionKeys;
 use crate::past::index::{Base, Index, Proof};
 use crate::past::store::Flaw;
 use crate::places::Address;
@@ -250,7 +250,7 @@ pub(crate) struct ArchiveSettings {
     /// Bytes of disk space to leave free.
     pub(crate) min_free: u64,
     pub(crate) address: Address,
-    pub(crate) keys: Keys,
+    pub(crate) keys: EncryptionKeys,
     /// Its position among the node's archives.
     pub(crate) number: usize,
 }

@@ -425,7 +425,7 @@ mod tests {
             expires: true,
             min_free: 0,
             address: crate::places::Address::new("file", sub),
-            keys: crate::encrypt::Keys::default(),
+            keys: crate::encrypt::EncryptionKeys::default(),
             number: 0,
         };
         let status = SharedArchiveStatus::new(Some(settings.clone()));

@@ -17,7 +17,7 @@ use super::heartbeat::MonitorHeartbeat;
 use super::policy::RetentionPolicy;
 use super::target::{Context, BackupTarget};
 use super::timetable::CronSchedule;
-use crate::encrypt::{Identities, Keys, Recipients};
+use crate::encrypt::{Identities, EncryptionKeys, Recipients};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::past::{self, Location};
@@ -65,7 +65,7 @@ pub(super) struct BackupPlan {
     /// Upload limit in bytes per second.
     pub(super) max_rate: Option<u64>,
     pub(super) log: Option<archive::ArchiveSettings>,
-    pub(super) keys: Keys,
+    pub(super) keys: EncryptionKeys,
     /// Whether nothing at the target is replaced or removed by this node.
     pub(super) is_append_only: bool,
     pub(super) heartbeat: Option<MonitorHeartbeat>,
@@ -221,10 +221,10 @@ fn label(fields: &mut Fields) -> Result<String, ConfigError> {
     Ok(label)
 }
 
-fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {
+fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
     let mut fields = match fields.take("encrypt") {
-        None => return Ok(Keys::default()),
-        Some(Value::Bool(false)) => return Ok(Keys { is_turned_off: true, ..Keys::default() }),
+        None => return Ok(EncryptionKeys::default()),
+        Some(Value::Bool(false)) => return Ok(EncryptionKeys { is_turned_off: true, ..EncryptionKeys::default() }),
         Some(value) => Fields::new("in encrypt", value).map_err(|_| {
             ConfigError::wrong("encrypt", "in the file", "like {\"recipients\": [\"age1...\"]}")
         })?,
@@ -242,7 +242,7 @@ fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {
         "no key in identity_file belongs to one of the recipients, so it could not open the \
          new files. Add the new secret key to it, or leave identity_file out",
     )?;
-    Ok(Keys { recipients: Some(recipients), identities, is_turned_off: false })
+    Ok(EncryptionKeys { recipients: Some(recipients), identities, is_turned_off: false })
 }
 
 fn check_append_only(plan: &BackupPlan, address: &Address, context: &Context) -> Result<(), ConfigError> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::config;
 use super::policy::{RetentionPolicy, RemovalKind};
-use crate::encrypt::Keys;
+use crate::encrypt::EncryptionKeys;
 use crate::fields::Fields;
 use crate::past::catalogue::{Catalogue, Entry};
 use crate::past::{ArchiveError, Location, Store};
@@ -62,7 +62,7 @@ pub(crate) fn prune(
         }
         None => return Err(refused(&*backend, "it has no catalogue")),
     };
-    let mut store = Store::new(&address, Keys::default(), &stop).map_err(unusable)?;
+    let mut store = Store::new(&address, EncryptionKeys::default(), &stop).map_err(unusable)?;
     store.removes &= !options.is_dry_run;
     let RemovableBackups { expired, redundant } = removable;
     let mut backups = expired;

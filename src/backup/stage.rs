@@ -16,7 +16,7 @@ use crate::db::pipe::Pipe;
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
-use crate::encrypt::{CHUNK_BYTES, Keys};
+use crate::encrypt::{CHUNK_BYTES, EncryptionKeys};
 use crate::node::Content;
 use crate::os;
 use crate::past::catalogue::Entry;
@@ -182,7 +182,7 @@ fn pack(source: impl Read + Send + 'static, bytes: u64, pack: BackupCompression)
 }
 
 /// Encrypts on a thread of its own, beside the upload.
-pub(super) fn encrypt(mut source: Reader, keys: &Keys) -> io::Result<Reader> {
+pub(super) fn encrypt(mut source: Reader, keys: &EncryptionKeys) -> io::Result<Reader> {
     let Some(recipients) = keys.recipients.clone() else { return Ok(source) };
     Ok(Box::new(Pipe::start("encrypt", move |sink| {
         let mut writer = recipients.encrypt_into(sink)?;

@@ -12,7 +12,7 @@ use super::local::unwritable;
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::{inspect, private_folder};
-use crate::encrypt::{self, KeyError, OpenError};
+use crate::encrypt::{self, KeyError, DecryptionError};
 use crate::streams;
 
 /// The size of age's chunks.
@@ -30,7 +30,7 @@ pub(super) fn file(path: &Path, session: &Session) -> Result<Option<TempPath>, F
         return Ok(None);
     }
     let name = path.display().to_string();
-    let unreadable = |error| open_failure(&name, &OpenError::Unreadable(error));
+    let unreadable = |error| open_failure(&name, &DecryptionError::Unreadable(error));
     let file = File::open(path).map_err(unreadable)?;
     let bytes = file.metadata().map_err(unreadable)?.len();
     sidecar(path, session)?;
@@ -59,8 +59,8 @@ pub(super) fn copy(
     let progress = session.terminal.progress("decrypting", bytes);
     let mut buffer = vec![0; COPY_BYTES];
     let unread = |error| {
-        let is_damage = OpenError::is_damage(&error);
-        open_failure(name, &if is_damage { OpenError::Damaged } else { OpenError::Unreadable(error) })
+        let is_damage = DecryptionError::is_damage(&error);
+        open_failure(name, &if is_damage { DecryptionError::Damaged } else { DecryptionError::Unreadable(error) })
     };
     while let count @ 1.. = streams::read(&mut clear, &mut buffer).map_err(unread)? {
         file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
@@ -70,12 +70,12 @@ pub(super) fn copy(
 }
 
 /// The failure for an encrypted file that does not open.
-fn open_failure(name: &str, error: &OpenError) -> Failure {
+fn open_failure(name: &str, error: &DecryptionError) -> Failure {
     let (status, way) = match error {
-        OpenError::NoIdentity | OpenError::WrongIdentity => (Status::Usage, ""),
-        OpenError::Foreign => (Status::BadFile, ""),
-        OpenError::Damaged => (Status::BadFile, ". Nothing of it was used. Take another copy"),
-        OpenError::Unreadable(_) => (Status::LocalFile, ""),
+        DecryptionError::NoIdentity | DecryptionError::WrongIdentity => (Status::Usage, ""),
+        DecryptionError::Foreign => (Status::BadFile, ""),
+        DecryptionError::Damaged => (Status::BadFile, ". Nothing of it was used. Take another copy"),
+        DecryptionError::Unreadable(_) => (Status::LocalFile, ""),
     };
     Failure::new(status, format!("{name} {error}{way}"))
 }

@@ -68,15 +68,15 @@ pub(crate) enum KeyError {
 
 /// The public keys that a file is encrypted to. There is at least one.
 #[derive(Clone)]
-pub(crate) struct Recipients(pub(super) Arc<[Key<dyn age::Recipient + Send + Sync>]>);
+pub(crate) struct Recipients(pub(super) Arc<[AgeKey<dyn age::Recipient + Send + Sync>]>);
 
 /// The secret keys that are tried on a file. The default has none.
 #[derive(Clone, Default)]
-pub(crate) struct Identities(pub(super) Arc<[Key<dyn age::Identity + Send + Sync>]>);
+pub(crate) struct Identities(pub(super) Arc<[AgeKey<dyn age::Identity + Send + Sync>]>);
 
 /// The keys of a target.
 #[derive(Clone, Default)]
-pub(crate) struct Keys {
+pub(crate) struct EncryptionKeys {
     /// `None`: new files are stored in clear.
     pub(crate) recipients: Option<Recipients>,
     pub(crate) identities: Identities,
@@ -91,7 +91,7 @@ pub(crate) struct Keys {
 )]
 pub(crate) struct WasEncrypted;
 
-impl Keys {
+impl EncryptionKeys {
     /// Fails if clear files would follow encrypted ones although nobody has asked for that.
     pub(crate) fn may_follow(&self, was_encrypted: bool) -> Result<(), WasEncrypted> {
         let is_unset = self.recipients.is_none() && !self.is_turned_off;
@@ -109,7 +109,7 @@ impl Keys {
     }
 }
 
-pub(super) struct Key<K: ?Sized> {
+pub(super) struct AgeKey<K: ?Sized> {
     public: String,
     pub(super) key: Box<K>,
 }
@@ -135,7 +135,7 @@ impl Recipients {
         }
         keys.sort_by(|one, other| one.public.cmp(&other.public));
         keys.dedup_by(|one, other| one.public == other.public);
-        let is_strong = |key: &Key<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
+        let is_strong = |key: &AgeKey<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
         let first = keys.first().map(is_strong).ok_or(KeyError::NoRecipient)?;
         if keys.iter().any(|key| is_strong(key) != first) {
             return Err(KeyError::Mixed);
@@ -190,14 +190,14 @@ impl Identities {
 }
 
 /// A new pair of keys.
-pub(crate) struct Generated {
+pub(crate) struct GeneratedKeyPair {
     pub(crate) public: String,
     pub(crate) secret: String,
 }
 
 /// Makes a pair of keys. A post-quantum one needs version 1.3 of the program `age`.
 #[expect(deprecated, reason = "the age of most distributions opens only these keys")]
-pub(crate) fn generate(is_post_quantum: bool) -> Generated {
+pub(crate) fn generate(is_post_quantum: bool) -> GeneratedKeyPair {
     let (public, secret) = if is_post_quantum {
         let key = pq::Identity::generate();
         (key.to_public().to_string(), key.to_string())
@@ -205,7 +205,7 @@ pub(crate) fn generate(is_post_quantum: bool) -> Generated {
         let key = x25519::Identity::generate();
         (key.to_public().to_string(), key.to_string())
     };
-    Generated { public, secret: secret.expose_secret().to_owned() }
+    GeneratedKeyPair { public, secret: secret.expose_secret().to_owned() }
 }
 
 fn read(path: &Path) -> Result<String, KeyError> {
@@ -236,22 +236,22 @@ fn refuse_foreign(text: &str, name: impl FnOnce() -> String) -> Result<(), KeyEr
 fn recipient(
     text: &str,
     name: impl FnOnce() -> String,
-) -> Result<Key<dyn age::Recipient + Send + Sync>, KeyError> {
+) -> Result<AgeKey<dyn age::Recipient + Send + Sync>, KeyError> {
     if text.starts_with(SECRET_PREFIX) {
         Err(KeyError::SecretAsRecipient)
     } else if let Ok(key) = text.parse::<x25519::Recipient>() {
-        Ok(Key { public: key.to_string(), key: Box::new(key) })
+        Ok(AgeKey { public: key.to_string(), key: Box::new(key) })
     } else if let Ok(key) = text.parse::<pq::Recipient>() {
-        Ok(Key { public: key.to_string(), key: Box::new(key) })
+        Ok(AgeKey { public: key.to_string(), key: Box::new(key) })
     } else {
         Err(KeyError::BadRecipient(name()))
     }
 }
 
-fn identity(text: &str) -> Option<Key<dyn age::Identity + Send + Sync>> {
+fn identity(text: &str) -> Option<AgeKey<dyn age::Identity + Send + Sync>> {
     if let Ok(key) = text.parse::<x25519::Identity>() {
-        return Some(Key { public: key.to_public().to_string(), key: Box::new(key) });
+        return Some(AgeKey { public: key.to_public().to_string(), key: Box::new(key) });
     }
     let key = text.parse::<pq::Identity>().ok()?;
-    Some(Key { public: key.to_public().to_string(), key: Box::new(key) })
+    Some(AgeKey { public: key.to_public().to_string(), key: Box::new(key) })
 }

@@ -27,7 +27,7 @@ pub(crate) fn is_encrypted(start: &[u8]) -> bool {
 
 /// Why an encrypted file does not open. The words follow its name.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OpenError {
+pub(crate) enum DecryptionError {
     #[error("is encrypted. Name the file of its secret key with --identity")]
     NoIdentity,
     #[error(
@@ -43,16 +43,16 @@ pub(crate) enum OpenError {
     Unreadable(io::Error),
 }
 
-impl OpenError {
+impl DecryptionError {
     /// Whether an error of a decrypted stream means damage, and not a failure of its source.
     pub(crate) fn is_damage(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<Damage>)
+        error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<CorruptCiphertext>)
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("the encrypted file is damaged or cut short")]
-struct Damage;
+struct CorruptCiphertext;
 
 impl Recipients {
     /// Encrypts what is written to the result. Without its `finish`, the file does not open.
@@ -63,17 +63,17 @@ impl Recipients {
     }
 
     /// Returns `source` encrypted.
-    pub(crate) fn encrypt<R: Read>(&self, source: R) -> io::Result<Encrypted<R>> {
+    pub(crate) fn encrypt<R: Read>(&self, source: R) -> io::Result<EncryptingReader<R>> {
         let (sender, chunks) = unbounded();
-        let writer = Some(self.encrypt_into(Chunks(sender))?);
-        Ok(Encrypted { source, clear: Vec::new(), writer, chunks, chunk: Cursor::default() })
+        let writer = Some(self.encrypt_into(ChunkSender(sender))?);
+        Ok(EncryptingReader { source, clear: Vec::new(), writer, chunks, chunk: Cursor::default() })
     }
 }
 
 /// Takes the output of the crate, which encrypts only into a writer that it owns.
-struct Chunks(Sender<Vec<u8>>);
+struct ChunkSender(Sender<Vec<u8>>);
 
-impl Write for Chunks {
+impl Write for ChunkSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.send(bytes.to_vec()).map_err(io::Error::other)?;
         Ok(bytes.len())
@@ -84,16 +84,16 @@ impl Write for Chunks {
     }
 }
 
-pub(crate) struct Encrypted<R> {
+pub(crate) struct EncryptingReader<R> {
     source: R,
     clear: Vec<u8>,
     /// `None` after the end of the source.
-    writer: Option<StreamWriter<Chunks>>,
+    writer: Option<StreamWriter<ChunkSender>>,
     chunks: Receiver<Vec<u8>>,
     chunk: Cursor<Vec<u8>>,
 }
 
-impl<R: Read> Read for Encrypted<R> {
+impl<R: Read> Read for EncryptingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.fill_buf()?.is_empty() {
             if let Ok(chunk) = self.chunks.try_recv() {
@@ -114,63 +114,63 @@ impl<R: Read> Read for Encrypted<R> {
 /// A stream whose first bytes were read, and put back.
 type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
 
-type Decrypted<R> = StreamReader<Marked<Peeked<BufReader<R>>>>;
+type DecryptingReader<R> = StreamReader<TaggedSource<Peeked<BufReader<R>>>>;
 
 /// The clear content of a file.
-pub(crate) enum Opened<R> {
+pub(crate) enum PlaintextReader<R> {
     Clear(Peeked<R>),
     /// `None` after damage, which the crate would report only once.
-    Encrypted(Option<Box<Decrypted<R>>>),
+    EncryptingReader(Option<Box<DecryptingReader<R>>>),
 }
 
 impl Identities {
     /// Decrypts `source` if it is encrypted, and passes it on otherwise. No changed byte is ever
-    /// returned, but damage shows only when it is reached: see [`OpenError::is_damage`].
-    pub(crate) fn open<R: Read>(&self, mut source: R) -> Result<Opened<R>, OpenError> {
+    /// returned, but damage shows only when it is reached: see [`DecryptionError::is_damage`].
+    pub(crate) fn open<R: Read>(&self, mut source: R) -> Result<PlaintextReader<R>, DecryptionError> {
         let start = crate::streams::start(&mut source, START_BYTES as u64);
-        let mut head = start.map_err(OpenError::Unreadable)?;
+        let mut head = start.map_err(DecryptionError::Unreadable)?;
         if head.starts_with(ARMOR) {
-            return Err(OpenError::Foreign);
+            return Err(DecryptionError::Foreign);
         }
         if !is_encrypted(&head) {
-            return Ok(Opened::Clear(Cursor::new(head).chain(source)));
+            return Ok(PlaintextReader::Clear(Cursor::new(head).chain(source)));
         }
         let mut rest = BufReader::new(source).take(HEADER_BYTES_MAX);
         let mut line = 0;
         while !head[line..].starts_with(b"---") {
             line = head.len();
-            if rest.read_until(b'\n', &mut head).map_err(OpenError::Unreadable)? == 0 {
-                return Err(OpenError::Damaged);
+            if rest.read_until(b'\n', &mut head).map_err(DecryptionError::Unreadable)? == 0 {
+                return Err(DecryptionError::Damaged);
             }
         }
-        let source = Marked(Cursor::new(head).chain(rest.into_inner()));
+        let source = TaggedSource(Cursor::new(head).chain(rest.into_inner()));
         let file = Decryptor::new_buffered(source).map_err(|error| self.explain(error))?;
         if file.is_scrypt() {
-            return Err(OpenError::Foreign);
+            return Err(DecryptionError::Foreign);
         }
         let keys = self.0.iter().map(|it| &*it.key as &dyn age::Identity);
         let clear = file.decrypt(keys).map_err(|error| self.explain(error))?;
-        Ok(Opened::Encrypted(Some(Box::new(clear))))
+        Ok(PlaintextReader::EncryptingReader(Some(Box::new(clear))))
     }
 
-    fn explain(&self, error: DecryptError) -> OpenError {
+    fn explain(&self, error: DecryptError) -> DecryptionError {
         match error {
-            DecryptError::NoMatchingKeys if self.is_empty() => OpenError::NoIdentity,
-            DecryptError::NoMatchingKeys => OpenError::WrongIdentity,
+            DecryptError::NoMatchingKeys if self.is_empty() => DecryptionError::NoIdentity,
+            DecryptError::NoMatchingKeys => DecryptionError::WrongIdentity,
             DecryptError::Io(error) => {
-                of_source(error).map_or(OpenError::Damaged, OpenError::Unreadable)
+                of_source(error).map_or(DecryptionError::Damaged, DecryptionError::Unreadable)
             }
-            _ => OpenError::Damaged,
+            _ => DecryptionError::Damaged,
         }
     }
 }
 
-impl<R: Read> Read for Opened<R> {
+impl<R: Read> Read for PlaintextReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let damage = || io::Error::new(io::ErrorKind::InvalidData, Damage);
+        let damage = || io::Error::new(io::ErrorKind::InvalidData, CorruptCiphertext);
         match self {
             Self::Clear(source) => source.read(buffer),
-            Self::Encrypted(reader) => {
+            Self::EncryptingReader(reader) => {
                 let read = reader.as_mut().ok_or_else(damage)?.read(buffer);
                 read.map_err(|error| {
                     of_source(error).unwrap_or_else(|| {
@@ -184,29 +184,29 @@ impl<R: Read> Read for Opened<R> {
 }
 
 /// Tags the errors of a source, so that a broken connection is not taken for corruption.
-pub(crate) struct Marked<R>(R);
+pub(crate) struct TaggedSource<R>(R);
 
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct OfSource(io::Error);
+struct TaggedSourceError(io::Error);
 
-fn mark(error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), OfSource(error))
+fn tag_error(error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), TaggedSourceError(error))
 }
 
 fn of_source(error: io::Error) -> Option<io::Error> {
-    error.downcast::<OfSource>().ok().map(|marked| marked.0)
+    error.downcast::<TaggedSourceError>().ok().map(|marked| marked.0)
 }
 
-impl<R: Read> Read for Marked<R> {
+impl<R: Read> Read for TaggedSource<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(mark)
+        self.0.read(buffer).map_err(tag_error)
     }
 }
 
-impl<R: io::BufRead> io::BufRead for Marked<R> {
+impl<R: io::BufRead> io::BufRead for TaggedSource<R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        self.0.fill_buf().map_err(mark)
+        self.0.fill_buf().map_err(tag_error)
     }
 
     fn consume(&mut self, count: usize) {

@@ -18,12 +18,12 @@ fn encrypted(recipients: &Recipients, clear: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn opened(identities: &Identities, source: impl Read) -> Result<Vec<u8>, OpenError> {
+fn opened(identities: &Identities, source: impl Read) -> Result<Vec<u8>, DecryptionError> {
     let mut clear = Vec::new();
     match identities.open(source)?.read_to_end(&mut clear) {
         Ok(_) => Ok(clear),
-        Err(error) if OpenError::is_damage(&error) => Err(OpenError::Damaged),
-        Err(error) => Err(OpenError::Unreadable(error)),
+        Err(error) if DecryptionError::is_damage(&error) => Err(DecryptionError::Damaged),
+        Err(error) => Err(DecryptionError::Unreadable(error)),
     }
 }
 
@@ -47,11 +47,11 @@ fn no_cut_and_no_changed_bit_passes() {
     let bytes = encrypted(&recipients, &vec![7; 70_000]);
     let end_of_chunk = bytes.len() - (70_000 - 65_536) - 16;
     for at in (START_BYTES..400).chain([end_of_chunk, bytes.len() - 1]) {
-        assert!(matches!(opened(&identities, &bytes[..at]), Err(OpenError::Damaged)), "{at}");
+        assert!(matches!(opened(&identities, &bytes[..at]), Err(DecryptionError::Damaged)), "{at}");
         let mut changed = bytes.clone();
         changed[at] ^= 1;
         let result = opened(&identities, &changed[..]);
-        assert!(matches!(result, Err(OpenError::Damaged | OpenError::WrongIdentity)), "{at}");
+        assert!(matches!(result, Err(DecryptionError::Damaged | DecryptionError::WrongIdentity)), "{at}");
     }
 }
 
@@ -67,7 +67,7 @@ fn a_failing_source_is_no_damage() {
     let bytes = encrypted(&recipients, &[7; 2000]);
     for at in 0..600 {
         let result = opened(&identities, bytes[..at].chain(Broken));
-        assert!(matches!(result, Err(OpenError::Unreadable(_))), "{at}");
+        assert!(matches!(result, Err(DecryptionError::Unreadable(_))), "{at}");
     }
 }
 
@@ -76,8 +76,8 @@ fn a_missing_key_and_a_wrong_one_are_told_apart() {
     let ((recipients, _), (_, other)) = (pair(false), pair(false));
     let bytes = encrypted(&recipients, b"secret");
     assert!(!other.belong_to(&recipients));
-    assert!(matches!(opened(&other, &bytes[..]), Err(OpenError::WrongIdentity)));
-    assert!(matches!(opened(&Identities::default(), &bytes[..]), Err(OpenError::NoIdentity)));
+    assert!(matches!(opened(&other, &bytes[..]), Err(DecryptionError::WrongIdentity)));
+    assert!(matches!(opened(&Identities::default(), &bytes[..]), Err(DecryptionError::NoIdentity)));
 }
 
 #[test]

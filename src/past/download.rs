@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::store::ArchiveError;
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
-use crate::encrypt::{Identities, OpenError};
+use crate::encrypt::{Identities, DecryptionError};
 use crate::places::Reader;
 use crate::places::throttle::Metered;
 use crate::stats::Stat;
@@ -66,7 +66,7 @@ pub(crate) fn download(
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),
         // A changed bit in the header looks like another key. The checksum tells them apart.
-        Err(why @ OpenError::WrongIdentity) if sha256.is_some() => Err(why),
+        Err(why @ DecryptionError::WrongIdentity) if sha256.is_some() => Err(why),
         Err(why) => return Err(why.into()),
     };
     let found = counted.drain().map_err(LoadError::from)?;
@@ -100,13 +100,13 @@ fn unpack(packed: impl Read, path: &Path) -> Result<u64, Unfit> {
     Ok(bytes)
 }
 
-impl From<OpenError> for Unfit {
-    fn from(error: OpenError) -> Self {
+impl From<DecryptionError> for Unfit {
+    fn from(error: DecryptionError) -> Self {
         let fault = match error {
-            OpenError::Unreadable(_) => Fault::Reading,
-            OpenError::Damaged => Fault::Content,
-            OpenError::NoIdentity | OpenError::WrongIdentity => Fault::Key,
-            OpenError::Foreign => Fault::Foreign,
+            DecryptionError::Unreadable(_) => Fault::Reading,
+            DecryptionError::Damaged => Fault::Content,
+            DecryptionError::NoIdentity | DecryptionError::WrongIdentity => Fault::Key,
+            DecryptionError::Foreign => Fault::Foreign,
         };
         Self { why: format!("it {error}"), fault }
     }
@@ -115,8 +115,8 @@ impl From<OpenError> for Unfit {
 impl From<LoadError> for Unfit {
     fn from(error: LoadError) -> Self {
         let fault = match error {
-            LoadError::Read(error) if OpenError::is_damage(&error) => {
-                return OpenError::Damaged.into();
+            LoadError::Read(error) if DecryptionError::is_damage(&error) => {
+                return DecryptionError::Damaged.into();
             }
             LoadError::Read(_) => Fault::Reading,
             LoadError::NoSpace { .. } => Fault::Node,

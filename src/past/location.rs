@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::store::{ArchiveError, Store};
-use crate::encrypt::{Identities, KeyError, Keys};
+use crate::encrypt::{Identities, KeyError, EncryptionKeys};
 use crate::fields::{ConfigError, Fields, expand};
 use crate::places::Address;
 use crate::stop::Stop;
@@ -103,7 +103,7 @@ impl Location {
 
     pub(crate) fn store(&self, stop: &Stop) -> Result<Store, ArchiveError> {
         let identities = self.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
-        let keys = Keys { identities, ..Keys::default() };
+        let keys = EncryptionKeys { identities, ..EncryptionKeys::default() };
         Store::new(&self.address, keys, stop)
             .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
     }

@@ -13,7 +13,7 @@ use super::reader::Archive;
 use super::store::{ArchiveError, Flaw, Lookup};
 use crate::db::load::{self, LoadError};
 use crate::db::{snapshot, start};
-use crate::encrypt::OpenError;
+use crate::encrypt::DecryptionError;
 use crate::node::{Replay, Unapplied, body_of};
 use crate::os;
 use crate::places::throttle::Metered;
@@ -194,8 +194,8 @@ impl Archive {
         })?;
         let clear = match self.store.keys.identities.open(File::open(&packed)?) {
             Ok(clear) => clear,
-            Err(OpenError::Unreadable(error)) => return Err(local(error)),
-            Err(OpenError::Damaged | OpenError::Foreign) => {
+            Err(DecryptionError::Unreadable(error)) => return Err(local(error)),
+            Err(DecryptionError::Damaged | DecryptionError::Foreign) => {
                 return Ok(Err(Flaw::File(name, Defect::Content)));
             }
             Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::catalogue::Catalogue;
 use super::index::{Index, MERGED, PIECES_MAX, Proof, Run, is_name};
 use super::log_file::{self, BYTES_MAX, Defect, Sealed, Summary};
-use crate::encrypt::{Keys, OpenError};
+use crate::encrypt::{EncryptionKeys, DecryptionError};
 use crate::fields::ConfigError;
 use crate::places::{
     self, Address, CATALOGUE, Content, LOG, Place, PlaceError, PlaceKind, Purpose, Put, Reader,
@@ -78,7 +78,7 @@ pub(crate) type Lookup<T> = Result<Found<T>, ArchiveError>;
 #[derive(Clone)]
 pub(crate) struct Store {
     place: Arc<dyn Place>,
-    pub(crate) keys: Keys,
+    pub(crate) keys: EncryptionKeys,
     pub(crate) is_append_only: bool,
     /// Whether files are really removed. Otherwise a removal is only counted.
     pub(crate) removes: bool,
@@ -86,7 +86,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn new(address: &Address, keys: Keys, stop: &Stop) -> Result<Self, ConfigError> {
+    pub(crate) fn new(address: &Address, keys: EncryptionKeys, stop: &Stop) -> Result<Self, ConfigError> {
         let place: Arc<dyn Place> = address.open(Purpose::Archive, stop)?.into();
         let (is_append_only, removes) = (address.is_append_only, place.can_remove());
         Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
@@ -246,7 +246,7 @@ impl Store {
             }
         })?;
         match locked {
-            Some(why @ (OpenError::NoIdentity | OpenError::WrongIdentity)) => {
+            Some(why @ (DecryptionError::NoIdentity | DecryptionError::WrongIdentity)) => {
                 Err(ArchiveError::Locked(format!("{} {why}", self.path(name))))
             }
             _ => Ok(entries),
