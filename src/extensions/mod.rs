@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 use crate::db;
 use crate::storage::lock::{DirectoryLock, LockError};
 
-pub(crate) use monitor::Members;
+pub(crate) use monitor::ExtensionMonitor;
 
 /// The folder of the data directory for extensions. Only its subfolder `unpacked` is ours.
 pub(crate) const FOLDER: &str = "extensions";
 
 /// Why the program cannot start with its extensions.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
+pub(crate) enum ExtensionLoadError {
     #[error(
         "this program is linked statically and cannot load extensions: build it with `cargo build \
          --release`"
@@ -37,7 +37,7 @@ pub(crate) enum LoadError {
 }
 
 /// Loads the extensions at these paths. Call it before the node starts.
-pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), LoadError> {
+pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), ExtensionLoadError> {
     if paths.is_empty() {
         return Ok(());
     }
@@ -49,7 +49,7 @@ pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), LoadError>
 }
 
 /// Loads the client's extensions, which it needs to check dumps and to query files.
-pub(crate) fn load_for_client() -> Result<(), LoadError> {
+pub(crate) fn load_for_client() -> Result<(), ExtensionLoadError> {
     let list = std::env::var("QUORLITE_EXTENSIONS").unwrap_or_default();
     if list.is_empty() {
         return Ok(());
@@ -58,9 +58,9 @@ pub(crate) fn load_for_client() -> Result<(), LoadError> {
     enable(&paths, None)
 }
 
-fn enable(paths: &[PathBuf], unpacked: Option<&Path>) -> Result<(), LoadError> {
+fn enable(paths: &[PathBuf], unpacked: Option<&Path>) -> Result<(), ExtensionLoadError> {
     if cfg!(target_feature = "crt-static") {
-        return Err(LoadError::Static);
+        return Err(ExtensionLoadError::Static);
     }
-    db::extensions::enable(sources::libraries(paths, unpacked)?).map_err(LoadError::Refused)
+    db::extensions::enable(sources::libraries(paths, unpacked)?).map_err(ExtensionLoadError::Refused)
 }

@@ -19,13 +19,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// The thread that compares. Dropping this ends it.
-pub(crate) struct Members {
+pub(crate) struct ExtensionMonitor {
     /// The extensions of each member that differs, by id.
     pub(crate) differing: Arc<Mutex<BTreeMap<String, Value>>>,
     _worker: Worker,
 }
 
-impl Members {
+impl ExtensionMonitor {
     /// `info` probes the node at a Raft address.
     pub(crate) fn watch(
         node: Handle,

@@ -103,7 +103,7 @@ pub(super) enum AdoptError {
     )]
     Behind(PathBuf),
     #[error("failed to load extensions: {0}")]
-    Extensions(#[from] extensions::LoadError),
+    Extensions(#[from] extensions::ExtensionLoadError),
     #[error(transparent)]
     Lock(#[from] LockError),
     #[error(transparent)]

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::parts::Parts;
 use crate::api::{self, Api};
 use crate::config::Config;
-use crate::extensions::{self, Members};
+use crate::extensions::{self, ExtensionMonitor};
 use crate::node::Handle;
 use crate::os::{self, Worker};
 use crate::otlp::{Collector, Pusher};
@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Services {
     _activity: Worker,
     _cdc: Option<cdc::CdcThread>,
-    _extensions: Option<Members>,
+    _extensions: Option<ExtensionMonitor>,
     /// It stops last, so that its last push counts the work of the others.
     _metrics: Option<Pusher>,
 }
@@ -62,10 +62,10 @@ fn deliver_changes(config: cdc::CdcConfig, node: &Handle, api: &Arc<Api>) -> io:
     Ok(thread)
 }
 
-fn watch_extensions(config: &Config, node: &Handle, api: &Arc<Api>) -> io::Result<Members> {
+fn watch_extensions(config: &Config, node: &Handle, api: &Arc<Api>) -> io::Result<ExtensionMonitor> {
     let caller = Arc::clone(api);
     let info = move |address: &str| caller.ask(address, "info", &json!({})).ok();
-    let members = Members::watch(node.clone(), info)?;
+    let members = ExtensionMonitor::watch(node.clone(), info)?;
     let differing = Arc::clone(&members.differing);
     let folder = config.folder.join(extensions::FOLDER).display().to_string();
     api.show("extensions", move || {
