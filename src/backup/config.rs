@@ -18,7 +18,7 @@ use super::policy::RetentionPolicy;
 use super::target::{Context, BackupTarget};
 use super::timetable::CronSchedule;
 use crate::encrypt::{Identities, EncryptionKeys, Recipients};
-use crate::fields::expand::{self, Lookup};
+use crate::fields::expand::{self, EnvLookup};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::past::{self, Location};
 use crate::places::{Address, PlaceKind, Purpose};
@@ -115,7 +115,7 @@ impl BackupCompression {
 pub(super) fn read_file<T>(
     flag: &'static str,
     path: &Path,
-    parse: impl FnOnce(&str, Lookup<'_>) -> Result<T, ConfigError>,
+    parse: impl FnOnce(&str, EnvLookup<'_>) -> Result<T, ConfigError>,
 ) -> Result<T, ConfigFileError> {
     let unreadable = |error| ConfigFileError::Unreadable { flag, path: path.to_owned(), error };
     let text = text::read(path).map_err(unreadable)?;
@@ -126,7 +126,7 @@ pub(super) fn read_file<T>(
 /// Parses the targets of a file of backups or of restores.
 pub(super) fn parse_each<T>(
     text: &str,
-    lookup: Lookup<'_>,
+    lookup: EnvLookup<'_>,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
     past::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
@@ -142,7 +142,7 @@ pub(super) fn read(path: &Path, folder: &Path) -> Result<Vec<(BackupPlan, Backup
 /// Returns at least one target.
 pub(super) fn parse(
     text: &str,
-    lookup: Lookup<'_>,
+    lookup: EnvLookup<'_>,
     folder: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
     let context = || Context { folder: folder.to_owned(), stop: Stop::default() };

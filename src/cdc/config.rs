@@ -130,7 +130,7 @@ fn endpoint(fields: &mut Fields) -> Result<CdcEndpoint, ConfigError> {
     let trust = trust(fields.section("tls", "in tls")?)?;
     let command = places::command::parse("command", fields.take("command"))
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
-    match (fields.needed_text("endpoint")?.as_str(), command) {
+    match (fields.required_text("endpoint")?.as_str(), command) {
         ("exec", Some(words)) => Ok(CdcEndpoint::Exec { words, timeout }),
         ("exec", None) | (_, Some(_)) => {
             Err(ConfigError::rule("\"endpoint\": \"exec\" and command go together"))
@@ -142,11 +142,11 @@ fn endpoint(fields: &mut Fields) -> Result<CdcEndpoint, ConfigError> {
 
 fn trust(mut fields: Fields) -> Result<tls::Trust, ConfigError> {
     let trusts_any = fields.flag("insecure_skip_verify")?.unwrap_or(false);
-    let mut file = |name| fields.filled(name).map(|path| path.map(PathBuf::from));
+    let mut file = |name| fields.non_empty_text(name).map(|path| path.map(PathBuf::from));
     let (certificate, key) = (file("cert_file")?, file("key_file")?);
     forbid(certificate.is_some() != key.is_some(), "cert_file and key_file in tls go together")?;
     let (identity, authorities) = (certificate.zip(key), file("ca_cert_file")?);
-    let server_name = fields.filled("server_name")?;
+    let server_name = fields.non_empty_text("server_name")?;
     fields.finish().map(|()| tls::Trust { trusts_any, authorities, identity, server_name })
 }
 

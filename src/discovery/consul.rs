@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::web::{self, KvEndpoint, KvRequestError, KvTls};
 use super::{DiscoveryError, finish};
 use crate::auth::Credentials;
-use crate::fields::expand::Lookup;
+use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields};
 use crate::node::Register;
 use crate::text;
@@ -30,25 +30,25 @@ impl Consul {
     pub(super) fn new(
         fields: &mut Fields,
         prefix: &str,
-        lookup: Lookup<'_>,
+        lookup: EnvLookup<'_>,
     ) -> Result<Self, DiscoveryError> {
         let key = format!("{prefix}/leader").trim_start_matches('/').to_owned();
         let mut target = format!("/v1/kv/{}?", utf8_percent_encode(&key, ESCAPED));
         for (parameter, value) in [
-            ("dc", fields.filled("datacenter")?),
-            ("ns", fields.filled("namespace")?.or_else(|| lookup("CONSUL_NAMESPACE"))),
-            ("partition", fields.filled("partition")?.or_else(|| lookup("CONSUL_PARTITION"))),
+            ("dc", fields.non_empty_text("datacenter")?),
+            ("ns", fields.non_empty_text("namespace")?.or_else(|| lookup("CONSUL_NAMESPACE"))),
+            ("partition", fields.non_empty_text("partition")?.or_else(|| lookup("CONSUL_PARTITION"))),
         ] {
             if let Some(value) = value {
                 target += &format!("{parameter}={}&", utf8_percent_encode(&value, ESCAPED));
             }
         }
         let (token, login) = (ConsulToken::new(fields, lookup)?, login(fields, lookup)?);
-        let address = fields.filled("address")?.or_else(|| lookup("CONSUL_HTTP_ADDR"));
+        let address = fields.non_empty_text("address")?.or_else(|| lookup("CONSUL_HTTP_ADDR"));
         let address = address.as_deref().unwrap_or("127.0.0.1:8500");
         let usual =
             if web::switch(lookup, "CONSUL_HTTP_SSL") == Some(true) { "https" } else { "http" };
-        let scheme = fields.filled("scheme")?.unwrap_or_else(|| usual.to_owned());
+        let scheme = fields.non_empty_text("scheme")?.unwrap_or_else(|| usual.to_owned());
         let tls = KvTls::read(fields, lookup)?;
         let endpoint = KvEndpoint::new(address, &scheme, &tls, web::REQUEST_MAX)?;
         Ok(Self { endpoint, key, target, token, login, _tls: tls })
@@ -95,8 +95,8 @@ struct ConsulToken {
 }
 
 impl ConsulToken {
-    fn new(fields: &mut Fields, lookup: Lookup<'_>) -> Result<Self, DiscoveryError> {
-        let (file, given) = match (fields.filled("token_file")?, fields.filled("token")?) {
+    fn new(fields: &mut Fields, lookup: EnvLookup<'_>) -> Result<Self, DiscoveryError> {
+        let (file, given) = match (fields.non_empty_text("token_file")?, fields.non_empty_text("token")?) {
             (None, None) => (lookup("CONSUL_HTTP_TOKEN_FILE"), lookup("CONSUL_HTTP_TOKEN")),
             both => both,
         };
@@ -115,10 +115,10 @@ impl ConsulToken {
     }
 }
 
-fn login(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Option<String>, ConfigError> {
+fn login(outer: &mut Fields, lookup: EnvLookup<'_>) -> Result<Option<String>, ConfigError> {
     let mut fields = outer.section("basic_auth", "in basic_auth")?;
     let password = fields.text("password")?.unwrap_or_default();
-    let given = fields.filled("username")?.map(|name| Credentials::header(&name, &password));
+    let given = fields.non_empty_text("username")?.map(|name| Credentials::header(&name, &password));
     finish(fields);
     Ok(given.or_else(|| {
         let both = lookup("CONSUL_HTTP_AUTH")?;

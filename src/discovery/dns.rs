@@ -43,7 +43,7 @@ impl DnsHosts {
         own_port: u16,
         status: &mut Value,
     ) -> Result<Self, ConfigError> {
-        let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let name = fields.non_empty_text("name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let port =
             fields.count("port")?.filter(|port| *port > 0).map_or(Ok(own_port), u16::try_from);
         let port = port.map_err(|_| ConfigError::wrong("port", CONFIG_LOCATION, "at most 65535"))?;
@@ -75,8 +75,8 @@ pub(super) struct SrvRecords(String);
 
 impl SrvRecords {
     pub(super) fn new(fields: &mut Fields, status: &mut Value) -> Result<Self, ConfigError> {
-        let name = fields.filled("name")?.unwrap_or_else(|| DEFAULT.to_owned());
-        let service = fields.filled("service")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let name = fields.non_empty_text("name")?.unwrap_or_else(|| DEFAULT.to_owned());
+        let service = fields.non_empty_text("service")?.unwrap_or_else(|| DEFAULT.to_owned());
         status["name"] = json!(name);
         status["service"] = json!(service);
         Ok(Self(format!("_{service}._tcp.{name}")))

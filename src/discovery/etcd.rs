@@ -62,7 +62,7 @@ impl Etcd {
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         let password = fields.text("password")?.unwrap_or_default();
         let login =
-            fields.filled("username")?.map(|name| json!({ "name": name, "password": password }));
+            fields.non_empty_text("username")?.map(|name| json!({ "name": name, "password": password }));
         for name in GRPC_SETTINGS.into_iter().filter(|name| fields.take(name).is_some()) {
             log::warn!("{name} in -disco-config has no effect: Quorlite does not use gRPC");
         }
@@ -134,7 +134,7 @@ fn read_tls(outer: &mut Fields) -> Result<KvTls, ConfigError> {
     let mut tls = KvTls::read(outer, &|_| None)?;
     let mut fields = outer.section("TLS", "in TLS")?;
     tls.trust.trusts_any |= fields.flag("InsecureSkipVerify")?.unwrap_or(false);
-    tls.trust.server_name = fields.filled("ServerName")?.or(tls.trust.server_name);
+    tls.trust.server_name = fields.non_empty_text("ServerName")?.or(tls.trust.server_name);
     finish(fields);
     Ok(tls)
 }

@@ -162,7 +162,7 @@ pub(super) fn interface(
             IpAddr::V6(_) => None,
         })
     };
-    if let Some(name) = fields.filled("interface")? {
+    if let Some(name) = fields.non_empty_text("interface")? {
         return Ok(first(&|one| one.name == name));
     }
     if config.raft_address.is_loopback() {

@@ -15,7 +15,7 @@ use ureq::http::{Request, Uri};
 
 use super::finish;
 use crate::config::Address;
-use crate::fields::expand::Lookup;
+use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::tls::Trust;
 use crate::{outbound, proxy};
@@ -142,12 +142,12 @@ pub(super) struct KvTls {
 
 impl KvTls {
     /// `lookup` provides Consul's variables, which are the defaults.
-    pub(super) fn read(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Self, ConfigError> {
+    pub(super) fn read(outer: &mut Fields, lookup: EnvLookup<'_>) -> Result<Self, ConfigError> {
         let mut fields = outer.section("tls_config", "in tls_config")?;
         let mut tls = Self::default();
         let mut source = |pem, file, variable| -> Result<Option<PathBuf>, ConfigError> {
-            let file = fields.filled(file)?.or_else(|| lookup(variable));
-            let Some(text) = fields.filled(pem)? else { return Ok(file.map(PathBuf::from)) };
+            let file = fields.non_empty_text(file)?.or_else(|| lookup(variable));
+            let Some(text) = fields.non_empty_text(pem)? else { return Ok(file.map(PathBuf::from)) };
             // Go reads these fields as base64.
             tls.hold(pem, &STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes())).map(Some)
         };
@@ -156,13 +156,13 @@ impl KvTls {
         let key = source("key_pem", "key_file", "CONSUL_CLIENT_KEY")?;
         let rule = "tls_config needs both a certificate and its key, or neither";
         forbid(certificate.is_some() != key.is_some(), rule)?;
-        let folder = fields.filled("ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
+        let folder = fields.non_empty_text("ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
         if let (None, Some(folder)) = (&authorities, folder) {
             let all = read_all(&folder)
                 .map_err(|error| ConfigError::rule(format!("cannot read {folder}: {error}")))?;
             authorities = Some(tls.hold("ca_path", &all)?);
         }
-        let name = fields.filled("address")?.or_else(|| lookup("CONSUL_TLS_SERVER_NAME"));
+        let name = fields.non_empty_text("address")?.or_else(|| lookup("CONSUL_TLS_SERVER_NAME"));
         let skips = fields.flag("insecure_skip_verify")?;
         tls.trust = Trust {
             trusts_any: skips.unwrap_or(switch(lookup, "CONSUL_HTTP_SSL_VERIFY") == Some(false)),
@@ -193,7 +193,7 @@ impl KvTls {
 }
 
 /// Reads a boolean variable as Go does.
-pub(super) fn switch(lookup: Lookup<'_>, name: &str) -> Option<bool> {
+pub(super) fn switch(lookup: EnvLookup<'_>, name: &str) -> Option<bool> {
     match lookup(name)?.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Some(true),
         "0" | "f" | "false" => Some(false),

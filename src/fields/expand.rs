@@ -12,26 +12,26 @@ use serde_json::Value;
 use super::ConfigError;
 
 /// Looks up an environment variable.
-pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Names of fields that hold commands, at any depth.
 const COMMANDS: [&str; 4] = ["command", "fetch", "list", "remove"];
 
 /// How to expand `${NAME}` when it is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unset {
+enum UnsetVariable {
     IsNothing,
     Stays,
 }
 
 /// Parses JSON with variables inside strings, or outside them as in `"timestamp": $FLAG`.
-pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Value, ConfigError> {
+pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigError> {
     let mut value = match serde_json::from_str(text) {
         Ok(value) => value,
         Err(_) => serde_json::from_str(&expand_between_texts(text, lookup))
             .map_err(|error| ConfigError::Syntax(explain(text, &error)))?,
     };
-    expand_texts(&mut value, lookup, Unset::IsNothing);
+    expand_texts(&mut value, lookup, UnsetVariable::IsNothing);
     Ok(value)
 }
 
@@ -52,21 +52,21 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
 }
 
 /// Expands variables outside strings only. Which strings are commands is unknown before parsing.
-fn expand_between_texts(json: &str, lookup: Lookup<'_>) -> String {
+fn expand_between_texts(json: &str, lookup: EnvLookup<'_>) -> String {
     let mut expanded = String::with_capacity(json.len());
     let (mut from, mut is_text, mut is_escaped) = (0, false, false);
     for (at, letter) in json.char_indices() {
         if letter == '"' && !is_escaped {
             let part = &json[from..at];
-            expanded += &if is_text { part.into() } else { expand(part, lookup, Unset::IsNothing) };
+            expanded += &if is_text { part.into() } else { expand(part, lookup, UnsetVariable::IsNothing) };
             (from, is_text) = (at, !is_text);
         }
         is_escaped = is_text && letter == '\\' && !is_escaped;
     }
-    expanded + &expand(&json[from..], lookup, Unset::IsNothing)
+    expanded + &expand(&json[from..], lookup, UnsetVariable::IsNothing)
 }
 
-fn expand_texts(value: &mut Value, lookup: Lookup<'_>, unset: Unset) {
+fn expand_texts(value: &mut Value, lookup: EnvLookup<'_>, unset: UnsetVariable) {
     match value {
         Value::String(text) => *text = expand(text, lookup, unset),
         Value::Array(values) => {
@@ -78,7 +78,7 @@ fn expand_texts(value: &mut Value, lookup: Lookup<'_>, unset: Unset) {
                 if !is_command {
                     expand_texts(value, lookup, unset);
                 } else if !value.is_string() {
-                    expand_texts(value, lookup, Unset::Stays);
+                    expand_texts(value, lookup, UnsetVariable::Stays);
                 }
             }
         }
@@ -86,7 +86,7 @@ fn expand_texts(value: &mut Value, lookup: Lookup<'_>, unset: Unset) {
     }
 }
 
-fn expand(text: &str, lookup: Lookup<'_>, unset: Unset) -> String {
+fn expand(text: &str, lookup: EnvLookup<'_>, unset: UnsetVariable) -> String {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -99,7 +99,7 @@ fn expand(text: &str, lookup: Lookup<'_>, unset: Unset) -> String {
         {
             match lookup(name) {
                 Some(held) => expanded.push_str(&held),
-                None if unset == Unset::Stays => expanded.push_str(&format!("${{{name}}}")),
+                None if unset == UnsetVariable::Stays => expanded.push_str(&format!("${{{name}}}")),
                 None => {}
             }
             rest = behind;
@@ -154,7 +154,7 @@ mod tests {
             ("${a b}", "${a b}"),
             ("$1", "$1"),
         ] {
-            assert_eq!(expand(text, &lookup, Unset::IsNothing), expected, "{text:?}");
+            assert_eq!(expand(text, &lookup, UnsetVariable::IsNothing), expected, "{text:?}");
         }
     }
 

@@ -97,18 +97,18 @@ impl Fields {
     }
 
     /// Takes a string. An empty one means the default, as in rqlite.
-    pub(crate) fn filled(&mut self, name: &str) -> Result<Option<String>, ConfigError> {
+    pub(crate) fn non_empty_text(&mut self, name: &str) -> Result<Option<String>, ConfigError> {
         Ok(self.text(name)?.filter(|text| !text.is_empty()))
     }
 
     /// Takes a required, non-empty string.
-    pub(crate) fn needed_text(&mut self, name: &str) -> Result<String, ConfigError> {
-        self.filled(name)?.ok_or_else(|| self.missing(name))
+    pub(crate) fn required_text(&mut self, name: &str) -> Result<String, ConfigError> {
+        self.non_empty_text(name)?.ok_or_else(|| self.missing(name))
     }
 
     /// Takes a required keyword, trimmed and in lower case.
     pub(crate) fn word(&mut self, name: &str) -> Result<String, ConfigError> {
-        self.needed_text(name).map(|word| word.trim().to_ascii_lowercase())
+        self.required_text(name).map(|word| word.trim().to_ascii_lowercase())
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, ConfigError> {

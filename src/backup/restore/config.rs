@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{Restore, USED};
 use crate::backup::config;
 use crate::encrypt::Identities;
-use crate::fields::expand::Lookup;
+use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::past::{Location, Moment, Shelf, TimeError};
 use crate::places::{Purpose, command};
@@ -42,7 +42,7 @@ pub(super) enum RestoreGoal {
 
 pub(in crate::backup) fn parse(
     text: &str,
-    lookup: Lookup<'_>,
+    lookup: EnvLookup<'_>,
     stop: &Stop,
 ) -> Result<AutoRestoreConfig, ConfigError> {
     let targets = config::parse_each(text, lookup, |number, fields| RestoreTargetConfig::parse(number, fields, stop))?;

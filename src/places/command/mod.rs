@@ -69,7 +69,7 @@ impl Commands {
         if !prints_copy {
             remove = parse("remove", sub.take("remove"))?;
             timeout = sub.duration("timeout")?.unwrap_or(timeout);
-            name = sub.filled("name")?;
+            name = sub.non_empty_text("name")?;
         }
         sub.finish()?;
         let needs_command = prints_copy || matches!(purpose, Purpose::Backup(_));

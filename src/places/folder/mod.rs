@@ -372,7 +372,7 @@ impl Place for Folder {
 
 /// Reads the settings of a folder to store backups in.
 fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
-    let (folder, name) = (sub.needed_text("dir")?, sub.needed_text("name")?);
+    let (folder, name) = (sub.required_text("dir")?, sub.required_text("name")?);
     sub.finish()?;
     let is_relative = Path::new(&folder).is_relative();
     forbid(is_relative, &format!("dir in sub must be an absolute path: {folder}"))?;
@@ -385,7 +385,7 @@ fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
 fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
     let path = match (sub.text("dir")?, sub.text("name")?) {
         (Some(folder), Some(name)) => Path::new(&folder).join(name),
-        (None, None) => PathBuf::from(sub.needed_text("path")?),
+        (None, None) => PathBuf::from(sub.required_text("path")?),
         _ => return Err(ConfigError::rule("dir and name must both be given in sub, or path")),
     };
     sub.finish()?;

@@ -31,12 +31,12 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
-        let endpoint = sub.filled("endpoint")?;
-        let project = sub.filled("project_id")?;
-        let authorities = sub.filled("ca_cert")?.map(PathBuf::from);
-        let bucket = sub.needed_text("bucket")?;
-        let path = sub.needed_text("name")?;
-        let credentials = sub.needed_text("credentials_path")?.into();
+        let endpoint = sub.non_empty_text("endpoint")?;
+        let project = sub.non_empty_text("project_id")?;
+        let authorities = sub.non_empty_text("ca_cert")?.map(PathBuf::from);
+        let bucket = sub.required_text("bucket")?;
+        let path = sub.required_text("name")?;
+        let credentials = sub.required_text("credentials_path")?.into();
         sub.finish()?;
         let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
         let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::{Bucket, UrlStyle};
 
-use crate::fields::expand::Lookup;
+use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::places::bucket::{Failure, Keys};
 use crate::text;
@@ -35,14 +35,14 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
-        let id = sub.filled("access_key_id")?;
-        let secret = sub.filled("secret_access_key")?;
+        let id = sub.non_empty_text("access_key_id")?;
+        let secret = sub.non_empty_text("secret_access_key")?;
         let endpoint = sub.text("endpoint")?.unwrap_or_default();
-        let region = sub.filled("region")?;
-        let name = sub.needed_text("bucket")?;
-        let path = sub.needed_text("path")?;
+        let region = sub.non_empty_text("region")?;
+        let name = sub.required_text("bucket")?;
+        let path = sub.required_text("path")?;
         let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
-        let authorities = sub.filled("ca_cert")?.map(PathBuf::from);
+        let authorities = sub.non_empty_text("ca_cert")?.map(PathBuf::from);
         sub.finish()?;
         let rule = "access_key_id and secret_access_key must both be given, or neither";
         forbid(id.is_some() != secret.is_some(), rule)?;
@@ -124,7 +124,7 @@ impl fmt::Debug for Credentials {
 }
 
 /// Reads the standard AWS variables, then the credentials file. The error lists both.
-fn find_credentials(variable: Lookup<'_>) -> Result<Credentials, Failure> {
+fn find_credentials(variable: EnvLookup<'_>) -> Result<Credentials, Failure> {
     let set = |name: &str| variable(name).filter(|text| !text.is_empty());
     if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
         return Ok(Credentials { id, secret, token: set("AWS_SESSION_TOKEN") });
