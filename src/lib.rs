@@ -105,7 +105,7 @@ mod encrypt;
 mod error_code;
 mod extensions;
 mod fields;
-mod flaw;
+mod injected_bug;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod hex;

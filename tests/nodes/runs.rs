@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::world::World;
-use crate::flaw::{Flaw, plant};
+use crate::injected_bug::{InjectedBug, plant};
 
 /// Number of seeds that the tests run.
 const SEEDS: u64 = 6;
@@ -75,17 +75,17 @@ const SEEDS_MAX: u64 = 20;
 fn every_planted_mistake_is_found() {
     // The words name the check, so that a failure with another cause does not count.
     for (flaw, first, words) in [
-        (Flaw::AnswersForVoid, 1, "was acknowledged"),
-        (Flaw::UsedFileStaysBody, 1, "would change a loaded file"),
-        (Flaw::WritesOnStaleRead, 3, "and wrote after"),
-        (Flaw::ShowsUncommitted, 1, "has read what is not committed"),
-        (Flaw::CommitAnsweredEarly, 1, "was acknowledged, and no node has it"),
-        (Flaw::LostSlipsIntoAutocommit, 1, "half a transfer"),
-        (Flaw::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
-        (Flaw::ReadsUnchecked, ROTTEN_FROM, "rotten page"),
-        (Flaw::SumsFromDisk, ROTTEN_FROM, "rotten page"),
-        (Flaw::SumsLostInCrash, ROTTEN_FROM + 8, "does not tell"),
-        (Flaw::HealsUnchecked, ROTTEN_FROM + 4, "rotten page"),
+        (InjectedBug::AcknowledgesVoidEntry, 1, "was acknowledged"),
+        (InjectedBug::UsedFileStaysBody, 1, "would change a loaded file"),
+        (InjectedBug::WritesOnStaleRead, 3, "and wrote after"),
+        (InjectedBug::ShowsUncommitted, 1, "has read what is not committed"),
+        (InjectedBug::CommitAnsweredEarly, 1, "was acknowledged, and no node has it"),
+        (InjectedBug::LostSlipsIntoAutocommit, 1, "half a transfer"),
+        (InjectedBug::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
+        (InjectedBug::ReadsUnchecked, ROTTEN_FROM, "rotten page"),
+        (InjectedBug::SumsFromDisk, ROTTEN_FROM, "rotten page"),
+        (InjectedBug::SumsLostInCrash, ROTTEN_FROM + 8, "does not tell"),
+        (InjectedBug::RepairsUnchecked, ROTTEN_FROM + 4, "rotten page"),
     ] {
         find(flaw, first, words);
     }
@@ -95,12 +95,12 @@ fn every_planted_mistake_is_found() {
 #[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_about_belonging_is_found() {
     for (flaw, first, words) in [
-        (Flaw::DeafToReplicas, 0, "serves without its data"),
-        (Flaw::CopyStarts, 0, "a copy of a running member starts"),
-        (Flaw::IgnoresTakeover, 0, "two clusters serve"),
-        (Flaw::DataGivesWay, 0, "has given up what a client has written"),
-        (Flaw::BackupStays, 0, "not one cluster"),
-        (Flaw::ReadsWithoutData, 0, "answers reads without its data"),
+        (InjectedBug::IgnoresReplicas, 0, "serves without its data"),
+        (InjectedBug::CloneStarts, 0, "a copy of a running member starts"),
+        (InjectedBug::IgnoresTakeover, 0, "two clusters serve"),
+        (InjectedBug::DataGivesWay, 0, "has given up what a client has written"),
+        (InjectedBug::BackupStays, 0, "not one cluster"),
+        (InjectedBug::ReadsWithoutData, 0, "answers reads without its data"),
     ] {
         find(flaw, MISHAPS_FROM + first, words);
     }
@@ -112,7 +112,7 @@ fn whole_nodes_end_up_in_one_cluster() {
     run_many(MISHAPS_FROM, setting("SIMULATE_MISHAPS").unwrap_or(SEEDS / 2), Duration::ZERO);
 }
 
-fn find(flaw: Flaw, first: u64, words: &str) {
+fn find(flaw: InjectedBug, first: u64, words: &str) {
     plant(Some(flaw));
     let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));
     let found = (first..first + SEEDS_MAX).find_map(finds);

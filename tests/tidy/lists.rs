@@ -122,7 +122,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("tls", &[]),
     ("error_code", &[]),
     ("hex", &[]),
-    ("flaw", &[]),
+    ("injected_bug", &[]),
     ("separated", &[]),
     ("sorting", &[]),
     ("streams", &[]),
@@ -131,7 +131,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 
 /// Modules of pure functions that every layer may use.
 pub(super) const HELPERS: &[&str] =
-    &["error_code", "flaw", "hex", "separated", "sorting", "streams", "utc"];
+    &["error_code", "injected_bug", "hex", "separated", "sorting", "streams", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [

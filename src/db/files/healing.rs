@@ -16,7 +16,7 @@ use super::page_sums::{PageLocation, PageSums};
 use super::checksum::{self, PageId};
 use super::wal;
 use crate::db::run::fault::PageCorruption;
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::os;
 use crate::storage::durable;
 
@@ -159,7 +159,7 @@ impl PageSums {
         let source = os::lock(&self.healer().0.source).clone()?;
         let mut found = None;
         source(id, &mut |bytes, origin| {
-            let is_taken = is_it(&bytes) || planted(Flaw::HealsUnchecked);
+            let is_taken = is_it(&bytes) || planted(InjectedBug::RepairsUnchecked);
             found = is_taken.then(|| (bytes, origin.to_owned()));
             is_taken
         });

@@ -13,7 +13,7 @@ use super::resident::ResidentPages;
 use super::checksum::{self, PageId};
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::memory;
 use crate::storage::durable;
 
@@ -152,7 +152,7 @@ impl PageSums {
         id: PageId,
         bytes: &mut [u8],
     ) -> io::Result<()> {
-        let is_good = checksum::sum(bytes) == id.sum || planted(Flaw::ReadsUnchecked);
+        let is_good = checksum::sum(bytes) == id.sum || planted(InjectedBug::ReadsUnchecked);
         if is_good { Ok(()) } else { self.heal(location, id, bytes) }
     }
 
@@ -208,7 +208,7 @@ impl PageSums {
 
     /// Syncs the checksums of the main file. If that fails, the next start reads the database.
     pub(super) fn save(&self) -> io::Result<()> {
-        if planted(Flaw::SumsLostInCrash) {
+        if planted(InjectedBug::SumsLostInCrash) {
             return Ok(());
         }
         let file = self.known_mut().main.save()?;

@@ -16,7 +16,7 @@ use super::spare_mark;
 use super::sums_table::{self, NAME, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::db::run::connection::PAGE_BYTES;
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::storage::durable;
 
 /// A database as its mark describes it.
@@ -32,7 +32,7 @@ pub(super) struct VerifiedSums {
 /// for a new file, what the disk holds is all that can be known.
 pub(super) fn load_sums(folder: &Path, mark: &Mark, expected_checksum: Option<DatabaseChecksum>, healer: Healer) -> VerifiedSums {
     let database = mark.path(folder);
-    let expected_checksum = if planted(Flaw::SumsFromDisk) { None } else { expected_checksum };
+    let expected_checksum = if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
     // Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
     let is_older = !folder.join(spare_mark::NAME).exists() && SumsTable::open(&folder.join(NAME)).is_none();
     let (wal, frames) = match mark.state {

@@ -19,7 +19,7 @@
 
 use super::files::Successor;
 use super::record::{Answers, Phase, Record, Stake};
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::Member;
 use crate::node::joining::error::Twin;
 use crate::node::joining::info::Info;
@@ -76,12 +76,12 @@ pub(super) fn decide(record: &Record, flags: &ClusterSettings, answers: &Answers
         return for_newcomer(record, flags);
     }
     if let Err(conflict) = check_not_clone(record, answers)
-        && !planted(Flaw::CopyStarts)
+        && !planted(InjectedBug::CloneStarts)
     {
         return Action::Refuse(Obstacle::Twin(conflict));
     }
     if let Some(successor) = find_successor(record, answers)
-        && !planted(Flaw::IgnoresTakeover)
+        && !planted(InjectedBug::IgnoresTakeover)
     {
         return Action::StepAside(successor);
     }
@@ -138,7 +138,7 @@ fn find_successor(record: &Record, answers: &Answers) -> Option<Successor> {
 
 /// Decides for the only member of a cluster. Returns `None` if its flags lead to no other cluster.
 fn for_loner(record: &Record, flags: &ClusterSettings, answers: &Answers) -> Option<Action> {
-    let is_empty = record.stake == Stake::Nothing || planted(Flaw::DataGivesWay);
+    let is_empty = record.stake == Stake::Nothing || planted(InjectedBug::DataGivesWay);
     if is_empty && was_bootstrapped_without_flags(record) && looks_for_peers(flags) {
         let why = "is now to find other nodes".to_owned();
         return Some(Action::BeginAnew { why, yields: false });
@@ -237,5 +237,5 @@ fn is_wiped_voter(record: &Record, address: &str, info: &Info) -> bool {
     }
     // An empty database must not replace a restored backup.
     let is_empty_leader = record.phase == Phase::Leading { has_data: false };
-    info.restored && !is_empty_leader && !planted(Flaw::BackupStays)
+    info.restored && !is_empty_leader && !planted(InjectedBug::BackupStays)
 }

@@ -6,7 +6,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::files::Successor;
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::Caller;
 use crate::node::joining::info::{Info, Last};
@@ -91,7 +91,7 @@ impl Record {
         for member in members.values() {
             let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
             // A node that was removed has no claim on anybody.
-            if self.listed().is_some() && !planted(Flaw::DeafToReplicas) {
+            if self.listed().is_some() && !planted(InjectedBug::IgnoresReplicas) {
                 (asked["from"], asked["to"]) = (json!(self.own.id), json!(member.id));
             }
         }

@@ -19,7 +19,7 @@ use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::db::{redact, scan};
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
 use crate::node::proposals::Terms;
@@ -117,7 +117,7 @@ impl Handle {
             !board.is_caught_up()
                 && desk.holds_nothing()
                 && board.unapplied_since_start() > 0
-                && !planted(Flaw::ReadsWithoutData)
+                && !planted(InjectedBug::ReadsWithoutData)
         };
         self.awaited_data().or_else(|| is_stranded().then(|| NOT_APPLIED.to_owned()))
     }
@@ -134,7 +134,7 @@ impl Handle {
         if let Some(why) = desk.astray() {
             return Some(why);
         }
-        if planted(Flaw::ReadsWithoutData) {
+        if planted(InjectedBug::ReadsWithoutData) {
             return None;
         }
         if board.is_restoring() {

@@ -17,7 +17,7 @@ use crate::db::readers::Readers;
 use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
 use crate::db::session_reader::SessionReader;
 use crate::error_code::NOT_PERMITTED;
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::memory::Job;
 use crate::node::board::{Board, Pass};
 use crate::node::requests::ProposeError;
@@ -233,7 +233,7 @@ impl Session {
     }
 
     fn lose(&mut self, loss: StepError) {
-        let slips = planted(Flaw::LostSlipsIntoAutocommit);
+        let slips = planted(InjectedBug::LostSlipsIntoAutocommit);
         self.transaction = if slips { Transaction::None } else { Transaction::Lost(loss) };
     }
 
@@ -389,7 +389,7 @@ impl Session {
                 self.take_results((progress, visit), errand, called);
                 return Ok(());
             }
-            Err(ProposeError::OutcomeUnknown(why)) if planted(Flaw::UnknownCountsAsLost) => why,
+            Err(ProposeError::OutcomeUnknown(why)) if planted(InjectedBug::UnknownCountsAsLost) => why,
             Err(error @ ProposeError::OutcomeUnknown(_)) => return Err(SessionError::Write(error)),
             Err(error) if self.is_autocommit() => return Err(SessionError::Write(error)),
             Err(ProposeError::NotLeader) => "the leader has changed".to_owned(),

@@ -15,7 +15,7 @@ use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::directory::skipped;
 use crate::node::messages::Task::{Differs, Repair};
 use crate::node::proposals::{NewEntry, Reply, Waiting};
@@ -341,7 +341,7 @@ impl Writer {
         for ((outcomes, mut new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void)
         {
             let is_again = |waiting: &mut Waiting| {
-                is_void && !planted(Flaw::AnswersForVoid) && matches!(waiting.reply, Reply::Each(_))
+                is_void && !planted(InjectedBug::AcknowledgesVoidEntry) && matches!(waiting.reply, Reply::Each(_))
             };
             let again = new.waiting.take_if(is_again);
             self.answer(new, outcomes);

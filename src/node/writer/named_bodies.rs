@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use crate::db::fault::Fault;
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::bodies::Claims;
 use crate::node::clocks::is_due;
 use crate::node::messages::Task;
@@ -131,7 +131,7 @@ impl NamedBodies {
         self.consumed = None;
         let removed = match used {
             UsedUp::Copy(copy) => durable::remove(copy),
-            UsedUp::Body(_) if has_become && !planted(Flaw::UsedFileStaysBody) => {
+            UsedUp::Body(_) if has_become && !planted(InjectedBug::UsedFileStaysBody) => {
                 self.claims.used_up(sha256)
             }
             UsedUp::Body(_) => Ok(()),

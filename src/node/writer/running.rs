@@ -17,7 +17,7 @@ use crate::command::Asked;
 use crate::db::apply::{self, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::legacy::{self, Route};
 use crate::node::loads::Staged;
 use crate::node::messages::Event;
@@ -232,7 +232,7 @@ impl Writer {
             self.place(build_entry(requests, before, &Kept::Here(changes)), None);
         }
         let mut made = build_entry(requests, drafted, &kept);
-        if planted(Flaw::CommitAnsweredEarly) {
+        if planted(InjectedBug::CommitAnsweredEarly) {
             let commits = made.ran.extract_if(.., |ran| ran.request.continues());
             commits.for_each(|ran| ran.request.answer_without_entry());
         }

@@ -10,7 +10,7 @@ use super::Writer;
 use crate::command::Asked;
 use crate::db::calls::{CallResult, CallEnd};
 use crate::db::session::{SessionStepResult, StepError};
-use crate::flaw::{Flaw, planted};
+use crate::injected_bug::{InjectedBug, planted};
 use crate::node::board::Holding;
 use crate::node::proposals::Request;
 use crate::node::requests::ProposeError;
@@ -74,7 +74,7 @@ impl Writer {
     }
 
     fn shows_only_committed(&self) -> bool {
-        self.machine.is_caught_up() || planted(Flaw::ShowsUncommitted)
+        self.machine.is_caught_up() || planted(InjectedBug::ShowsUncommitted)
     }
 
     /// Deals with a call that has run and is in no entry.
@@ -181,7 +181,7 @@ impl Writer {
         let is_stale = |it: &&Errand| it.read_at.is_some_and(|read_at| read_at != changed);
         let stale = request.errand().filter(is_stale);
         let Some(Errand { call, called, .. }) = stale else { return Some(request) };
-        if planted(Flaw::WritesOnStaleRead) {
+        if planted(InjectedBug::WritesOnStaleRead) {
             return Some(request);
         }
         *os::lock(called) = Some(CallResult {

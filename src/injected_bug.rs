@@ -1,10 +1,10 @@
 //! Bugs that tests inject to check that the node simulation finds them. Other builds omit them.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum InjectedBug {
     /// Requests are acknowledged although their entry came from an outdated draft and had no
     /// effect.
-    AnswersForVoid,
+    AcknowledgesVoidEntry,
     /// A body that has become the database is reused when the same file is loaded again.
     UsedFileStaysBody,
     /// A transaction writes although the database has changed since it read.
@@ -24,9 +24,9 @@ pub(crate) enum Flaw {
     /// A checkpoint does not save the checksums.
     SumsLostInCrash,
     /// A damaged page is replaced with the first bytes that arrive.
-    HealsUnchecked,
+    RepairsUnchecked,
     /// A clone of a running member's disk starts.
-    CopyStarts,
+    CloneStarts,
     /// A node that a takeover has left out goes on.
     IgnoresTakeover,
     /// A single node with data gives way to the cluster of its flags.
@@ -34,14 +34,14 @@ pub(crate) enum Flaw {
     /// A node that has restored a backup by itself is not called back.
     BackupStays,
     /// An empty node hears only the claims in Raft's messages.
-    DeafToReplicas,
+    IgnoresReplicas,
     /// A node answers reads before it has its data.
     ReadsWithoutData,
 }
 
 /// Always false outside unit tests.
 #[cfg(not(test))]
-pub(crate) const fn planted(_: Flaw) -> bool {
+pub(crate) const fn planted(_: InjectedBug) -> bool {
     false
 }
 
@@ -52,19 +52,19 @@ pub(crate) use planting::{plant, planted};
 mod planting {
     use std::cell::Cell;
 
-    use super::Flaw;
+    use super::InjectedBug;
 
     std::thread_local! {
-        static PLANTED: Cell<Option<Flaw>> = const { Cell::new(None) };
+        static PLANTED: Cell<Option<InjectedBug>> = const { Cell::new(None) };
     }
 
     /// Whether this bug is enabled on the current thread.
-    pub(crate) fn planted(flaw: Flaw) -> bool {
-        PLANTED.get() == Some(flaw)
+    pub(crate) fn planted(bug: InjectedBug) -> bool {
+        PLANTED.get() == Some(bug)
     }
 
     /// Enables one bug, or none, on the current thread.
-    pub(crate) fn plant(flaw: Option<Flaw>) {
-        PLANTED.set(flaw);
+    pub(crate) fn plant(bug: Option<InjectedBug>) {
+        PLANTED.set(bug);
     }
 }
