@@ -8,14 +8,14 @@ use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
 
 use super::counters::Count;
-use super::input::Input;
+use super::input::InputBuffer;
 use super::limits::{CHUNK_LINE_BYTES_MAX, Limits, TRAILER_BYTES_MAX};
-use super::stream::Stream;
+use super::stream::ClientStream;
 
 /// A request body. The first read sends `100 Continue` if the client expects it, so check
 /// authorization before reading.
 pub struct Body<'c> {
-    pub(super) incoming: &'c mut Incoming,
+    pub(super) incoming: &'c mut RequestReader,
 }
 
 impl Body<'_> {
@@ -52,7 +52,7 @@ pub(super) enum Framing {
 
 /// How much of a body the handler left unread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rest {
+pub(super) enum UnreadBody {
     Nothing,
     /// So little that reading it is cheaper than a new connection.
     Little,
@@ -61,26 +61,26 @@ pub(super) enum Rest {
 }
 
 /// The receiving side of a connection.
-pub(super) struct Incoming {
-    pub(super) stream: Stream,
-    pub(super) input: Input,
+pub(super) struct RequestReader {
+    pub(super) stream: ClientStream,
+    pub(super) input: InputBuffer,
     framing: Framing,
     length: Option<u64>,
     expects_continue: bool,
     failed: Option<ErrorKind>,
-    patience: Patience,
+    timeout: BodyTimeout,
 }
 
-impl Incoming {
-    pub(super) fn new(stream: Stream) -> Self {
+impl RequestReader {
+    pub(super) fn new(stream: ClientStream) -> Self {
         Self {
             stream,
-            input: Input::new(),
+            input: InputBuffer::new(),
             framing: Framing::Done,
             length: None,
             expects_continue: false,
             failed: None,
-            patience: Patience::default(),
+            timeout: BodyTimeout::default(),
         }
     }
 
@@ -90,24 +90,24 @@ impl Incoming {
         self.framing = framing;
         self.expects_continue = expects_continue && !self.is_finished();
         self.failed = None;
-        self.patience = Patience::new(limits);
+        self.timeout = BodyTimeout::new(limits);
     }
 
     /// Discards buffered body bytes without blocking, and reports how much remains.
-    pub(super) fn rest(&mut self, drain_bytes_max: u64) -> Rest {
+    pub(super) fn rest(&mut self, drain_bytes_max: u64) -> UnreadBody {
         if !self.is_finished() && !self.expects_continue && self.failed.is_none() {
-            self.patience.may_wait = false;
+            self.timeout.may_wait = false;
             self.drain(drain_bytes_max);
-            self.patience.may_wait = true;
+            self.timeout.may_wait = true;
         }
         if self.failed.is_some() || self.expects_continue {
-            return Rest::Much;
+            return UnreadBody::Much;
         }
         if self.is_finished() {
-            return Rest::Nothing;
+            return UnreadBody::Nothing;
         }
         let is_little = matches!(self.framing, Framing::Sized { left } if left <= drain_bytes_max);
-        if is_little { Rest::Little } else { Rest::Much }
+        if is_little { UnreadBody::Little } else { UnreadBody::Much }
     }
 
     /// Discards the rest of the body. Returns false if it exceeds `bytes_max` or reading fails.
@@ -194,8 +194,8 @@ impl Incoming {
         let wanted = at_most(buffer.len(), left);
         let buffer = &mut buffer[..wanted];
         if self.input.is_empty() {
-            if wanted >= self.input.room().len() {
-                return self.patience.receive(&mut self.stream, buffer);
+            if wanted >= self.input.spare().len() {
+                return self.timeout.receive(&mut self.stream, buffer);
             }
             self.fill()?;
         }
@@ -222,7 +222,7 @@ impl Incoming {
     }
 
     fn fill(&mut self) -> io::Result<()> {
-        let count = self.patience.receive(&mut self.stream, self.input.room())?;
+        let count = self.timeout.receive(&mut self.stream, self.input.spare())?;
         self.input.filled(count);
         Ok(())
     }
@@ -230,8 +230,8 @@ impl Incoming {
 
 /// Enforces a body's stall timeout and minimum rate. Time spent in the handler does not count.
 #[derive(Default)]
-struct Patience {
-    still_max: Duration,
+struct BodyTimeout {
+    stall_max: Duration,
     rate_min: u64,
     received: u64,
     waited: Duration,
@@ -239,10 +239,10 @@ struct Patience {
     may_wait: bool,
 }
 
-impl Patience {
+impl BodyTimeout {
     fn new(limits: &Limits) -> Self {
         Self {
-            still_max: limits.body_timeout,
+            stall_max: limits.body_timeout,
             rate_min: limits.body_rate_min.max(1),
             may_wait: true,
             ..Self::default()
@@ -250,12 +250,12 @@ impl Patience {
     }
 
     /// Reads at least one byte.
-    fn receive(&mut self, stream: &mut Stream, buffer: &mut [u8]) -> io::Result<usize> {
+    fn receive(&mut self, stream: &mut ClientStream, buffer: &mut [u8]) -> io::Result<usize> {
         if !self.may_wait {
             return Err(ErrorKind::WouldBlock.into());
         }
         loop {
-            match stream.read_at_once(buffer) {
+            match stream.try_read(buffer) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(count) => {
                     self.received += count as u64;
@@ -274,7 +274,7 @@ impl Patience {
     /// How long the next wait may take.
     fn left(&self) -> Duration {
         let earned = Duration::from_secs(self.received / self.rate_min);
-        (self.still_max + earned).saturating_sub(self.waited).min(self.still_max)
+        (self.stall_max + earned).saturating_sub(self.waited).min(self.stall_max)
     }
 }
 
@@ -301,8 +301,8 @@ fn is_printable(byte: u8) -> bool {
     byte == b'\t' || byte == b' ' || byte.is_ascii_graphic()
 }
 
-pub(super) fn at_most(room: usize, left: u64) -> usize {
-    usize::try_from(left).map_or(room, |left| room.min(left))
+pub(super) fn at_most(capacity: usize, left: u64) -> usize {
+    usize::try_from(left).map_or(capacity, |left| capacity.min(left))
 }
 
 fn invalid(reason: &'static str) -> io::Error {
@@ -326,12 +326,12 @@ mod tests {
 
     #[test]
     fn patience_grows_with_what_came_but_never_beyond_one_stand_still() {
-        let mut patience = Patience::new(&Limits::default());
-        assert_eq!(patience.left(), Duration::from_secs(10));
-        patience.waited = Duration::from_secs(12);
-        patience.received = 4 * 1024;
-        assert_eq!(patience.left(), Duration::from_secs(2));
-        patience.received = 1 << 30;
-        assert_eq!(patience.left(), Duration::from_secs(10));
+        let mut timeout = BodyTimeout::new(&Limits::default());
+        assert_eq!(timeout.left(), Duration::from_secs(10));
+        timeout.waited = Duration::from_secs(12);
+        timeout.received = 4 * 1024;
+        assert_eq!(timeout.left(), Duration::from_secs(2));
+        timeout.received = 1 << 30;
+        assert_eq!(timeout.left(), Duration::from_secs(10));
     }
 }

@@ -8,21 +8,21 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::body::{Body, Incoming, Rest};
+use super::body::{Body, RequestReader, UnreadBody};
 use super::counters::{Count, Tally};
-use super::head::{self, Fields, Head, Refusal, Scan};
+use super::head::{self, HeadFields, RequestHead, HeadError, HeadScanner};
 use super::limits::{INPUT_BYTES, Limits};
-use super::registry::{Link, Registry};
-use super::reply::{self, SendError, Terms};
-use super::stream::Stream;
+use super::registry::{ClientSocket, SocketRegistry};
+use super::reply::{self, SendError, SendOptions};
+use super::stream::ClientStream;
 use super::types::{Client, Content, Handler, Method, Request};
 use crate::tls::Doorkeeper;
 
 /// State shared by all connections of a server.
-pub(super) struct Shared {
+pub(super) struct ListenerState {
     pub(super) handler: Arc<dyn Handler>,
     pub(super) limits: Limits,
-    pub(super) registry: Registry,
+    pub(super) registry: SocketRegistry,
     pub(super) tally: Arc<Tally>,
     /// The TLS acceptor; `None` for plain HTTP.
     pub(super) doorkeeper: Option<Arc<Doorkeeper>>,
@@ -30,7 +30,7 @@ pub(super) struct Shared {
 
 /// How a connection ends.
 #[derive(Clone, Copy)]
-enum Goodbye {
+enum CloseMode {
     /// Close at once, because no data is in flight or the client is gone.
     Close,
     /// Close after giving the client time to read. It may still be sending.
@@ -40,19 +40,19 @@ enum Goodbye {
 }
 
 /// Serves one connection to its end. Never panics.
-pub(super) fn serve(shared: &Shared, link: &Arc<Link>) {
+pub(super) fn serve(shared: &ListenerState, link: &Arc<ClientSocket>) {
     let served = catch_unwind(AssertUnwindSafe(|| {
         // It fails when the client has reset the connection already.
-        let Ok(mut stream) = Stream::new(Arc::clone(link), &shared.limits) else { return };
+        let Ok(mut stream) = ClientStream::new(Arc::clone(link), &shared.limits) else { return };
         if let Some(doorkeeper) = &shared.doorkeeper
             && !stream.encrypt(doorkeeper, &shared.limits)
         {
             return;
         }
-        let (incoming, fields, scratch) = (Incoming::new(stream), Fields::default(), Vec::new());
-        let mut connection = Connection { shared, incoming, fields, scratch, is_fresh: true };
-        let goodbye = connection.run();
-        connection.end(goodbye);
+        let (incoming, fields, scratch) = (RequestReader::new(stream), HeadFields::default(), Vec::new());
+        let mut connection = HttpConnection { shared, incoming, fields, scratch, is_fresh: true };
+        let close_mode = connection.run();
+        connection.end(close_mode);
     }));
     if served.is_err() {
         shared.tally.one(Count::Panics);
@@ -61,41 +61,41 @@ pub(super) fn serve(shared: &Shared, link: &Arc<Link>) {
     shared.registry.remove(link);
 }
 
-struct Connection<'s> {
-    shared: &'s Shared,
-    incoming: Incoming,
+struct HttpConnection<'s> {
+    shared: &'s ListenerState,
+    incoming: RequestReader,
     /// Reused across requests to avoid allocations, as is `scratch` for response heads.
-    fields: Fields,
+    fields: HeadFields,
     scratch: Vec<u8>,
     /// Whether no request has been answered yet.
     is_fresh: bool,
 }
 
-impl Connection<'_> {
-    fn run(&mut self) -> Goodbye {
+impl HttpConnection<'_> {
+    fn run(&mut self) -> CloseMode {
         loop {
             let head = match self.next_head() {
                 Ok(Some(head)) => head,
-                Ok(None) => return Goodbye::Close,
+                Ok(None) => return CloseMode::Close,
                 Err(refusal) => return self.refuse(refusal),
             };
-            if let Err(goodbye) = self.answer(head) {
-                return goodbye;
+            if let Err(close_mode) = self.answer(head) {
+                return close_mode;
             }
         }
     }
 
-    fn end(&mut self, goodbye: Goodbye) {
+    fn end(&mut self, close_mode: CloseMode) {
         let stream = &mut self.incoming.stream;
-        match goodbye {
-            Goodbye::Close => stream.close(),
-            Goodbye::Reset => stream.link.reset(),
-            Goodbye::Linger => {
+        match close_mode {
+            CloseMode::Close => stream.close(),
+            CloseMode::Reset => stream.link.reset(),
+            CloseMode::Linger => {
                 // Mark the connection idle, so that eviction or shutdown can close it.
-                if self.shared.registry.begin_rest(&stream.link) {
-                    stream.close_gently(self.shared.limits.linger);
+                if self.shared.registry.mark_idle(&stream.link) {
+                    stream.close_lingering(self.shared.limits.linger);
                 } else {
-                    stream.close_gently(self.shared.limits.linger / 8);
+                    stream.close_lingering(self.shared.limits.linger / 8);
                 }
             }
         }
@@ -103,9 +103,9 @@ impl Connection<'_> {
 
     /// Waits for a whole head. One blank line before it is skipped (RFC 9112, section 2.2).
     /// Returns `None` if the client has gone, or stays silent.
-    fn next_head(&mut self) -> Result<Option<Head>, Refusal> {
+    fn next_head(&mut self) -> Result<Option<RequestHead>, HeadError> {
         let limits = &self.shared.limits;
-        let mut scan = Scan::default();
+        let mut scan = HeadScanner::default();
         let mut deadline = None;
         let mut may_skip = true;
         loop {
@@ -113,7 +113,7 @@ impl Connection<'_> {
             if may_skip && input.pending().starts_with(b"\r\n") {
                 input.consume(2);
                 may_skip = false;
-                scan = Scan::default();
+                scan = HeadScanner::default();
             }
             let is_skipping = may_skip && input.pending() == b"\r";
             if !is_skipping && let Some(end) = scan.find_end(input.pending(), limits)? {
@@ -122,10 +122,10 @@ impl Connection<'_> {
                 return Ok(Some(head));
             }
             let read = if input.is_empty() {
-                self.incoming.stream.read_at_rest(input.room())
+                self.incoming.stream.read_idle(input.spare())
             } else {
                 let until = *deadline.get_or_insert_with(|| Instant::now() + limits.head_timeout);
-                self.incoming.stream.read_until(input.room(), until)
+                self.incoming.stream.read_until(input.spare(), until)
             };
             match read.map_err(|error| error.kind()) {
                 Ok(count @ 1..) => input.filled(count),
@@ -135,31 +135,31 @@ impl Connection<'_> {
                 }
                 Err(ErrorKind::TimedOut) => {
                     self.shared.tally.one(Count::HeadTimeouts);
-                    return Err(Refusal { status: 408, reason: "the head took too long" });
+                    return Err(HeadError { status: 408, reason: "the head took too long" });
                 }
                 Ok(0) | Err(_) => return Ok(None),
             }
         }
     }
 
-    fn refuse(&mut self, refusal: Refusal) -> Goodbye {
+    fn refuse(&mut self, refusal: HeadError) -> CloseMode {
         self.shared.tally.one(Count::BadRequests);
-        if !self.shared.registry.begin_work(&self.incoming.stream.link) {
-            return Goodbye::Close;
+        if !self.shared.registry.mark_busy(&self.incoming.stream.link) {
+            return CloseMode::Close;
         }
         let reply = reply::text(refusal.status, refusal.reason);
-        let terms = Terms { is_head: false, is_http_1_0: false, keeps_alive: false };
-        match reply::send(&mut self.incoming.stream, &mut self.scratch, reply, terms) {
-            Ok(_) => Goodbye::Linger,
-            Err(_) => Goodbye::Reset,
+        let options = SendOptions { is_head: false, is_http_1_0: false, keeps_alive: false };
+        match reply::send(&mut self.incoming.stream, &mut self.scratch, reply, options) {
+            Ok(_) => CloseMode::Linger,
+            Err(_) => CloseMode::Reset,
         }
     }
 
     /// Handles one request. `Err` says how to end the connection.
-    fn answer(&mut self, head: Head) -> Result<(), Goodbye> {
-        let Shared { registry, limits, tally, .. } = self.shared;
-        if !registry.begin_work(&self.incoming.stream.link) {
-            return Err(Goodbye::Close);
+    fn answer(&mut self, head: RequestHead) -> Result<(), CloseMode> {
+        let ListenerState { registry, limits, tally, .. } = self.shared;
+        if !registry.mark_busy(&self.incoming.stream.link) {
+            return Err(CloseMode::Close);
         }
         tally.one(Count::Requests);
         self.incoming.begin(head.framing, head.expects_continue, limits);
@@ -171,26 +171,26 @@ impl Connection<'_> {
         let rest = self.incoming.rest(limits.drain_bytes_max);
         let is_sane = answered.is_some();
         let reply = answered.unwrap_or_else(|| internal_error(may_change));
-        let keeps_alive = keeps_alive && is_sane && rest != Rest::Much && !registry.is_closing();
-        let terms = Terms { is_head, is_http_1_0, keeps_alive };
-        let keeps_alive = self.send(reply, terms)?;
+        let keeps_alive = keeps_alive && is_sane && rest != UnreadBody::Much && !registry.is_closing();
+        let options = SendOptions { is_head, is_http_1_0, keeps_alive };
+        let keeps_alive = self.send(reply, options)?;
 
         if !keeps_alive {
-            let is_clean = rest == Rest::Nothing && self.incoming.input.is_empty();
-            return Err(if is_clean { Goodbye::Close } else { Goodbye::Linger });
+            let is_clean = rest == UnreadBody::Nothing && self.incoming.input.is_empty();
+            return Err(if is_clean { CloseMode::Close } else { CloseMode::Linger });
         }
-        if !registry.begin_rest(&self.incoming.stream.link) {
-            return Err(Goodbye::Linger);
+        if !registry.mark_idle(&self.incoming.stream.link) {
+            return Err(CloseMode::Linger);
         }
-        if rest == Rest::Little && !self.incoming.drain(limits.drain_bytes_max) {
-            return Err(Goodbye::Linger);
+        if rest == UnreadBody::Little && !self.incoming.drain(limits.drain_bytes_max) {
+            return Err(CloseMode::Linger);
         }
-        self.go_to_rest()
+        self.become_idle()
     }
 
     /// Calls the handler. Returns `None` if it panicked.
     fn ask_handler(&mut self, method: Method) -> Option<super::Reply> {
-        let Fields { path, query, headers } = mem::take(&mut self.fields);
+        let HeadFields { path, query, headers } = mem::take(&mut self.fields);
         let link = Arc::clone(&self.incoming.stream.link);
         let (peer, body) = (link.peer, Body { incoming: &mut self.incoming });
         let client = Client { link };
@@ -202,46 +202,46 @@ impl Connection<'_> {
             log::error!("the handler of {} {:?} panicked", request.method, request.path);
         }
         let Request { path, query, headers, .. } = request;
-        self.fields = Fields { path, query, headers };
+        self.fields = HeadFields { path, query, headers };
         answered.ok()
     }
 
-    fn send(&mut self, reply: super::Reply, terms: Terms) -> Result<bool, Goodbye> {
+    fn send(&mut self, reply: super::Reply, options: SendOptions) -> Result<bool, CloseMode> {
         let stream = &mut self.incoming.stream;
         // HTTP/1.0 ends such a body with the connection, so no other close may look orderly.
-        let ends_by_close = terms.is_http_1_0
+        let ends_by_close = options.is_http_1_0
             && matches!(reply.content, Content::Stream { length: None, .. } | Content::Pushed(_));
         if ends_by_close {
-            stream.link.reset_on_close(true).map_err(|_| Goodbye::Reset)?;
+            stream.link.reset_on_close(true).map_err(|_| CloseMode::Reset)?;
         }
-        let sent = reply::send(stream, &mut self.scratch, reply, terms);
+        let sent = reply::send(stream, &mut self.scratch, reply, options);
         if ends_by_close && sent.is_ok() {
-            stream.link.reset_on_close(false).map_err(|_| Goodbye::Reset)?;
+            stream.link.reset_on_close(false).map_err(|_| CloseMode::Reset)?;
         }
         sent.map_err(|error| {
             if let SendError::Source(error) = error {
                 self.shared.tally.one(Count::BrokenReplies);
                 log::warn!("a response was aborted because its source failed: {error}");
             }
-            Goodbye::Reset
+            CloseMode::Reset
         })
     }
 
     /// Frees oversized buffers, and switches to the idle timeout after the first response.
-    fn go_to_rest(&mut self) -> Result<(), Goodbye> {
+    fn become_idle(&mut self) -> Result<(), CloseMode> {
         self.incoming.input.shrink();
         if self.scratch.capacity() > INPUT_BYTES {
             self.scratch = Vec::new();
         }
-        let Fields { path, query, headers } = &self.fields;
+        let HeadFields { path, query, headers } = &self.fields;
         let kept = path.capacity() + query.capacity();
         let kept = headers.iter().fold(kept, |sum, (_, value)| sum + value.capacity());
         if kept > INPUT_BYTES {
-            self.fields = Fields::default();
+            self.fields = HeadFields::default();
         }
         if mem::take(&mut self.is_fresh) {
             let idle_timeout = self.shared.limits.idle_timeout;
-            self.incoming.stream.set_rest(idle_timeout).map_err(|_| Goodbye::Close)?;
+            self.incoming.stream.set_idle_timeout(idle_timeout).map_err(|_| CloseMode::Close)?;
         }
         Ok(())
     }

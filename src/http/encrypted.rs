@@ -8,41 +8,41 @@ use std::time::Instant;
 
 use rustix::net::RecvFlags;
 
-use super::registry::Link;
+use super::registry::ClientSocket;
 use crate::tls::Session;
 
 /// The fixed response to plain HTTP on a TLS port.
-pub(super) const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nServer: quorlite\r\n\
+pub(super) const PLAIN_HTTP_REPLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nServer: quorlite\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 50\r\nConnection: close\r\n\r\n\
     this port speaks HTTPS: the request was plain HTTP";
 
 /// Whether a response is this server's rejection of plain HTTP on a TLS port.
 pub fn is_refusal_of_clear(status: u16, body: &[u8]) -> bool {
-    status == 400 && !body.is_empty() && IN_CLEAR.ends_with(body)
+    status == 400 && !body.is_empty() && PLAIN_HTTP_REPLY.ends_with(body)
 }
 
 /// Why a handshake failed.
-pub(super) enum Refusal {
+pub(super) enum TlsAcceptError {
     /// The client sent plain HTTP, so it can be sent an HTTP error.
-    InClear,
+    PlainHttp,
     /// The client closed without sending anything, as a port probe does.
-    Looked,
+    PortProbe,
     /// The client disconnected, timed out, was rejected or used another protocol.
     Broken(io::Error),
 }
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for TlsAcceptError {
     fn from(error: io::Error) -> Self {
         Self::Broken(error)
     }
 }
 
 /// Completes the handshake before `deadline`.
-pub(super) fn shake_hands(
+pub(super) fn handshake(
     mut session: Session,
-    mut link: &Link,
+    mut link: &ClientSocket,
     deadline: Instant,
-) -> Result<Session, Refusal> {
+) -> Result<Session, TlsAcceptError> {
     wait_for_first(link, deadline)?;
     while session.is_shaking_hands() {
         match session.receive(&mut link) {
@@ -62,7 +62,7 @@ pub(super) fn shake_hands(
 }
 
 /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
-pub(super) fn read(session: &mut Session, mut link: &Link, into: &mut [u8]) -> io::Result<usize> {
+pub(super) fn read(session: &mut Session, mut link: &ClientSocket, into: &mut [u8]) -> io::Result<usize> {
     loop {
         match session.read(into) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -86,14 +86,14 @@ pub(super) fn send(session: &mut Session, socket: &mut dyn Write) -> io::Result<
 }
 
 /// Waits for the first byte and peeks at it. A letter means plain HTTP, as TLS begins with 22.
-fn wait_for_first(link: &Link, deadline: Instant) -> Result<(), Refusal> {
+fn wait_for_first(link: &ClientSocket, deadline: Instant) -> Result<(), TlsAcceptError> {
     let mut first = [0];
     loop {
         link.wait(deadline.saturating_duration_since(Instant::now()))?;
         let flags = RecvFlags::DONTWAIT | RecvFlags::PEEK;
         match rustix::net::recv(&link.socket, &mut first[..], flags) {
-            Ok((0, _)) => return Err(Refusal::Looked),
-            Ok(_) if first[0].is_ascii_alphabetic() => return Err(Refusal::InClear),
+            Ok((0, _)) => return Err(TlsAcceptError::PortProbe),
+            Ok(_) if first[0].is_ascii_alphabetic() => return Err(TlsAcceptError::PlainHttp),
             Ok(_) => return Ok(()),
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => {}
             Err(error) => return Err(io::Error::from(error).into()),
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_answer_to_plain_http_announces_its_own_length() {
-        let text = str::from_utf8(IN_CLEAR).unwrap();
+        let text = str::from_utf8(PLAIN_HTTP_REPLY).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{}", body.len());
     }

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
-use super::connection::{Shared, serve};
+use super::connection::{ListenerState, serve};
 use super::counters::{Count, Tally};
-use super::registry::Registry;
+use super::registry::SocketRegistry;
 use super::{Content, Handler, Limits, Reply, Request};
 use crate::os;
 
@@ -75,10 +75,10 @@ fn served(sent: &[u8], kind: SocketType, piece: usize) -> Option<Vec<Seen>> {
 
     let recorder = Arc::new(Recorder { seen: Mutex::default(), piece });
     let tally = Arc::new(Tally::default());
-    let shared = Shared {
+    let shared = ListenerState {
         handler: Arc::clone(&recorder) as Arc<dyn Handler>,
         limits: Limits::default(),
-        registry: Registry::new(Arc::clone(&tally)),
+        registry: SocketRegistry::new(Arc::clone(&tally)),
         tally: Arc::clone(&tally),
         doorkeeper: None,
     };

@@ -10,8 +10,8 @@ use super::body::Framing;
 use super::limits::{HEADERS_MAX, Limits};
 use super::types::Method;
 
-/// A parsed head, apart from the strings in `Fields`.
-pub(super) struct Head {
+/// A parsed head, apart from the strings in `HeadFields`.
+pub(super) struct RequestHead {
     pub(super) method: Method,
     pub(super) is_http_1_0: bool,
     /// Whether the client wants to keep the connection open.
@@ -23,7 +23,7 @@ pub(super) struct Head {
 
 /// The strings of a head. The connection reuses their allocations.
 #[derive(Default)]
-pub(super) struct Fields {
+pub(super) struct HeadFields {
     pub(super) path: String,
     pub(super) query: String,
     pub(super) headers: Vec<(String, String)>,
@@ -31,36 +31,36 @@ pub(super) struct Fields {
 
 /// The status and message for a rejected request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct HeadError {
     pub(super) status: u16,
     pub(super) reason: &'static str,
 }
 
-const fn refusal(status: u16, reason: &'static str) -> Refusal {
-    Refusal { status, reason }
+const fn refusal(status: u16, reason: &'static str) -> HeadError {
+    HeadError { status, reason }
 }
 
-const fn bad(reason: &'static str) -> Refusal {
+const fn bad(reason: &'static str) -> HeadError {
     refusal(400, reason)
 }
 
 /// An incremental search for the end of a head. It scans each byte once, however the input is
 /// split.
 #[derive(Default)]
-pub(super) struct Scan {
+pub(super) struct HeadScanner {
     at: usize,
     line_start: usize,
     /// Length of the request line including CRLF, once it is complete.
     request_line: Option<usize>,
 }
 
-impl Scan {
+impl HeadScanner {
     /// The length of the head at the beginning of `bytes`, once it is complete.
     pub(super) fn find_end(
         &mut self,
         bytes: &[u8],
         limits: &Limits,
-    ) -> Result<Option<usize>, Refusal> {
+    ) -> Result<Option<usize>, HeadError> {
         if bytes.first().is_some_and(|byte| !byte.is_ascii_graphic() && *byte != b'\r') {
             return Err(bad("this is not HTTP (a TLS handshake on a plain port looks like this)"));
         }
@@ -91,11 +91,11 @@ impl Scan {
     }
 }
 
-const LINE_TOO_LONG: Refusal = refusal(414, "the request line is too long");
-const HEADERS_TOO_LONG: Refusal = refusal(431, "the headers are too long");
+const LINE_TOO_LONG: HeadError = refusal(414, "the request line is too long");
+const HEADERS_TOO_LONG: HeadError = refusal(431, "the headers are too long");
 
 /// Parses a complete head and stores its strings in `fields`.
-pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
+pub(super) fn parse(head: &[u8], fields: &mut HeadFields) -> Result<RequestHead, HeadError> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
     match parsed.parse_with_uninit_headers(head, &mut headers) {
@@ -112,7 +112,7 @@ pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
     refill(&mut fields.query, query);
 
     let is_http_1_0 = parsed.version == Some(0);
-    let mut special = Special::default();
+    let mut special = ControlHeaders::default();
     fields.headers.truncate(parsed.headers.len());
     for (at, header) in parsed.headers.iter().enumerate() {
         let value = match str::from_utf8(header.value) {
@@ -120,7 +120,7 @@ pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
                 special.note(header.name, value.trim())?;
                 Cow::Borrowed(value)
             }
-            _ if Special::is_one(header.name) => return Err(bad("a header is not ASCII")),
+            _ if ControlHeaders::is_one(header.name) => return Err(bad("a header is not ASCII")),
             _ => String::from_utf8_lossy(header.value),
         };
         let value = value.trim_matches([' ', '\t']);
@@ -135,7 +135,7 @@ pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
     if special.hosts == 0 && !is_http_1_0 {
         return Err(bad("the request needs a Host header"));
     }
-    Ok(Head {
+    Ok(RequestHead {
         method,
         is_http_1_0,
         keeps_alive: !special.closes && (!is_http_1_0 || special.keeps_alive),
@@ -146,7 +146,7 @@ pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
 
 /// The parsed headers that control framing and the connection.
 #[derive(Default)]
-struct Special {
+struct ControlHeaders {
     hosts: usize,
     length: Option<u64>,
     is_chunked: bool,
@@ -155,7 +155,7 @@ struct Special {
     expects_continue: bool,
 }
 
-impl Special {
+impl ControlHeaders {
     const NAMES: [&str; 5] =
         ["host", "content-length", "transfer-encoding", "connection", "expect"];
 
@@ -163,7 +163,7 @@ impl Special {
         Self::NAMES.iter().any(|special| name.eq_ignore_ascii_case(special))
     }
 
-    fn note(&mut self, name: &str, value: &str) -> Result<(), Refusal> {
+    fn note(&mut self, name: &str, value: &str) -> Result<(), HeadError> {
         if name.eq_ignore_ascii_case("host") {
             self.hosts += 1;
             if self.hosts > 1 || !is_host(value) {
@@ -194,7 +194,7 @@ impl Special {
         Ok(())
     }
 
-    fn framing(&self, is_http_1_0: bool) -> Result<Framing, Refusal> {
+    fn framing(&self, is_http_1_0: bool) -> Result<Framing, HeadError> {
         if !self.is_chunked {
             Ok(Framing::Sized { left: self.length.unwrap_or(0) })
         } else if self.length.is_some() {
@@ -207,7 +207,7 @@ impl Special {
     }
 }
 
-fn explain(error: httparse::Error, head: &[u8]) -> Refusal {
+fn explain(error: httparse::Error, head: &[u8]) -> HeadError {
     match error {
         httparse::Error::TooManyHeaders => refusal(431, "there are too many headers"),
         httparse::Error::Version if names_other_version(head) => {
@@ -233,7 +233,7 @@ fn names_other_version(head: &[u8]) -> bool {
 }
 
 /// Path and query of a request target (RFC 9112, section 3.2).
-fn split_target<'t>(method: &Method, target: &'t str) -> Result<(&'t str, &'t str), Refusal> {
+fn split_target<'t>(method: &Method, target: &'t str) -> Result<(&'t str, &'t str), HeadError> {
     // Allow raw UTF-8 in the query. The grammar forbids it, but hand-typed queries contain it.
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let is_fine = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
@@ -252,7 +252,7 @@ fn split_target<'t>(method: &Method, target: &'t str) -> Result<(&'t str, &'t st
 }
 
 /// Returns the part of `http://host/...` after the host.
-fn strip_authority(target: &str) -> Result<&str, Refusal> {
+fn strip_authority(target: &str) -> Result<&str, HeadError> {
     let (scheme, rest) = target.split_once("://").unwrap_or_default();
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
     let is_http = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
@@ -266,7 +266,7 @@ fn is_host(value: &str) -> bool {
     value.bytes().all(|byte| byte.is_ascii_graphic() && !b"/?#@,\\\"<>".contains(&byte))
 }
 
-fn parse_length(value: &str) -> Result<u64, Refusal> {
+fn parse_length(value: &str) -> Result<u64, HeadError> {
     if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(bad("Content-Length is not a number"));
     }
@@ -275,7 +275,7 @@ fn parse_length(value: &str) -> Result<u64, Refusal> {
 
 /// Accepts only `chunked`. Known codings inside `chunked` get 501, because the framing is still
 /// valid. Anything else gets 400.
-fn check_coding(value: &str) -> Result<(), Refusal> {
+fn check_coding(value: &str) -> Result<(), HeadError> {
     if value.eq_ignore_ascii_case("chunked") {
         return Ok(());
     }
@@ -300,10 +300,10 @@ mod tests {
     use super::*;
 
     fn status(head: &str) -> u16 {
-        let mut scan = Scan::default();
+        let mut scan = HeadScanner::default();
         let end = scan.find_end(head.as_bytes(), &Limits::default());
         let parsed = end.and_then(|end| {
-            parse(&head.as_bytes()[..end.expect("the head is whole")], &mut Fields::default())
+            parse(&head.as_bytes()[..end.expect("the head is whole")], &mut HeadFields::default())
         });
         parsed.map_or_else(|refusal| refusal.status, |_| 200)
     }
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn a_head_in_pieces_is_found_like_one() {
         let head = b"GET / HTTP/1.1\r\nHost: a\r\n\r\nrest";
-        let mut scan = Scan::default();
+        let mut scan = HeadScanner::default();
         for cut in 0..27 {
             assert_eq!(scan.find_end(&head[..cut], &Limits::default()), Ok(None), "{cut}");
         }
@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn strings_of_the_last_head_do_not_show_in_the_next() {
-        let mut fields = Fields::default();
+        let mut fields = HeadFields::default();
         parse(b"GET /long/path?q=1 HTTP/1.1\r\nHost: a\r\nX: yes\r\n\r\n", &mut fields).unwrap();
         parse(b"GET / HTTP/1.0\r\nY: n\r\n\r\n", &mut fields).unwrap();
         assert_eq!((fields.path.as_str(), fields.query.as_str()), ("/", ""));
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn only_what_frames_a_request_must_be_ascii() {
-        let mut fields = Fields::default();
+        let mut fields = HeadFields::default();
         let head =
             b"GET / HTTP/1.1\r\nHost: a\r\nX-City: Z\xc3\xbcrich \r\nX-Old: Z\xfcrich\r\n\r\n";
         assert!(parse(head, &mut fields).is_ok());

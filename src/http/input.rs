@@ -6,13 +6,13 @@
 use super::limits::INPUT_BYTES;
 
 /// `bytes[start..end]` is pending input. The rest is free.
-pub(super) struct Input {
+pub(super) struct InputBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Input {
+impl InputBuffer {
     pub(super) fn new() -> Self {
         Self { bytes: vec![0; INPUT_BYTES], start: 0, end: 0 }
     }
@@ -28,7 +28,7 @@ impl Input {
 
     /// Returns non-empty space for the next read. A full buffer doubles, so the caller must limit
     /// the pending bytes.
-    pub(super) fn room(&mut self) -> &mut [u8] {
+    pub(super) fn spare(&mut self) -> &mut [u8] {
         if self.end == self.bytes.len() {
             if self.start > 0 {
                 self.bytes.copy_within(self.start..self.end, 0);

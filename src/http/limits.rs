@@ -21,7 +21,7 @@ pub(super) const INPUT_BYTES: usize = 8 * 1024;
 pub(super) const STREAM_BYTES: usize = 64 * 1024;
 
 /// Interval between cancellation checks while a write is blocked.
-pub(super) const WRITE_LOOK_EVERY: Duration = Duration::from_millis(250);
+pub(super) const WRITE_POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// Stack size of a connection thread. The JSON and SQL parsers limit their own recursion.
 pub(super) const STACK_BYTES: usize = 1024 * 1024;
@@ -31,7 +31,7 @@ pub(super) const THREADS_SPARE: usize = 32;
 
 /// Threads that a listener gets even if another has used up the limit of the process. They suffice
 /// for the links of two peers, or for monitoring.
-pub(super) const THREADS_SURE: usize = 8;
+pub(super) const THREADS_GUARANTEED: usize = 8;
 
 /// Bytes discarded during a lingering close. Covers data in flight, but not an endless body.
 pub(super) const LINGER_BYTES_MAX: usize = 16 << 20;

@@ -15,11 +15,11 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
-use super::connection::{self, Shared};
+use super::connection::{self, ListenerState};
 use super::counters::{Count, Counters, Tally};
 use super::limits::{ACCEPT_PAUSE, ACCEPT_PAUSE_MAX, BACKLOG, KEEPALIVE, Limits, THREADS_SPARE};
-use super::pool::Pool;
-use super::registry::Registry;
+use super::pool::ThreadPool;
+use super::registry::SocketRegistry;
 use super::types::Handler;
 use crate::os;
 use crate::tls::Doorkeeper;
@@ -86,12 +86,12 @@ impl Listener {
     /// Starts serving until the server is shut down or dropped. `name` prefixes the thread names.
     pub fn start(self, name: &str, handler: Arc<dyn Handler>) -> io::Result<Server> {
         let Self { socket, limits, tally, doorkeeper, .. } = self;
-        let registry = Registry::new(Arc::clone(&tally));
-        let shared = Arc::new(Shared { handler, limits, registry, tally, doorkeeper });
+        let registry = SocketRegistry::new(Arc::clone(&tally));
+        let shared = Arc::new(ListenerState { handler, limits, registry, tally, doorkeeper });
         let worker = Arc::clone(&shared);
         let threads_max = shared.limits.connections_max + THREADS_SPARE;
         let work = Box::new(move |link| connection::serve(&worker, &link));
-        let pool = Pool::new(name, threads_max, Arc::clone(&shared.tally), work);
+        let pool = ThreadPool::new(name, threads_max, Arc::clone(&shared.tally), work);
         let (waker, woken) = UnixStream::pair()?;
         let acceptor = Acceptor {
             listener: socket,
@@ -107,8 +107,8 @@ impl Listener {
 
 /// A running listener. Dropping it shuts it down with no grace period.
 pub struct Server {
-    shared: Arc<Shared>,
-    pool: Arc<Pool>,
+    shared: Arc<ListenerState>,
+    pool: Arc<ThreadPool>,
     /// The accept thread, and a socket whose closing stops it.
     running: Option<(JoinHandle<()>, UnixStream)>,
 }
@@ -147,8 +147,8 @@ struct Acceptor {
     listener: Socket,
     /// Reaches EOF when the server stops.
     woken: UnixStream,
-    shared: Arc<Shared>,
-    pool: Arc<Pool>,
+    shared: Arc<ListenerState>,
+    pool: Arc<ThreadPool>,
     /// A reserved descriptor, released when they run out so that clients can still get a 503.
     spare: Option<File>,
 }
@@ -162,15 +162,15 @@ impl Acceptor {
                     failures = 0;
                     self.shared.tally.one(Count::Accepted);
                     // A Unix socket takes the same calls as one of TCP.
-                    self.welcome(socket.into(), peer.as_socket().unwrap_or(LOCAL));
+                    self.admit(socket.into(), peer.as_socket().unwrap_or(LOCAL));
                 }
-                Err(error) if is_passing(error.kind()) => {}
+                Err(error) if is_transient(error.kind()) => {}
                 Err(error) => {
                     self.shared.tally.one(Count::AcceptErrors);
                     if failures == 0 {
                         log::warn!("cannot accept connections: {error}");
                     }
-                    if !self.shared.registry.make_room() {
+                    if !self.shared.registry.evict_idle() {
                         self.refuse_with_spare();
                     }
                     if self.is_stopped_within(os::backoff(ACCEPT_PAUSE, ACCEPT_PAUSE_MAX, failures))
@@ -184,15 +184,15 @@ impl Acceptor {
     }
 
     /// Registers a connection and hands it to a thread, or rejects it.
-    fn welcome(&self, socket: TcpStream, peer: SocketAddr) {
-        let Shared { registry, limits, .. } = &*self.shared;
+    fn admit(&self, socket: TcpStream, peer: SocketAddr) {
+        let ListenerState { registry, limits, .. } = &*self.shared;
         match registry.admit(socket, peer, limits) {
             Ok(link) => {
                 if let Err(link) = self.pool.serve(link) {
                     self.refuse(&link.socket);
                     registry.remove(&link);
                     // The thread of an idle connection is then free for the next attempt.
-                    registry.make_room();
+                    registry.evict_idle();
                 }
             }
             Err(socket) => self.refuse(&socket),
@@ -241,7 +241,7 @@ impl Acceptor {
 }
 
 /// Whether an accept error is transient or affects only one client.
-fn is_passing(kind: ErrorKind) -> bool {
+fn is_transient(kind: ErrorKind) -> bool {
     matches!(
         kind,
         ErrorKind::WouldBlock

@@ -7,24 +7,24 @@ use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::counters::Count;
-use super::reply::{self, Ending, SendError, Terms};
-use super::stream::Stream;
+use super::reply::{self, ReplyFraming, SendError, SendOptions};
+use super::stream::ClientStream;
 use super::types::{Header, Push};
 
 /// The sink that a body's producer writes to.
 pub struct Outlet<'o> {
-    pub(super) stream: &'o mut Stream,
+    pub(super) stream: &'o mut ClientStream,
     /// Buffer for the response head.
     pub(super) head: &'o mut Vec<u8>,
     pub(super) status: u16,
     pub(super) headers: &'o [Header],
-    pub(super) terms: Terms,
-    pub(super) state: Progress,
+    pub(super) options: SendOptions,
+    pub(super) state: OutletState,
 }
 
 /// Progress of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum OutletState {
     /// Not even the head was sent.
     NotBegun,
     /// Part of the body was sent.
@@ -44,22 +44,22 @@ impl Outlet<'_> {
         if part.is_empty() {
             return Ok(()); // An empty chunk would be the end.
         }
-        let ending = self.terms.open_end();
-        if self.state == Progress::NotBegun && self.print_head(&ending).is_none() {
+        let ending = self.options.open_end();
+        if self.state == OutletState::NotBegun && self.print_head(&ending).is_none() {
             return Err(ErrorKind::InvalidInput.into());
         }
         let sent = reply::write_part(self.stream, self.head, part, &ending, is_wanted);
         self.state = match &sent {
-            Ok(()) => Progress::Begun,
-            Err(error) if error.kind() == ErrorKind::Interrupted => Progress::Broken,
-            Err(_) => Progress::Gone,
+            Ok(()) => OutletState::Begun,
+            Err(error) if error.kind() == ErrorKind::Interrupted => OutletState::Broken,
+            Err(_) => OutletState::Gone,
         };
         sent
     }
 
     /// Whether sending has started, which makes the status final.
     pub fn has_begun(&self) -> bool {
-        self.state != Progress::NotBegun
+        self.state != OutletState::NotBegun
     }
 
     /// Changes the status. Has no effect once sending has started.
@@ -73,7 +73,7 @@ impl Outlet<'_> {
         match made {
             Ok(Ok(rest)) if self.has_begun() => self.finish(&rest),
             Ok(Ok(all)) => self.send_whole(&all),
-            Ok(Err(_)) if self.state == Progress::Gone => Err(SendError::Client),
+            Ok(Err(_)) if self.state == OutletState::Gone => Err(SendError::Client),
             Ok(Err(error)) if self.has_begun() => Err(SendError::Source(error)),
             Ok(Err(error)) => self.send_internal_error(&error.to_string()),
             Err(_) => {
@@ -87,15 +87,15 @@ impl Outlet<'_> {
     }
 
     fn send_whole(mut self, all: &[u8]) -> Result<bool, SendError> {
-        if self.print_head(&Ending::Length(all.len() as u64)).is_none() {
+        if self.print_head(&ReplyFraming::Length(all.len() as u64)).is_none() {
             return self.send_internal_error("a header or the status is not valid");
         }
         reply::write(self.stream, &[self.head, all])?;
-        Ok(self.terms.keeps_alive)
+        Ok(self.options.keeps_alive)
     }
 
     fn finish(self, rest: &[u8]) -> Result<bool, SendError> {
-        if matches!(self.terms.open_end(), Ending::Close) {
+        if matches!(self.options.open_end(), ReplyFraming::Close) {
             reply::write(self.stream, &[rest])?;
             return Ok(false);
         }
@@ -105,19 +105,19 @@ impl Outlet<'_> {
         } else {
             reply::write(self.stream, &[size.as_bytes(), rest, b"\r\n0\r\n\r\n"])?;
         }
-        Ok(self.terms.keeps_alive)
+        Ok(self.options.keeps_alive)
     }
 
     fn send_internal_error(self, why: &str) -> Result<bool, SendError> {
         log::error!("a reply was not sent: {why}");
-        let terms = Terms { keeps_alive: false, ..self.terms };
+        let options = SendOptions { keeps_alive: false, ..self.options };
         let reply = reply::text(500, "the request could not be answered: internal error");
-        reply::send(self.stream, self.head, reply, terms)
+        reply::send(self.stream, self.head, reply, options)
     }
 
-    fn print_head(&mut self, ending: &Ending) -> Option<()> {
-        let keeps_alive = self.terms.keeps_alive && !matches!(ending, Ending::Close);
-        let terms = Terms { keeps_alive, ..self.terms };
-        reply::print_head(self.head, self.status, self.headers, ending, terms)
+    fn print_head(&mut self, ending: &ReplyFraming) -> Option<()> {
+        let keeps_alive = self.options.keeps_alive && !matches!(ending, ReplyFraming::Close);
+        let options = SendOptions { keeps_alive, ..self.options };
+        reply::print_head(self.head, self.status, self.headers, ending, options)
     }
 }

@@ -8,37 +8,37 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 
 use super::counters::{Count, Tally};
-use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_SURE};
-use super::registry::Link;
+use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_GUARANTEED};
+use super::registry::ClientSocket;
 use crate::os;
 
 /// The threads of all pools in this process, and their limit.
-static THREADS_OF_ALL: AtomicUsize = AtomicUsize::new(0);
-static THREADS_OF_ALL_MAX: OnceLock<usize> = OnceLock::new();
+static TOTAL_THREADS: AtomicUsize = AtomicUsize::new(0);
+static TOTAL_THREADS_MAX: OnceLock<usize> = OnceLock::new();
 
 /// Limits the threads of all listeners together, because their stacks share the address space with
 /// the heap. A connection without a thread gets a 503, but a failed allocation ends the process.
 pub(crate) fn limit_threads(max: usize) {
-    THREADS_OF_ALL_MAX.get_or_init(|| max);
+    TOTAL_THREADS_MAX.get_or_init(|| max);
 }
 
 /// The function that serves a connection. It must not panic.
-pub(super) type Work = Box<dyn Fn(Arc<Link>) + Send + Sync>;
+pub(super) type ServeFn = Box<dyn Fn(Arc<ClientSocket>) + Send + Sync>;
 
 /// A bounded set of threads.
-pub(super) struct Pool {
+pub(super) struct ThreadPool {
     name: String,
     threads_max: usize,
-    work: Work,
+    work: ServeFn,
     tally: Arc<Tally>,
-    state: Mutex<Workers>,
+    state: Mutex<ThreadPoolState>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct Workers {
+struct ThreadPoolState {
     /// Connections waiting for a thread, bounded by the connection limit.
-    queue: VecDeque<Arc<Link>>,
+    queue: VecDeque<Arc<ClientSocket>>,
     /// Threads that wait for a connection.
     waiting: usize,
     threads: usize,
@@ -47,23 +47,23 @@ struct Workers {
     is_closed: bool,
 }
 
-impl Pool {
+impl ThreadPool {
     /// Creates an empty pool whose threads will be named `name-0`, `name-1` and so on.
-    pub(super) fn new(name: &str, threads_max: usize, tally: Arc<Tally>, work: Work) -> Arc<Self> {
+    pub(super) fn new(name: &str, threads_max: usize, tally: Arc<Tally>, work: ServeFn) -> Arc<Self> {
         let (state, wake) = (Mutex::default(), Condvar::new());
         Arc::new(Self { name: name.to_owned(), threads_max, work, tally, state, wake })
     }
 
     /// Hands `link` to a thread. Returns it if no thread can be started.
-    pub(super) fn serve(self: &Arc<Self>, link: Arc<Link>) -> Result<(), Arc<Link>> {
+    pub(super) fn serve(self: &Arc<Self>, link: Arc<ClientSocket>) -> Result<(), Arc<ClientSocket>> {
         let mut state = os::lock(&self.state);
         if state.queue.len() < state.waiting || state.threads >= self.threads_max {
             state.queue.push_back(link);
             self.wake.notify_one();
             return Ok(());
         }
-        let all = THREADS_OF_ALL.load(Ordering::Relaxed);
-        if state.threads >= THREADS_SURE && THREADS_OF_ALL_MAX.get().is_some_and(|max| all >= *max)
+        let all = TOTAL_THREADS.load(Ordering::Relaxed);
+        if state.threads >= THREADS_GUARANTEED && TOTAL_THREADS_MAX.get().is_some_and(|max| all >= *max)
         {
             return Err(link);
         }
@@ -77,7 +77,7 @@ impl Pool {
         }
         state.made += 1;
         state.threads += 1;
-        THREADS_OF_ALL.fetch_add(1, Ordering::Relaxed);
+        TOTAL_THREADS.fetch_add(1, Ordering::Relaxed);
         self.tally.one(Count::Threads);
         Ok(())
     }
@@ -92,15 +92,15 @@ impl Pool {
         while let Some(link) = self.next() {
             (self.work)(link);
         }
-        THREADS_OF_ALL.fetch_sub(1, Ordering::Relaxed);
+        TOTAL_THREADS.fetch_sub(1, Ordering::Relaxed);
         self.tally.one_less(Count::Threads);
     }
 
     /// The next connection to serve; `None` when the thread is no longer needed.
-    fn next(&self) -> Option<Arc<Link>> {
+    fn next(&self) -> Option<Arc<ClientSocket>> {
         let mut state = os::lock(&self.state);
         state.waiting += 1;
-        let is_idle = |state: &mut Workers| state.queue.is_empty() && !state.is_closed;
+        let is_idle = |state: &mut ThreadPoolState| state.queue.is_empty() && !state.is_closed;
         let woken = self.wake.wait_timeout_while(state, THREAD_IDLE, is_idle);
         let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
         state.waiting -= 1;

@@ -21,21 +21,21 @@ use super::limits::Limits;
 use crate::os;
 
 /// The state of a socket is `BUSY`, `CLOSED`, or the millisecond at which it became idle.
-const AT_WORK: u64 = u64::MAX;
+const BUSY: u64 = u64::MAX;
 const CLOSED: u64 = u64::MAX - 1;
 
 /// A connection's socket and state, shared between threads.
-pub(super) struct Link {
+pub(super) struct ClientSocket {
     pub(super) socket: TcpStream,
     pub(super) peer: SocketAddr,
     /// What a handler has left here, to be dropped with the connection.
-    pub(super) kept: OnceLock<Arc<dyn Any + Send + Sync>>,
+    pub(super) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub(super) tally: Arc<Tally>,
     number: u64,
     state: AtomicU64,
 }
 
-impl Link {
+impl ClientSocket {
     /// Checks without blocking whether the client has closed or reset the connection.
     pub(super) fn is_gone(&self) -> bool {
         let gone = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
@@ -62,7 +62,7 @@ impl Link {
     }
 
     /// Shuts down both directions, which wakes any blocked reader or writer.
-    pub(super) fn cut(&self) {
+    pub(super) fn shutdown(&self) {
         // This fails harmlessly if the client has already closed.
         self.socket.shutdown(Shutdown::Both).ok();
     }
@@ -82,18 +82,18 @@ impl Link {
     }
 
     /// Closes the connection if it is still idle. A request that races with this is not executed.
-    fn cut_at_rest(&self, since: u64) -> bool {
+    fn close_if_idle(&self, since: u64) -> bool {
         let state = &self.state;
         let free = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
         if free.is_ok() {
-            self.cut();
+            self.shutdown();
         }
         free.is_ok()
     }
 }
 
 /// Reads never block.
-impl Read for &Link {
+impl Read for &ClientSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let (count, _) = rustix::net::recv(&self.socket, buffer, RecvFlags::DONTWAIT)?;
         self.tally.add(Count::BytesIn, count as u64);
@@ -102,7 +102,7 @@ impl Read for &Link {
 }
 
 /// Writes carry only the messages of TLS itself, and block briefly.
-impl Write for &Link {
+impl Write for &ClientSocket {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(buffer)])
     }
@@ -124,8 +124,8 @@ impl Write for &Link {
 }
 
 /// All open connections of one server.
-pub(super) struct Registry {
-    open: Mutex<Open>,
+pub(super) struct SocketRegistry {
+    open: Mutex<OpenSockets>,
     changed: Condvar,
     closing: AtomicBool,
     start: Instant,
@@ -133,13 +133,13 @@ pub(super) struct Registry {
 }
 
 #[derive(Default)]
-struct Open {
-    links: BTreeMap<u64, Arc<Link>>,
+struct OpenSockets {
+    links: BTreeMap<u64, Arc<ClientSocket>>,
     by_origin: BTreeMap<IpAddr, usize>,
     next: u64,
 }
 
-impl Registry {
+impl SocketRegistry {
     pub(super) fn new(tally: Arc<Tally>) -> Self {
         Self {
             open: Mutex::default(),
@@ -156,23 +156,23 @@ impl Registry {
         socket: TcpStream,
         peer: SocketAddr,
         limits: &Limits,
-    ) -> Result<Arc<Link>, TcpStream> {
+    ) -> Result<Arc<ClientSocket>, TcpStream> {
         let origin = origin(peer.ip());
         let mut open = os::lock(&self.open);
         let of_origin = open.by_origin.get(&origin).copied().unwrap_or(0);
-        let has_room = if of_origin >= limits.connections_per_address_max {
+        let has_capacity = if of_origin >= limits.connections_per_address_max {
             self.evict(&mut open, Some(origin))
         } else {
             open.links.len() < limits.connections_max || self.evict(&mut open, None)
         };
-        if !has_room {
+        if !has_capacity {
             return Err(socket);
         }
         let number = open.next;
         open.next += 1;
-        let (kept, state) = (OnceLock::new(), AtomicU64::new(self.now()));
+        let (attachment, state) = (OnceLock::new(), AtomicU64::new(self.now()));
         let link =
-            Arc::new(Link { socket, peer, kept, tally: Arc::clone(&self.tally), number, state });
+            Arc::new(ClientSocket { socket, peer, attachment, tally: Arc::clone(&self.tally), number, state });
         open.links.insert(number, Arc::clone(&link));
         *open.by_origin.entry(origin).or_default() += 1;
         self.tally.one(Count::Open);
@@ -180,11 +180,11 @@ impl Registry {
     }
 
     /// Evicts the longest idle connection, if any, to free a descriptor.
-    pub(super) fn make_room(&self) -> bool {
+    pub(super) fn evict_idle(&self) -> bool {
         self.evict(&mut os::lock(&self.open), None)
     }
 
-    fn evict(&self, open: &mut Open, origin_wanted: Option<IpAddr>) -> bool {
+    fn evict(&self, open: &mut OpenSockets, origin_wanted: Option<IpAddr>) -> bool {
         let mut idle: Vec<(u64, u64)> = open
             .links
             .values()
@@ -194,7 +194,7 @@ impl Registry {
             .collect();
         idle.sort_unstable();
         for (since, number) in idle {
-            if open.links[&number].cut_at_rest(since) {
+            if open.links[&number].close_if_idle(since) {
                 self.tally.one(Count::Evicted);
                 self.forget(open, number);
                 return true;
@@ -204,11 +204,11 @@ impl Registry {
     }
 
     /// Unregisters a connection. Its own thread calls this, even after an eviction.
-    pub(super) fn remove(&self, link: &Link) {
+    pub(super) fn remove(&self, link: &ClientSocket) {
         self.forget(&mut os::lock(&self.open), link.number);
     }
 
-    fn forget(&self, open: &mut Open, number: u64) {
+    fn forget(&self, open: &mut OpenSockets, number: u64) {
         let Some(link) = open.links.remove(&number) else { return };
         let origin = origin(link.peer.ip());
         let left = open.by_origin.get(&origin).map_or(0, |count| count - 1);
@@ -222,8 +222,8 @@ impl Registry {
     }
 
     /// Marks a connection busy. Returns false if it was already closed.
-    pub(super) fn begin_work(&self, link: &Link) -> bool {
-        if link.state.swap(AT_WORK, Ordering::SeqCst) == CLOSED {
+    pub(super) fn mark_busy(&self, link: &ClientSocket) -> bool {
+        if link.state.swap(BUSY, Ordering::SeqCst) == CLOSED {
             link.state.store(CLOSED, Ordering::SeqCst);
             return false;
         }
@@ -232,7 +232,7 @@ impl Registry {
 
     /// Marks a connection idle. Returns false during shutdown. The state is stored before `closing`
     /// is read, so a shutdown that is missed here sees the connection as idle.
-    pub(super) fn begin_rest(&self, link: &Link) -> bool {
+    pub(super) fn mark_idle(&self, link: &ClientSocket) -> bool {
         link.state.store(self.now(), Ordering::SeqCst);
         !self.is_closing()
     }
@@ -249,13 +249,13 @@ impl Registry {
         for link in open.links.values() {
             let since = link.state.load(Ordering::SeqCst);
             if since < CLOSED {
-                link.cut_at_rest(since);
+                link.close_if_idle(since);
             }
         }
         let waited = self.changed.wait_timeout_while(open, grace, |open| !open.links.is_empty());
         let (open, _) = waited.unwrap_or_else(PoisonError::into_inner);
         for link in open.links.values() {
-            if link.state.load(Ordering::SeqCst) == AT_WORK { link.reset() } else { link.cut() }
+            if link.state.load(Ordering::SeqCst) == BUSY { link.reset() } else { link.shutdown() }
         }
     }
 

@@ -12,8 +12,8 @@ use tiny_http::{HTTPVersion, Response, StatusCode};
 
 use super::body::at_most;
 use super::limits::STREAM_BYTES;
-use super::outlet::{Outlet, Progress};
-use super::stream::Stream;
+use super::outlet::{Outlet, OutletState};
+use super::stream::ClientStream;
 use super::types::{Content, Header, Reply};
 use crate::{os, streams};
 
@@ -40,7 +40,7 @@ const KEPT_BYTES_MAX: usize = 512;
 
 /// The last head of a connection. Within the second of its date, the next is usually the same.
 #[derive(Default)]
-struct Last {
+struct CachedHead {
     second: u64,
     status: u16,
     headers: Vec<Header>,
@@ -48,12 +48,12 @@ struct Last {
 }
 
 thread_local! {
-    static LAST: RefCell<Last> = RefCell::default();
+    static LAST: RefCell<CachedHead> = RefCell::default();
 }
 
 /// How a reply is to be sent.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct SendOptions {
     /// Whether the request was HEAD, so that no body is sent.
     pub(super) is_head: bool,
     pub(super) is_http_1_0: bool,
@@ -61,10 +61,10 @@ pub(super) struct Terms {
     pub(super) keeps_alive: bool,
 }
 
-impl Terms {
+impl SendOptions {
     /// Returns the framing for a body of unknown length.
-    pub(super) fn open_end(self) -> Ending {
-        if self.is_http_1_0 { Ending::Close } else { Ending::Chunks }
+    pub(super) fn open_end(self) -> ReplyFraming {
+        if self.is_http_1_0 { ReplyFraming::Close } else { ReplyFraming::Chunks }
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) enum SendError {
 }
 
 /// The framing of a response body.
-pub(super) enum Ending {
+pub(super) enum ReplyFraming {
     /// The status forbids a body: 204 or 304.
     NoBody,
     Length(u64),
@@ -88,32 +88,32 @@ pub(super) enum Ending {
 
 /// Sends `reply` and returns whether the connection can be kept alive. `scratch` buffers the head.
 pub(super) fn send(
-    stream: &mut Stream,
+    stream: &mut ClientStream,
     scratch: &mut Vec<u8>,
     reply: Reply,
-    terms: Terms,
+    options: SendOptions,
 ) -> Result<bool, SendError> {
     let Reply { status, headers, content } = reply;
     stream.begin_reply();
     let ending = match content {
-        _ if matches!(status, 204 | 304) => Ending::NoBody,
-        Content::Pushed(make) if !terms.is_head => {
-            let (head, headers, state) = (scratch, headers.as_slice(), Progress::NotBegun);
-            return Outlet { stream, head, status, headers, terms, state }.run(make);
+        _ if matches!(status, 204 | 304) => ReplyFraming::NoBody,
+        Content::Pushed(make) if !options.is_head => {
+            let (head, headers, state) = (scratch, headers.as_slice(), OutletState::NotBegun);
+            return Outlet { stream, head, status, headers, options, state }.run(make);
         }
-        Content::Empty => Ending::Length(0),
-        Content::Bytes(ref bytes) => Ending::Length(bytes.len() as u64),
-        Content::Stream { length: Some(length), .. } => Ending::Length(length),
-        Content::Stream { length: None, .. } | Content::Pushed(_) => terms.open_end(),
+        Content::Empty => ReplyFraming::Length(0),
+        Content::Bytes(ref bytes) => ReplyFraming::Length(bytes.len() as u64),
+        Content::Stream { length: Some(length), .. } => ReplyFraming::Length(length),
+        Content::Stream { length: None, .. } | Content::Pushed(_) => options.open_end(),
     };
-    let keeps_alive = terms.keeps_alive && !matches!(ending, Ending::Close);
-    let terms = Terms { keeps_alive, ..terms };
-    let Some(()) = print_head(scratch, status, &headers, &ending, terms) else {
+    let keeps_alive = options.keeps_alive && !matches!(ending, ReplyFraming::Close);
+    let options = SendOptions { keeps_alive, ..options };
+    let Some(()) = print_head(scratch, status, &headers, &ending, options) else {
         log::error!("a reply was not sent: a header or the status ({status}) is not valid");
         let reply = text(500, "the reply has an invalid header").of_unknown_outcome();
-        return send(stream, scratch, reply, terms);
+        return send(stream, scratch, reply, options);
     };
-    let is_bare = terms.is_head || matches!(ending, Ending::NoBody);
+    let is_bare = options.is_head || matches!(ending, ReplyFraming::NoBody);
     match content {
         Content::Stream { mut source, .. } if !is_bare => {
             copy(stream, scratch, &mut source, &ending)?;
@@ -140,8 +140,8 @@ pub(super) fn print_head(
     out: &mut Vec<u8>,
     status: u16,
     headers: &[Header],
-    ending: &Ending,
-    terms: Terms,
+    ending: &ReplyFraming,
+    options: SendOptions,
 ) -> Option<()> {
     out.clear();
     if !(200..=599).contains(&status) {
@@ -155,18 +155,18 @@ pub(super) fn print_head(
         }
         print_fields(out, status, headers)?;
         if out.len() <= KEPT_BYTES_MAX {
-            *last = Last { second, status, headers: headers.to_vec(), printed: out.clone() };
+            *last = CachedHead { second, status, headers: headers.to_vec(), printed: out.clone() };
         }
         Some(())
     })?;
     match ending {
-        Ending::Length(length) => write!(out, "Content-Length: {length}\r\n").ok()?,
-        Ending::Chunks => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
-        Ending::NoBody | Ending::Close => {}
+        ReplyFraming::Length(length) => write!(out, "Content-Length: {length}\r\n").ok()?,
+        ReplyFraming::Chunks => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
+        ReplyFraming::NoBody | ReplyFraming::Close => {}
     }
-    if !terms.keeps_alive {
+    if !options.keeps_alive {
         out.extend_from_slice(b"Connection: close\r\n");
-    } else if terms.is_http_1_0 {
+    } else if options.is_http_1_0 {
         out.extend_from_slice(b"Connection: keep-alive\r\n");
     }
     out.extend_from_slice(b"\r\n");
@@ -202,13 +202,13 @@ fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
 
 /// Copies a body from its source to the client. The head is sent with the first bytes.
 fn copy(
-    stream: &mut Stream,
+    stream: &mut ClientStream,
     head: &mut Vec<u8>,
     source: &mut dyn Read,
-    ending: &Ending,
+    ending: &ReplyFraming,
 ) -> Result<(), SendError> {
     let mut buffer = vec![0; STREAM_BYTES];
-    let mut left = if let Ending::Length(length) = ending { *length } else { u64::MAX };
+    let mut left = if let ReplyFraming::Length(length) = ending { *length } else { u64::MAX };
     while left > 0 {
         let room = &mut buffer[..at_most(STREAM_BYTES, left)];
         let read = catch_unwind(AssertUnwindSafe(|| streams::read(source, room)));
@@ -218,21 +218,21 @@ fn copy(
         left -= count as u64;
     }
     match ending {
-        Ending::Length(_) if left > 0 => Err(SendError::Source(ErrorKind::UnexpectedEof.into())),
-        Ending::Chunks => write(stream, &[head, b"0\r\n\r\n"]),
-        Ending::NoBody | Ending::Length(_) | Ending::Close => write(stream, &[head]),
+        ReplyFraming::Length(_) if left > 0 => Err(SendError::Source(ErrorKind::UnexpectedEof.into())),
+        ReplyFraming::Chunks => write(stream, &[head, b"0\r\n\r\n"]),
+        ReplyFraming::NoBody | ReplyFraming::Length(_) | ReplyFraming::Close => write(stream, &[head]),
     }
 }
 
 /// Sends `head` and a part of the body, which must not be empty. Leaves `head` empty.
 pub(super) fn write_part(
-    stream: &mut Stream,
+    stream: &mut ClientStream,
     head: &mut Vec<u8>,
     part: &[u8],
-    ending: &Ending,
+    ending: &ReplyFraming,
     is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let sent = if matches!(ending, Ending::Chunks) {
+    let sent = if matches!(ending, ReplyFraming::Chunks) {
         let size = format!("{:x}\r\n", part.len());
         stream.write_all(&[head, size.as_bytes(), part, b"\r\n"], is_wanted)
     } else {
@@ -242,7 +242,7 @@ pub(super) fn write_part(
     sent
 }
 
-pub(super) fn write(stream: &mut Stream, parts: &[&[u8]]) -> Result<(), SendError> {
+pub(super) fn write(stream: &mut ClientStream, parts: &[&[u8]]) -> Result<(), SendError> {
     stream.write_all(parts, &|| true).map_err(|_| SendError::Client)
 }
 
@@ -250,32 +250,32 @@ pub(super) fn write(stream: &mut Stream, parts: &[&[u8]]) -> Result<(), SendErro
 mod tests {
     use super::*;
 
-    fn head(headers: &[Header], ending: &Ending, terms: Terms) -> Option<String> {
+    fn head(headers: &[Header], ending: &ReplyFraming, options: SendOptions) -> Option<String> {
         let mut out = b"old".to_vec();
-        print_head(&mut out, 200, headers, ending, terms)?;
+        print_head(&mut out, 200, headers, ending, options)?;
         Some(String::from_utf8(out).unwrap())
     }
 
-    const PLAIN: Terms = Terms { is_head: false, is_http_1_0: false, keeps_alive: true };
+    const PLAIN: SendOptions = SendOptions { is_head: false, is_http_1_0: false, keeps_alive: true };
 
     #[test]
     fn a_head_carries_our_framing_and_no_library_name() {
-        let printed = head(&[("X-A", "b".into())], &Ending::Length(7), PLAIN).unwrap();
+        let printed = head(&[("X-A", "b".into())], &ReplyFraming::Length(7), PLAIN).unwrap();
         assert!(printed.starts_with("HTTP/1.1 200 OK\r\n"), "{printed}");
         assert!(printed.contains("Server: quorlite\r\n"), "{printed}");
         assert!(printed.ends_with("X-A: b\r\nContent-Length: 7\r\n\r\n"), "{printed}");
         assert!(!printed.contains("tiny"), "{printed}");
-        let terms = Terms { keeps_alive: false, ..PLAIN };
-        let printed = head(&[], &Ending::Chunks, terms).unwrap();
+        let options = SendOptions { keeps_alive: false, ..PLAIN };
+        let printed = head(&[], &ReplyFraming::Chunks, options).unwrap();
         assert!(printed.ends_with("Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n"));
     }
 
     #[test]
     fn a_header_cannot_become_two() {
         for value in ["a\r\nX: y", "a\nb", "a\rb", "\0", "\u{e9}"] {
-            assert!(head(&[("Location", value.into())], &Ending::NoBody, PLAIN).is_none());
+            assert!(head(&[("Location", value.into())], &ReplyFraming::NoBody, PLAIN).is_none());
         }
         let reserved = [("Content-Length", "98765".into()), ("server", "x".into())];
-        assert!(!head(&reserved, &Ending::NoBody, PLAIN).unwrap().contains("98765"));
+        assert!(!head(&reserved, &ReplyFraming::NoBody, PLAIN).unwrap().contains("98765"));
     }
 }

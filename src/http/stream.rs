@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::counters::Count;
-use super::encrypted::{self, IN_CLEAR, Refusal};
-use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_LOOK_EVERY};
-use super::registry::Link;
-use super::writing::{Pace, Writing};
+use super::encrypted::{self, PLAIN_HTTP_REPLY, TlsAcceptError};
+use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_POLL_EVERY};
+use super::registry::ClientSocket;
+use super::writing::{WriteTimeout, TimedWriter};
 use crate::os::Eager;
 use crate::tls::{self, Doorkeeper, Session};
 
@@ -20,50 +20,50 @@ use crate::tls::{self, Doorkeeper, Session};
 const PARTS_MAX: usize = 4;
 
 /// Reads and writes of one connection.
-pub(super) struct Stream {
-    pub(super) link: Arc<Link>,
-    pace: Pace,
+pub(super) struct ClientStream {
+    pub(super) link: Arc<ClientSocket>,
+    write_timeout: WriteTimeout,
     /// How long `read_idle` waits.
-    rest: Duration,
-    eager: Eager,
+    idle_timeout: Duration,
+    spin: Eager,
     session: Option<Box<Session>>,
 }
 
-impl Stream {
+impl ClientStream {
     /// Sets the socket timeouts. A new connection may stay silent for `head_timeout`.
-    pub(super) fn new(link: Arc<Link>, limits: &Limits) -> io::Result<Self> {
+    pub(super) fn new(link: Arc<ClientSocket>, limits: &Limits) -> io::Result<Self> {
         link.socket.set_read_timeout(Some(limits.head_timeout))?;
-        link.socket.set_write_timeout(Some(WRITE_LOOK_EVERY.min(limits.write_timeout)))?;
-        let pace = Pace::new(limits);
-        Ok(Self { link, pace, rest: limits.head_timeout, eager: Eager::default(), session: None })
+        link.socket.set_write_timeout(Some(WRITE_POLL_EVERY.min(limits.write_timeout)))?;
+        let write_timeout = WriteTimeout::new(limits);
+        Ok(Self { link, write_timeout, idle_timeout: limits.head_timeout, spin: Eager::default(), session: None })
     }
 
     /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
     pub(super) fn encrypt(&mut self, doorkeeper: &Doorkeeper, limits: &Limits) -> bool {
         let link = &self.link;
         let deadline = Instant::now() + limits.handshake_timeout;
-        let session = doorkeeper.welcome().map_err(Refusal::Broken);
-        match session.and_then(|session| encrypted::shake_hands(session, link, deadline)) {
+        let session = doorkeeper.welcome().map_err(TlsAcceptError::Broken);
+        match session.and_then(|session| encrypted::handshake(session, link, deadline)) {
             Ok(session) => {
                 link.tally.one(Count::Handshakes);
                 self.session = Some(Box::new(session));
                 return true;
             }
-            Err(Refusal::Looked) => {
-                link.cut();
+            Err(TlsAcceptError::PortProbe) => {
+                link.shutdown();
                 return false;
             }
-            Err(Refusal::InClear) => {
+            Err(TlsAcceptError::PlainHttp) => {
                 doorkeeper.note_refusal(link.peer, "it speaks plain HTTP");
-                if self.write_all(&[IN_CLEAR], &|| true).is_ok() {
-                    self.close_gently(limits.linger);
+                if self.write_all(&[PLAIN_HTTP_REPLY], &|| true).is_ok() {
+                    self.close_lingering(limits.linger);
                 }
             }
-            Err(Refusal::Broken(error)) => {
+            Err(TlsAcceptError::Broken(error)) => {
                 doorkeeper.note_refusal(link.peer, &tls::describe(&error));
                 // Linger, or data in flight could trigger a reset that discards our alert.
                 let is_told = error.kind() == ErrorKind::InvalidData;
-                self.close_gently(if is_told { limits.linger / 8 } else { Duration::ZERO });
+                self.close_lingering(if is_told { limits.linger / 8 } else { Duration::ZERO });
             }
         }
         self.link.tally.one(Count::FailedHandshakes);
@@ -71,18 +71,18 @@ impl Stream {
     }
 
     /// Sets the timeout of `read_idle`.
-    pub(super) fn set_rest(&mut self, rest: Duration) -> io::Result<()> {
-        self.rest = rest;
-        self.link.socket.set_read_timeout(Some(rest))
+    pub(super) fn set_idle_timeout(&mut self, idle_timeout: Duration) -> io::Result<()> {
+        self.idle_timeout = idle_timeout;
+        self.link.socket.set_read_timeout(Some(idle_timeout))
     }
 
     /// Reads with the idle timeout. Returns 0 at EOF, and `TimedOut` on timeout.
-    pub(super) fn read_at_rest(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read_idle(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.session.is_some() {
-            return self.read_until(buffer, Instant::now() + self.rest);
+            return self.read_until(buffer, Instant::now() + self.idle_timeout);
         }
         loop {
-            match self.eager.read(&self.link.socket, buffer) {
+            match self.spin.read(&self.link.socket, buffer) {
                 Ok(count) => {
                     self.link.tally.add(Count::BytesIn, count as u64);
                     return Ok(count);
@@ -97,7 +97,7 @@ impl Stream {
     }
 
     /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
-    pub(super) fn read_at_once(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.session {
             Some(session) => encrypted::read(session, &self.link, buffer),
             None => (&*self.link).read(buffer),
@@ -107,7 +107,7 @@ impl Stream {
     /// Reads with a deadline. Returns 0 at EOF, and `TimedOut` on timeout.
     pub(super) fn read_until(&mut self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
         loop {
-            match self.read_at_once(buffer) {
+            match self.try_read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 done => return done,
@@ -118,8 +118,8 @@ impl Stream {
 
     /// Resets the slow-client timers for a new response.
     pub(super) fn begin_reply(&mut self) {
-        self.pace.begin();
-        self.eager.note_request();
+        self.write_timeout.begin();
+        self.spin.note_request();
     }
 
     /// Sends all of `parts`, in one write if possible. Fails with `TimedOut` if the client is too
@@ -134,7 +134,7 @@ impl Stream {
             *slice = IoSlice::new(part);
         }
         let mut parts = &mut slices[..parts.len()];
-        let mut writing = Writing { link: &self.link, pace: &mut self.pace, is_wanted };
+        let mut writing = TimedWriter { link: &self.link, timeout: &mut self.write_timeout, is_wanted };
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
             let count = match &mut self.session {
@@ -162,12 +162,12 @@ impl Stream {
     /// Closes the connection cleanly.
     pub(super) fn close(&mut self) {
         self.end_session();
-        self.link.cut();
+        self.link.shutdown();
     }
 
     /// Shuts down the write side, then discards input for up to `linger`, so that the client can
     /// still read the response.
-    pub(super) fn close_gently(&mut self, linger: Duration) {
+    pub(super) fn close_lingering(&mut self, linger: Duration) {
         self.end_session();
         if self.link.socket.shutdown(Shutdown::Write).is_ok() {
             let deadline = Instant::now() + linger;
@@ -178,6 +178,6 @@ impl Stream {
                 left = left.saturating_sub(count);
             }
         }
-        self.link.cut();
+        self.link.shutdown();
     }
 }

@@ -10,7 +10,7 @@ pub use tiny_http::Method;
 
 use super::body::Body;
 use super::outlet::Outlet;
-use super::registry::Link;
+use super::registry::ClientSocket;
 
 /// A request with a validated head and an unread body.
 pub struct Request<'c> {
@@ -46,7 +46,7 @@ impl Request<'_> {
 /// A cheap handle for checking the connection from any thread.
 #[derive(Clone)]
 pub struct Client {
-    pub(super) link: Arc<Link>,
+    pub(super) link: Arc<ClientSocket>,
 }
 
 impl Client {
@@ -65,7 +65,7 @@ impl Client {
         &self,
         make: impl FnOnce() -> Arc<dyn Any + Send + Sync>,
     ) -> Weak<dyn Any + Send + Sync> {
-        Arc::downgrade(self.link.kept.get_or_init(make))
+        Arc::downgrade(self.link.attachment.get_or_init(make))
     }
 }
 

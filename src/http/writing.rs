@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use super::counters::Count;
 use super::limits::Limits;
-use super::registry::Link;
+use super::registry::ClientSocket;
 
 /// A short-lived writer for one connection.
-pub(super) struct Writing<'s> {
-    pub(super) link: &'s Link,
-    pub(super) pace: &'s mut Pace,
+pub(super) struct TimedWriter<'s> {
+    pub(super) link: &'s ClientSocket,
+    pub(super) timeout: &'s mut WriteTimeout,
     /// Polled after each incomplete write. Returning false cancels the write.
     pub(super) is_wanted: &'s dyn Fn() -> bool,
 }
 
-impl Write for Writing<'_> {
+impl Write for TimedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
@@ -36,7 +36,7 @@ impl Write for Writing<'_> {
                 Err(error) => return Err(error),
             };
             self.link.tally.add(Count::BytesOut, count as u64);
-            let keeps_up = self.pace.keeps_up(began.elapsed(), count);
+            let keeps_up = self.timeout.keeps_up(began.elapsed(), count);
             if count == all {
                 return Ok(count);
             }
@@ -60,33 +60,33 @@ impl Write for Writing<'_> {
 
 /// Tracks the write rate of one response.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
-    still_max: Duration,
+pub(super) struct WriteTimeout {
+    stall_max: Duration,
     rate_min: u64,
     /// Time since the client last accepted a byte.
-    still: Duration,
+    stalled: Duration,
     waited: Duration,
     bytes: u64,
 }
 
-impl Pace {
+impl WriteTimeout {
     pub(super) fn new(limits: &Limits) -> Self {
         let rate_min = limits.write_rate_min.max(1);
-        Self { still_max: limits.write_timeout, rate_min, ..Self::default() }
+        Self { stall_max: limits.write_timeout, rate_min, ..Self::default() }
     }
 
     /// Resets the measurements for a new response.
     pub(super) fn begin(&mut self) {
-        (self.still, self.waited, self.bytes) = (Duration::ZERO, Duration::ZERO, 0);
+        (self.stalled, self.waited, self.bytes) = (Duration::ZERO, Duration::ZERO, 0);
     }
 
     /// Records a write's duration and size. Returns false if the client is too slow.
     pub(super) fn keeps_up(&mut self, time: Duration, bytes: usize) -> bool {
         self.bytes += bytes as u64;
         self.waited += time;
-        self.still = if bytes > 0 { Duration::ZERO } else { self.still + time };
-        let due = self.still_max + Duration::from_secs(self.bytes / self.rate_min);
-        self.still < self.still_max && self.waited < due
+        self.stalled = if bytes > 0 { Duration::ZERO } else { self.stalled + time };
+        let due = self.stall_max + Duration::from_secs(self.bytes / self.rate_min);
+        self.stalled < self.stall_max && self.waited < due
     }
 }
 
@@ -96,14 +96,14 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn pace() -> Pace {
+    fn timeout() -> WriteTimeout {
         let write_timeout = 10 * SECOND;
-        Pace::new(&Limits { write_timeout, write_rate_min: 1000, ..Limits::default() })
+        WriteTimeout::new(&Limits { write_timeout, write_rate_min: 1000, ..Limits::default() })
     }
 
     #[test]
     fn a_client_may_stand_still_for_a_while() {
-        let mut pace = pace();
+        let mut pace = timeout();
         assert!((0..9).all(|_| pace.keeps_up(SECOND, 0)));
         assert!(!pace.keeps_up(SECOND, 0));
         pace.begin();
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_client_must_not_trickle() {
-        let mut pace = pace();
+        let mut pace = timeout();
         assert!((0..1000).all(|_| pace.keeps_up(SECOND, 1000)), "the least speed");
         pace.begin();
         let lasted = (0..1000).take_while(|_| pace.keeps_up(SECOND, 1)).count();
