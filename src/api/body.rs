@@ -13,7 +13,7 @@ use super::encode::reply;
 use super::guards::memory::{self, refusal};
 use crate::command::{BadBody, Statement, parse_statements_up_to};
 use crate::http::{Reply, Request};
-use crate::memory::{Held, Patience, Pool};
+use crate::memory::{Reservation, MemoryTimeout, MemoryPool};
 use crate::text::{self, Utf8};
 
 /// Body size limit for cluster management requests, which carry only a name or two.
@@ -36,7 +36,7 @@ pub(super) enum BodyFormat {
 pub(super) struct BufferedBody {
     pub(super) bytes: Vec<u8>,
     /// Memory reservation, kept while the bytes or anything derived from them are in use.
-    pub(super) held: Held,
+    pub(super) held: Reservation,
 }
 
 /// Statements with the JSON they were read from.
@@ -45,11 +45,11 @@ pub(super) struct Submission {
     /// The JSON array, without trailing data.
     pub(super) payload: Vec<u8>,
     /// Memory reservation taken over from the body.
-    pub(super) held: Held,
+    pub(super) held: Reservation,
 }
 
 impl Submission {
-    pub(super) fn without_body(statements: Vec<Statement>, pool: &Arc<Pool>) -> Self {
+    pub(super) fn without_body(statements: Vec<Statement>, pool: &Arc<MemoryPool>) -> Self {
         Self { statements, payload: Vec::new(), held: pool.hold() }
     }
 }
@@ -60,7 +60,7 @@ impl BufferedBody {
     pub(super) fn reserve_for_parsing(
         self,
         form: BodyFormat,
-        timeout: &Patience,
+        timeout: &MemoryTimeout,
         outlives: bool,
     ) -> Result<Self, Reply> {
         let mut body = decoded(self).map_err(|bad| refuse(&bad))?;

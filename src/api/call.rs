@@ -22,7 +22,7 @@ use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
 use crate::error_code::ErrorCode;
 use crate::http::{Client, Reply, Request};
-use crate::memory::{Job, Patience};
+use crate::memory::{MemoryJob, MemoryTimeout};
 use crate::node::Handle;
 
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
@@ -69,13 +69,13 @@ impl RouteCall<'_, '_> {
         Arc::new(move || client.is_gone())
     }
 
-    pub(super) fn memory_timeout(&self) -> Patience {
+    pub(super) fn memory_timeout(&self) -> MemoryTimeout {
         memory_timeout(self.node.clone(), self.request.client.clone(), self.params)
     }
 
     /// Waits for the memory that the work begins with.
-    pub(super) fn job(&self, base: u64) -> Result<Job, Reply> {
-        Job::begin(base, self.memory_timeout()).map_err(refusal)
+    pub(super) fn job(&self, base: u64) -> Result<MemoryJob, Reply> {
+        MemoryJob::begin(base, self.memory_timeout()).map_err(refusal)
     }
 
     /// Reads a whole body of statements.
@@ -187,11 +187,11 @@ impl RouteCall<'_, '_> {
 }
 
 /// A request waits for its `timeout`, and no longer than its client.
-fn memory_timeout(node: Handle, client: Client, params: &Params) -> Patience {
+fn memory_timeout(node: Handle, client: Client, params: &Params) -> MemoryTimeout {
     let is_wanted = move || {
         node.readers().abort_most_stalled();
         !client.is_gone()
     };
     let time_max = params.timeout().min(params.db_timeout.unwrap_or(Duration::MAX));
-    Patience { time_max, is_wanted: Some(Arc::new(is_wanted)) }
+    MemoryTimeout { time_max, is_wanted: Some(Arc::new(is_wanted)) }
 }

@@ -64,7 +64,7 @@ use self::queue::WriteQueue;
 use crate::auth::Users;
 use crate::backup::Board;
 use crate::http::Tally;
-use crate::memory::Pool;
+use crate::memory::MemoryPool;
 use crate::node::Handle;
 use crate::os;
 use crate::tls::Caller;
@@ -149,7 +149,7 @@ pub struct Api {
     schemes: SchemeCache,
     queue: WriteQueue,
     /// The memory for bodies and statements.
-    requests: Arc<Pool>,
+    requests: Arc<MemoryPool>,
     /// Requests for the database that are running or waiting.
     database_requests: ConcurrencyLimit,
     /// Requests that wait for a change.

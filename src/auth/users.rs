@@ -21,7 +21,7 @@ use super::permission::Needed;
 use super::users_file::{UsersFile, User, read_file};
 use super::throttle::LoginThrottle;
 use super::limiter::{AddressGuard, LoginLimiter};
-use crate::memory::{self, Short};
+use crate::memory::{self, MemoryShortage};
 use crate::os;
 
 /// Shown to clients that waited too long for a password check.
@@ -231,7 +231,7 @@ impl Users {
 
     fn compare(&self, stored: &StoredPassword, password: &[u8], guard: &AddressGuard<'_>) -> PasswordCheck {
         let _permit = if stored.scheme().is_some() { Some(guard.hash().ok_or(BUSY)?) } else { None };
-        let _memory = memory::reserve(stored.memory_bytes()).map_err(Short::sentence)?;
+        let _memory = memory::reserve(stored.memory_bytes()).map_err(MemoryShortage::message)?;
         let compared = stored.verify(password, &self.key);
         compared.map_err(|_| "there is no memory to check a password: try again later")
     }

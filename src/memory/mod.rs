@@ -13,23 +13,23 @@
 //! A process that never calls [`install`], such as the client, has no budget.
 
 mod job;
-mod line;
+mod queue;
 mod pool;
 mod shares;
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
 pub(crate) use job::{
-    Job, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage,
+    MemoryJob, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage,
     uncharged, used,
 };
-pub(crate) use pool::{Held, Patience, Pool, Short};
-pub(crate) use shares::{Needs, Shares};
+pub(crate) use pool::{Reservation, MemoryTimeout, MemoryPool, MemoryShortage};
+pub(crate) use shares::{BudgetOptions, MemoryShares};
 
-static SHARES: OnceLock<Shares> = OnceLock::new();
+static SHARES: OnceLock<MemoryShares> = OnceLock::new();
 
 /// Sets the budget of this process. Call it once, before any other thread starts.
-pub(crate) fn install(shares: Shares) {
+pub(crate) fn install(shares: MemoryShares) {
     SHARES.get_or_init(|| shares);
     // rusqlite panics if SQLite has no memory for a value. That is caught, and is no defect.
     let report = std::panic::take_hook();
@@ -41,8 +41,8 @@ pub(crate) fn install(shares: Shares) {
 }
 
 /// The shares of this process.
-pub(crate) fn shares() -> &'static Shares {
-    SHARES.get().unwrap_or(&Shares::UNLIMITED)
+pub(crate) fn shares() -> &'static MemoryShares {
+    SHARES.get().unwrap_or(&MemoryShares::UNLIMITED)
 }
 
 /// The size for one of the node's buffers: `usual`, or less under a small budget.
@@ -51,7 +51,7 @@ pub(crate) fn scaled(usual: usize) -> usize {
 }
 
 /// The pool for SQLite's heap, results, backups and password hashes.
-pub(crate) fn work() -> &'static Arc<Pool> {
-    static WORK: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(shares().work));
+pub(crate) fn work() -> &'static Arc<MemoryPool> {
+    static WORK: LazyLock<Arc<MemoryPool>> = LazyLock::new(|| MemoryPool::new(shares().work));
     &WORK
 }

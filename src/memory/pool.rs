@@ -5,63 +5,63 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::line::{Line, Size, Ticket, Wish};
+use super::queue::{WaitQueue, PoolSize, QueueTicket, ResizeRequest};
 use crate::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 use crate::os::lock;
 
 /// How often a waiter looks whether it is still wanted.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The time limit of work that has none of its own. A request's default is the same.
-const WAIT_USUAL: Duration = Duration::from_secs(30);
+const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The writer thread's ticket. All clients wait for it.
-const FIRST: Ticket = 0;
+const FIRST: QueueTicket = 0;
 
 /// Why there is no memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.sentence())]
-pub(crate) enum Short {
+#[error("{}", self.message())]
+pub(crate) enum MemoryShortage {
     /// It would not fit even if nothing else ran.
-    Never,
+    ExceedsLimit,
     /// Others hold it, and the time to wait is over.
-    Now,
+    Busy,
 }
 
-impl Short {
+impl MemoryShortage {
     pub(crate) const fn code(self) -> ErrorCode {
         match self {
-            Self::Never => ErrorCode::MemoryLimit,
-            Self::Now => ErrorCode::MemoryBusy,
+            Self::ExceedsLimit => ErrorCode::MemoryLimit,
+            Self::Busy => ErrorCode::MemoryBusy,
         }
     }
 
-    pub(crate) fn sentence(self) -> &'static str {
+    pub(crate) fn message(self) -> &'static str {
         static NEVER: LazyLock<String> =
             LazyLock::new(|| format!("{MEMORY_LIMIT}: do less at a time, or raise -memory-max"));
         match self {
-            Self::Never => &NEVER,
-            Self::Now => MEMORY_BUSY,
+            Self::ExceedsLimit => &NEVER,
+            Self::Busy => MEMORY_BUSY,
         }
     }
 }
 
 /// How long work waits for memory, each time that it needs more.
 #[derive(Clone)]
-pub(crate) struct Patience {
+pub(crate) struct MemoryTimeout {
     pub(crate) time_max: Duration,
     /// Polled while waiting. False ends the wait.
     pub(crate) is_wanted: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
-impl Patience {
+impl MemoryTimeout {
     pub(crate) const NONE: Self = Self { time_max: Duration::ZERO, is_wanted: None };
-    pub(crate) const USUAL: Self = Self { time_max: WAIT_USUAL, is_wanted: None };
+    pub(crate) const DEFAULT: Self = Self { time_max: WAIT_DEFAULT, is_wanted: None };
 }
 
 /// The figures of a pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Use {
+pub(crate) struct PoolStats {
     pub(crate) size: u64,
     pub(crate) size_for_one: u64,
     pub(crate) held: u64,
@@ -74,49 +74,49 @@ pub(crate) struct Use {
 
 /// A share of the budget.
 #[derive(Debug)]
-pub(crate) struct Pool {
-    size: Size,
-    line: Mutex<Line<Thread>>,
+pub(crate) struct MemoryPool {
+    size: PoolSize,
+    queue: Mutex<WaitQueue<Thread>>,
     tickets: AtomicU64,
     waits: AtomicU64,
     timeouts: AtomicU64,
     refusals: AtomicU64,
 }
 
-impl Pool {
-    pub(super) fn new(size: Size) -> Arc<Self> {
+impl MemoryPool {
+    pub(super) fn new(size: PoolSize) -> Arc<Self> {
         Self::admitting(size, u64::MAX)
     }
 
     /// Creates a pool in which newcomers wait while the sum would exceed `admitted_max`.
-    pub(crate) fn admitting(size: Size, admitted_max: u64) -> Arc<Self> {
-        let (line, tickets) = (Mutex::new(Line::new(size, admitted_max)), (FIRST + 1).into());
+    pub(crate) fn admitting(size: PoolSize, admitted_max: u64) -> Arc<Self> {
+        let (queue, tickets) = (Mutex::new(WaitQueue::new(size, admitted_max)), (FIRST + 1).into());
         let [waits, timeouts, refusals] = Default::default();
-        Arc::new(Self { size, line, tickets, waits, timeouts, refusals })
+        Arc::new(Self { size, queue, tickets, waits, timeouts, refusals })
     }
 
     /// Takes a ticket for the queue, with no memory yet.
-    pub(crate) fn hold(self: &Arc<Self>) -> Held {
+    pub(crate) fn hold(self: &Arc<Self>) -> Reservation {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-        Held { pool: Arc::clone(self), ticket, bytes: 0 }
+        Reservation { pool: Arc::clone(self), ticket, bytes: 0 }
     }
 
-    pub(super) fn hold_first(self: &Arc<Self>) -> Held {
-        Held { pool: Arc::clone(self), ticket: FIRST, bytes: 0 }
+    pub(super) fn hold_first(self: &Arc<Self>) -> Reservation {
+        Reservation { pool: Arc::clone(self), ticket: FIRST, bytes: 0 }
     }
 
     /// Waits for `bytes`, or for the most that one holder can get. It is for buffers of a fixed
     /// size, which must work under any budget.
-    pub(super) fn take_up_to(self: &Arc<Self>, bytes: u64) -> Result<Held, Short> {
+    pub(super) fn take_up_to(self: &Arc<Self>, bytes: u64) -> Result<Reservation, MemoryShortage> {
         let mut held = self.hold();
-        held.grow_to(bytes.min(self.size.largest), &Patience::USUAL).map(|()| held)
+        held.grow_to(bytes.min(self.size.largest), &MemoryTimeout::DEFAULT).map(|()| held)
     }
 
     /// Records memory that is in use already, so that others wait for it.
-    pub(crate) fn record(self: &Arc<Self>, bytes: u64) -> Held {
+    pub(crate) fn record(self: &Arc<Self>, bytes: u64) -> Reservation {
         let mut held = self.hold();
         if bytes > 0 {
-            lock(&self.line).add(held.ticket, bytes);
+            lock(&self.queue).add(held.ticket, bytes);
             held.bytes = bytes;
         }
         held
@@ -126,13 +126,13 @@ impl Pool {
         self.size.largest
     }
 
-    pub(crate) fn figures(&self) -> Use {
-        let (line, count) = (lock(&self.line), |count: &AtomicU64| count.load(Ordering::Relaxed));
-        Use {
+    pub(crate) fn stats(&self) -> PoolStats {
+        let (queue, count) = (lock(&self.queue), |count: &AtomicU64| count.load(Ordering::Relaxed));
+        PoolStats {
             size: self.size.bytes(),
             size_for_one: self.size.largest,
-            held: line.held(),
-            waiting: line.waiters() as u64,
+            held: queue.held(),
+            waiting: queue.waiters() as u64,
             waits: count(&self.waits),
             timeouts: count(&self.timeouts),
             refusals: count(&self.refusals),
@@ -140,74 +140,74 @@ impl Pool {
     }
 
     /// Counts work that can never fit.
-    pub(crate) fn refuse(&self) -> Short {
+    pub(crate) fn refuse(&self) -> MemoryShortage {
         self.refusals.fetch_add(1, Ordering::Relaxed);
-        Short::Never
+        MemoryShortage::ExceedsLimit
     }
 
-    fn wait(&self, ticket: Ticket, patience: &Patience) -> Result<(), Short> {
+    fn wait(&self, ticket: QueueTicket, timeout: &MemoryTimeout) -> Result<(), MemoryShortage> {
         self.waits.fetch_add(1, Ordering::Relaxed);
         let began = Instant::now();
         loop {
-            thread::park_timeout(patience.time_max.saturating_sub(began.elapsed()).min(LOOK_EVERY));
-            if !lock(&self.line).is_waiting(ticket) {
+            thread::park_timeout(timeout.time_max.saturating_sub(began.elapsed()).min(POLL_EVERY));
+            if !lock(&self.queue).is_waiting(ticket) {
                 return Ok(());
             }
-            let is_wanted = patience.is_wanted.as_ref().is_none_or(|is_wanted| is_wanted());
-            if began.elapsed() >= patience.time_max || !is_wanted {
+            let is_wanted = timeout.is_wanted.as_ref().is_none_or(|is_wanted| is_wanted());
+            if began.elapsed() >= timeout.time_max || !is_wanted {
                 break;
             }
         }
-        let mut line = lock(&self.line);
-        if !line.leave(ticket) {
+        let mut queue = lock(&self.queue);
+        if !queue.withdraw(ticket) {
             return Ok(());
         }
-        serve(line);
+        serve(queue);
         self.timeouts.fetch_add(1, Ordering::Relaxed);
-        Err(Short::Now)
+        Err(MemoryShortage::Busy)
     }
 }
 
-fn serve(mut line: MutexGuard<'_, Line<Thread>>) {
-    let served = line.serve();
-    drop(line);
+fn serve(mut queue: MutexGuard<'_, WaitQueue<Thread>>) {
+    let served = queue.serve();
+    drop(queue);
     served.iter().for_each(Thread::unpark);
 }
 
 /// Memory from a pool. It goes back on drop.
 #[derive(Debug)]
-pub(crate) struct Held {
-    pool: Arc<Pool>,
-    ticket: Ticket,
+pub(crate) struct Reservation {
+    pool: Arc<MemoryPool>,
+    ticket: QueueTicket,
     bytes: u64,
 }
 
-impl Held {
+impl Reservation {
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(crate) fn pool(&self) -> &Pool {
+    pub(crate) fn pool(&self) -> &MemoryPool {
         &self.pool
     }
 
     /// Waits until it holds at least `bytes`. An error changes nothing.
-    pub(crate) fn grow_to(&mut self, bytes: u64, patience: &Patience) -> Result<(), Short> {
+    pub(crate) fn grow_to(&mut self, bytes: u64, timeout: &MemoryTimeout) -> Result<(), MemoryShortage> {
         if bytes <= self.bytes {
             return Ok(());
         }
         if bytes > self.pool.size.largest {
             return Err(self.pool.refuse());
         }
-        let wish = Wish { ticket: self.ticket, from: self.bytes, to: bytes };
-        let mut line = lock(&self.pool.line);
-        if !line.grant(wish) {
-            if patience.time_max.is_zero() {
-                return Err(Short::Now);
+        let request = ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes };
+        let mut queue = lock(&self.pool.queue);
+        if !queue.grant(request) {
+            if timeout.time_max.is_zero() {
+                return Err(MemoryShortage::Busy);
             }
-            line.wait(wish, thread::current());
-            drop(line);
-            self.pool.wait(self.ticket, patience)?;
+            queue.wait(request, thread::current());
+            drop(queue);
+            self.pool.wait(self.ticket, timeout)?;
         }
         self.bytes = bytes;
         Ok(())
@@ -222,14 +222,14 @@ impl Held {
         if self.bytes.saturating_sub(bytes) > self.pool.size.common / 2 {
             crate::os::return_memory();
         }
-        let mut line = lock(&self.pool.line);
-        line.set(Wish { ticket: self.ticket, from: self.bytes, to: bytes });
+        let mut queue = lock(&self.pool.queue);
+        queue.set(ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes });
         self.bytes = bytes;
-        serve(line);
+        serve(queue);
     }
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink_to(0);
     }
@@ -241,21 +241,21 @@ mod tests {
 
     #[test]
     fn a_waiter_gets_what_is_given_back_or_gives_up() {
-        let pool = Pool::new(Size { common: 10, largest: 100 });
+        let pool = MemoryPool::new(PoolSize { common: 10, largest: 100 });
         let first = pool.take_up_to(1000).unwrap();
-        assert_eq!(pool.hold().grow_to(101, &Patience::USUAL), Err(Short::Never));
-        assert_eq!(pool.hold().grow_to(11, &Patience::NONE), Err(Short::Now));
-        let gone = Patience { time_max: Duration::MAX, is_wanted: Some(Arc::new(|| false)) };
-        assert_eq!(pool.hold().grow_to(11, &gone), Err(Short::Now));
+        assert_eq!(pool.hold().grow_to(101, &MemoryTimeout::DEFAULT), Err(MemoryShortage::ExceedsLimit));
+        assert_eq!(pool.hold().grow_to(11, &MemoryTimeout::NONE), Err(MemoryShortage::Busy));
+        let gone = MemoryTimeout { time_max: Duration::MAX, is_wanted: Some(Arc::new(|| false)) };
+        assert_eq!(pool.hold().grow_to(11, &gone), Err(MemoryShortage::Busy));
         thread::scope(|scope| {
             let second = scope.spawn(|| pool.take_up_to(50).map(|held| held.bytes()));
-            while pool.figures().waiting == 0 {
+            while pool.stats().waiting == 0 {
                 thread::yield_now();
             }
             drop(first);
             assert_eq!(second.join().unwrap(), Ok(50));
         });
-        let Use { held, waits, timeouts, refusals, .. } = pool.figures();
+        let PoolStats { held, waits, timeouts, refusals, .. } = pool.stats();
         assert_eq!((held, waits, timeouts, refusals), (0, 2, 1, 1));
     }
 }

@@ -1,6 +1,6 @@
 //! Divides the budget. Every limit on memory follows from here.
 
-use super::line::Size;
+use super::queue::PoolSize;
 use crate::os::Machine;
 
 const MIB: u64 = 1 << 20;
@@ -66,7 +66,7 @@ const JOB_BYTES_MAX: u64 = MIB;
 
 /// What the configuration asks of the budget.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Needs {
+pub(crate) struct BudgetOptions {
     /// The value of `-memory-max`, if it is given.
     pub(crate) bytes: Option<u64>,
     /// Whether clients use TLS.
@@ -79,7 +79,7 @@ pub(crate) struct Needs {
 
 /// The budget and its parts, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shares {
+pub(crate) struct MemoryShares {
     /// The whole budget.
     pub(crate) bytes: u64,
     /// The least budget with which this program works.
@@ -97,15 +97,15 @@ pub(crate) struct Shares {
     /// What each connection has for its job. With hundreds of clients, the pool's lock is slow.
     pub(super) job_bytes: u64,
     /// Bodies and the statements parsed from them.
-    pub(crate) requests: Size,
+    pub(crate) requests: PoolSize,
     /// SQLite's heap, results, backups and password hashes.
-    pub(crate) work: Size,
+    pub(crate) work: PoolSize,
     /// The largest password hash or part of an upload that the budget allows. Such a buffer takes
     /// all of `work.largest`, so only one can exist at a time.
     pub(crate) block_bytes_max: u64,
 }
 
-impl Shares {
+impl MemoryShares {
     pub(super) const UNLIMITED: Self = Self {
         bytes: u64::MAX,
         bytes_min: 0,
@@ -115,14 +115,14 @@ impl Shares {
         stacks: usize::MAX,
         idle_readers: u64::MAX,
         job_bytes: 0,
-        requests: Size::UNLIMITED,
-        work: Size::UNLIMITED,
+        requests: PoolSize::UNLIMITED,
+        work: PoolSize::UNLIMITED,
         block_bytes_max: u64::MAX,
     };
 
     /// Divides the given budget, or else three quarters of the machine's memory. The last quarter
     /// is for the kernel's sockets and file cache, and for other programs.
-    pub(crate) fn of(machine: &Machine, needs: Needs) -> Self {
+    pub(crate) fn of(machine: &Machine, needs: BudgetOptions) -> Self {
         let mut aside = 0;
         loop {
             let shares = Self::beside(aside, machine, needs);
@@ -143,7 +143,7 @@ impl Shares {
     }
 
     /// Divides the budget after setting bytes `aside` for a block that the pool cannot hold.
-    fn beside(aside: u64, machine: &Machine, needs: Needs) -> Self {
+    fn beside(aside: u64, machine: &Machine, needs: BudgetOptions) -> Self {
         let fixed = machine.program_bytes + IDLE_BYTES + needs.standing_bytes + aside;
         let bytes_min = (fixed + FREE_BYTES_MIN).next_multiple_of(MIB);
         let usual = (machine.bytes / 4 * 3).min(Self::bytes_max(machine));
@@ -171,8 +171,8 @@ impl Shares {
             stacks: usize::try_from(stacks).unwrap_or(usize::MAX),
             idle_readers: rest / 16,
             job_bytes,
-            requests: Size { common: half / 4, largest: half - half / 4 },
-            work: Size { common: half / 3, largest: half - half / 3 },
+            requests: PoolSize { common: half / 4, largest: half - half / 4 },
+            work: PoolSize { common: half / 3, largest: half - half / 3 },
             block_bytes_max: aside + half - half / 3,
         }
     }
@@ -237,8 +237,8 @@ mod tests {
     fn the_shares_stay_within_the_budget() {
         for mib in [31, 48, 64, 128, 256, 1000, 1 << 20] {
             for is_encrypted in [false, true] {
-                let needs = Needs { bytes: Some(mib * MIB), is_encrypted, ..Needs::default() };
-                let shares = Shares::of(&machine(64), needs);
+                let needs = BudgetOptions { bytes: Some(mib * MIB), is_encrypted, ..BudgetOptions::default() };
+                let shares = MemoryShares::of(&machine(64), needs);
                 let each = if is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
                 let each = each + shares.job_bytes;
                 let pools = shares.requests.bytes() + shares.work.bytes() + shares.idle_readers;
@@ -251,38 +251,38 @@ mod tests {
 
     #[test]
     fn the_default_leaves_room_and_always_starts() {
-        assert_eq!(Shares::of(&machine(128), Needs::default()).bytes, 96 * MIB);
-        assert_eq!(Shares::of(&machine(32), Needs::default()).bytes, 31 * MIB);
-        let large = Shares::of(&machine(8192), Needs::default());
+        assert_eq!(MemoryShares::of(&machine(128), BudgetOptions::default()).bytes, 96 * MIB);
+        assert_eq!(MemoryShares::of(&machine(32), BudgetOptions::default()).bytes, 31 * MIB);
+        let large = MemoryShares::of(&machine(8192), BudgetOptions::default());
         assert_eq!((large.connections, large.scaled(4 << 20)), (1024, 4 << 20));
         assert!(large.value_bytes_max() > 256 * MIB);
     }
 
     #[test]
     fn a_block_gets_what_the_pool_lacks_and_no_more() {
-        let needs = Needs { block_bytes: 19 * MIB, ..Needs::default() };
+        let needs = BudgetOptions { block_bytes: 19 * MIB, ..BudgetOptions::default() };
         for mib in [32, 64, 96, 128] {
-            let shares = Shares::of(&machine(mib), needs);
+            let shares = MemoryShares::of(&machine(mib), needs);
             assert!((19 * MIB..20 * MIB).contains(&shares.block_bytes_max), "{shares:?}");
             let pools = shares.requests.bytes() + shares.work.common + shares.block_bytes_max;
             assert!(16 * MIB + IDLE_BYTES + shares.buffers + pools < shares.bytes, "{shares:?}");
         }
-        assert_eq!(Shares::of(&machine(256), needs), Shares::of(&machine(256), Needs::default()));
+        assert_eq!(MemoryShares::of(&machine(256), needs), MemoryShares::of(&machine(256), BudgetOptions::default()));
     }
 
     #[test]
     fn a_small_leader_takes_fewer_connections_from_its_followers() {
-        let of = |mib| Shares::of(&machine(mib), Needs::default()).node_connections();
+        let of = |mib| MemoryShares::of(&machine(mib), BudgetOptions::default()).node_connections();
         assert_eq!([64, 256, 1024].map(of), [192, 461, 1024]);
     }
 
     #[test]
     fn stacks_fit_into_a_limited_address_space() {
         let machine = Machine { address_bytes: Some(256 * MIB), ..machine(256) };
-        assert!((64..128).contains(&Shares::of(&machine, Needs::default()).connections));
+        assert!((64..128).contains(&MemoryShares::of(&machine, BudgetOptions::default()).connections));
         for limit in [128, 192, 256, 1024, 8192].map(|mib| mib * MIB) {
             let machine = Machine { bytes: limit, address_bytes: Some(limit), ..machine };
-            let shares = Shares::of(&machine, Needs::default());
+            let shares = MemoryShares::of(&machine, BudgetOptions::default());
             let stacks = OWN_ADDRESS_BYTES + shares.connections as u64 * CONNECTION_ADDRESS_BYTES;
             assert!(shares.bytes + stacks <= limit, "{shares:?}");
         }

@@ -17,7 +17,7 @@ use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_
 use crate::db::idempotency::IdempotencyKey;
 use crate::db::outcome::Outcome;
 use crate::db::readers::Gone;
-use crate::memory::{self, Held};
+use crate::memory::{self, Reservation};
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
@@ -182,7 +182,7 @@ pub(super) struct Runs {
     /// Counts this entry in `Writer::under_way` until it is applied.
     pub(super) under_way: Option<Arc<()>>,
     /// The memory of the outcomes.
-    pub(super) _memory: Held,
+    pub(super) _memory: Reservation,
 }
 
 impl Runs {

@@ -12,7 +12,7 @@ use super::parts::Parts;
 use crate::backup::Configured;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Also, Config, DiskLimits, Queue, Secret};
-use crate::memory::{self, Needs, Shares};
+use crate::memory::{self, BudgetOptions, MemoryShares};
 use crate::{api, db, duration, http, node, os, transport};
 
 const MIB: u64 = 1 << 20;
@@ -214,7 +214,7 @@ pub(super) fn install_budget(
     parts: &Parts,
 ) -> Result<(), ServerError> {
     let (machine, needs) = (os::Machine::read(), needs(config, extras, parts));
-    let shares = Shares::of(&machine, needs);
+    let shares = MemoryShares::of(&machine, needs);
     if let Some(asked) = extras.memory_bytes_max.filter(|asked| *asked < shares.bytes_min) {
         let least = shares.bytes_min / MIB;
         let reason = if needs.standing_bytes + needs.block_bytes > 0 {
@@ -227,7 +227,7 @@ pub(super) fn install_budget(
         )));
     }
     log::info!("the memory budget is {} MiB (-memory-max)", shares.bytes / MIB);
-    let bytes_max = Shares::bytes_max(&machine);
+    let bytes_max = MemoryShares::bytes_max(&machine);
     if shares.bytes > bytes_max {
         log::warn!(
             "this process may have only {} MiB, so it can be killed before it reaches its budget",
@@ -255,12 +255,12 @@ pub(super) fn install_budget(
     Ok(())
 }
 
-fn needs(config: &Config, extras: &ExtraConfig, parts: &Parts) -> Needs {
+fn needs(config: &Config, extras: &ExtraConfig, parts: &Parts) -> BudgetOptions {
     let backups = parts.backups.as_ref();
     let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
     let cdc = if parts.cdc.is_some() { CDC_BYTES } else { 0 };
     let hash = parts.users.as_ref().map_or(0, |users| users.hash_bytes());
-    Needs {
+    BudgetOptions {
         bytes: extras.memory_bytes_max,
         is_encrypted: config.http_tls.identity.is_some(),
         standing_bytes: archive + cdc,

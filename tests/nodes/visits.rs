@@ -6,7 +6,7 @@ use crossbeam_channel::{Receiver, bounded};
 
 use crate::db::session::SessionStep;
 use crate::db::session_step::ResultBudget;
-use crate::memory::Patience;
+use crate::memory::MemoryTimeout;
 use crate::node::handle::Inner;
 use crate::node::messages::Event;
 use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
@@ -38,7 +38,7 @@ impl Request {
             sender: Sender { user: None, address: ([127, 0, 0, 1], 0).into() },
             may_write: true,
             gone: Arc::new(|| false),
-            patience: Patience::USUAL,
+            patience: MemoryTimeout::DEFAULT,
             query_time_max: None,
             instructions_max: 0,
             results: ResultBudget::default(),

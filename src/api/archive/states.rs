@@ -24,7 +24,7 @@ use crate::backup::Board;
 use crate::command::history;
 use crate::db::readers::{QueryOptions, Readers};
 use crate::db::upload::Room;
-use crate::memory::Job;
+use crate::memory::MemoryJob;
 use crate::node::{Accept, Reading};
 use crate::past::{ArchiveError, Moment, Step};
 use crate::stop::Stop;
@@ -64,7 +64,7 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
         call.parse(body, body::BodyFormat::JsonOrText)?;
     call.check_pragmas(&statements, form)?;
     call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Backup)?;
-    let begun = Job::begin(FILE_BYTES, call.memory_timeout());
+    let begun = MemoryJob::begin(FILE_BYTES, call.memory_timeout());
     let mut job = begun.map_err(|short| ApiError::Busy(short.to_string()))?;
     let (guard, state) = job.run(|| requested_state(call))?;
     let options = QueryOptions {

@@ -5,7 +5,7 @@
 
 use super::reply::NOT_DONE;
 use crate::error_code::ErrorCode;
-use crate::memory::Short;
+use crate::memory::MemoryShortage;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
 
 /// How a failure is reported to the client.
@@ -60,8 +60,8 @@ impl ApiError {
     }
 }
 
-impl From<Short> for ApiError {
-    fn from(short: Short) -> Self {
+impl From<MemoryShortage> for ApiError {
+    fn from(short: MemoryShortage) -> Self {
         Self::not_done(Some(short.code()), short.to_string())
     }
 }
@@ -152,14 +152,14 @@ mod tests {
 
     #[test]
     fn a_shortage_of_memory_keeps_its_code_in_the_released_errors() {
-        for short in [Short::Never, Short::Now] {
+        for short in [MemoryShortage::ExceedsLimit, MemoryShortage::Busy] {
             let expected = ApiError::from(short);
             assert_eq!(ApiError::from(ProposeError::Refused(short.to_string())), expected);
             assert_eq!(ApiError::from(ReadError::Unavailable(short.to_string())), expected);
             assert_eq!(ApiError::from(BackupError::Failed(short.to_string())), expected);
         }
-        assert_eq!(ApiError::from(Short::Never).of_running_read(false).0, 413);
-        assert_eq!(ApiError::from(Short::Now).of_running_read(false).0, NOT_DONE);
+        assert_eq!(ApiError::from(MemoryShortage::ExceedsLimit).of_running_read(false).0, 413);
+        assert_eq!(ApiError::from(MemoryShortage::Busy).of_running_read(false).0, NOT_DONE);
     }
 
     #[test]

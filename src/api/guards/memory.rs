@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::limits::Limits;
 use crate::api::encode::reply;
 use crate::http::Reply;
-use crate::memory::{self, Pool, Short};
+use crate::memory::{self, MemoryPool, MemoryShortage};
 
 /// A body is in memory as it came, as statements, and on its way to the log.
 pub(in crate::api) const BODY_COPIES: u64 = 3;
@@ -43,12 +43,12 @@ const PIECE_BYTES: u64 = 16;
 const ESCAPE_BYTES: u64 = 5;
 
 /// Creates the pool for bodies and statements.
-pub(in crate::api) fn pool(limits: &Limits) -> Arc<Pool> {
-    Pool::admitting(memory::shares().requests, limits.held_bytes_max.saturating_mul(BODY_COPIES))
+pub(in crate::api) fn pool(limits: &Limits) -> Arc<MemoryPool> {
+    MemoryPool::admitting(memory::shares().requests, limits.held_bytes_max.saturating_mul(BODY_COPIES))
 }
 
 /// The section `memory` of `/status`.
-pub(in crate::api) fn status(requests: &Pool, resident_bytes: u64) -> Value {
+pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Value {
     let shares = memory::shares();
     let mut status = json!({
         "max_bytes": shares.bytes,
@@ -57,7 +57,7 @@ pub(in crate::api) fn status(requests: &Pool, resident_bytes: u64) -> Value {
         "schema_max_bytes": shares.schema_bytes_max(),
         "value_max_bytes": crate::db::connection::written_bytes_max(),
     });
-    for (name, pool) in [("requests", requests.figures()), ("work", memory::work().figures())] {
+    for (name, pool) in [("requests", requests.stats()), ("work", memory::work().stats())] {
         status[name] = json!({
             "max_bytes": pool.size,
             "max_bytes_for_one": pool.size_for_one,
@@ -72,8 +72,8 @@ pub(in crate::api) fn status(requests: &Pool, resident_bytes: u64) -> Value {
 }
 
 /// The gauges and then the counters for `/metrics`: key, help and value.
-pub(in crate::api) fn metrics(requests: &Pool) -> [Vec<(&'static str, &'static str, u64)>; 2] {
-    let (requests, work) = (requests.figures(), memory::work().figures());
+pub(in crate::api) fn metrics(requests: &MemoryPool) -> [Vec<(&'static str, &'static str, u64)>; 2] {
+    let (requests, work) = (requests.stats(), memory::work().stats());
     let gauges = vec![
         ("memory_max_bytes", "The memory budget.", memory::shares().bytes),
         ("memory_requests_bytes", "Memory held for bodies and statements.", requests.held),
@@ -90,10 +90,10 @@ pub(in crate::api) fn metrics(requests: &Pool) -> [Vec<(&'static str, &'static s
 }
 
 /// The response to a request that got no memory, and has done nothing.
-pub(in crate::api) fn refusal(short: Short) -> Reply {
+pub(in crate::api) fn refusal(short: MemoryShortage) -> Reply {
     let reply = match short {
-        Short::Never => reply::text(413, short.sentence()),
-        Short::Now => reply::busy(short.sentence()),
+        MemoryShortage::ExceedsLimit => reply::text(413, short.message()),
+        MemoryShortage::Busy => reply::busy(short.message()),
     };
     reply.with_code(short.code())
 }

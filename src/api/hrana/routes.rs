@@ -22,7 +22,7 @@ use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::db::session::{SessionStepResult, StepError};
 use crate::db::session_step::ResultBudget;
 use crate::http::{Content, Reply};
-use crate::memory::Held;
+use crate::memory::Reservation;
 use crate::node::{Sender, SessionError, Visit};
 
 /// JavaScript's client reads an error only if the type has no charset.
@@ -236,7 +236,7 @@ fn answer(
     endpoint: HranaEndpoint,
     baton: Option<String>,
     responses: Vec<HranaResponse>,
-    held: (Held, Option<Held>),
+    held: (Reservation, Option<Reservation>),
 ) -> Reply {
     if let (HranaEndpoint::Execute, Some(HranaResponse::Execute(SessionStepResult::Failed(failure)))) =
         (endpoint, responses.first())

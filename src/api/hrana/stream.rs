@@ -12,7 +12,7 @@ use crate::db::class::StatementClass;
 use crate::db::session::{StepCondition, SessionContext, SessionStepResult, StepError, StepAction, SessionStep};
 use crate::db::splitter::Splitter;
 use crate::error_code::{ErrorCode, NOT_PERMITTED};
-use crate::memory::{Held, Short};
+use crate::memory::{Reservation, MemoryShortage};
 use crate::node::{LOST, Session, SessionError, Visit, lost};
 use crate::os;
 
@@ -38,7 +38,7 @@ pub(super) struct HranaCaller<'a> {
     /// knex sends no ROLLBACK after a failed COMMIT, and gives up a stream after an error status.
     pub(super) is_knex: bool,
     /// The memory of the body and its steps.
-    pub(super) held: Held,
+    pub(super) held: Reservation,
 }
 
 /// The answer to one request.
@@ -396,7 +396,7 @@ impl StepBuilder<'_, '_> {
 
     fn charge(&mut self, bytes: u64) -> Result<(), PipelineError> {
         let HranaCaller { held, request_state, .. } = &mut *self.caller;
-        let short = |short: Short| PipelineError::Session(SessionError::Memory(short));
+        let short = |short: MemoryShortage| PipelineError::Session(SessionError::Memory(short));
         held.grow_to(held.bytes() + bytes, &request_state.patience).map_err(short)
     }
 }

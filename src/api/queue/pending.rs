@@ -12,7 +12,7 @@ use crate::command::{Statement, parse_statements};
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::scan::must_run_alone;
 use crate::http::Reply;
-use crate::memory::Held;
+use crate::memory::Reservation;
 
 /// A request in the queue.
 pub(super) struct WriteQueueItem {
@@ -111,7 +111,7 @@ pub(super) struct QueuedBatch {
     /// The array so far, without its closing bracket; empty before the first statement.
     pub(super) payload: Vec<u8>,
     /// The requests' memory reservations, which now cover `payload`.
-    pub(super) held: Vec<Held>,
+    pub(super) held: Vec<Reservation>,
     pub(super) waiters: Vec<QueueWaiter>,
     /// For each request: its range in `payload`, and whether its client waits.
     pub(super) requests: Vec<(Range<usize>, bool)>,

@@ -22,7 +22,7 @@ use crate::command::{Batch, Statement, with_user};
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::http::{Method, Reply};
-use crate::memory::{self, Held, Job, Short};
+use crate::memory::{self, Reservation, MemoryJob, MemoryShortage};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, Terms};
 use crate::os;
 use crate::stats::{self, Stat};
@@ -66,8 +66,8 @@ pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut job = call.job(0)?;
     let is_read_only = job.run(|| call.node.is_read_only(&submission.statements));
     // What can never be compiled is no read, and fails as a write.
-    if job.shortage() == Some(Short::Now) {
-        return Ok(refusal(Short::Now));
+    if job.shortage() == Some(MemoryShortage::Busy) {
+        return Ok(refusal(MemoryShortage::Busy));
     }
     drop(job);
     match is_read_only {
@@ -103,7 +103,7 @@ impl RequestMode {
 }
 
 /// A read that has begun, its job, and the number of unapplied entries.
-type StartedRead = (QueryResponder, Job, u64);
+type StartedRead = (QueryResponder, MemoryJob, u64);
 
 /// Reads and parses a request's statements. A follower forwards the request instead, unless the
 /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
@@ -231,7 +231,7 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
     if is_voter { Level::Weak } else { Level::None }
 }
 
-fn results(call: &RouteCall<'_, '_>, answer: Answer, held: Held, mode: RequestMode) -> Reply {
+fn results(call: &RouteCall<'_, '_>, answer: Answer, held: Reservation, mode: RequestMode) -> Reply {
     let has_failed = |outcome: &&Outcome| matches!(outcome.result, StatementResult::Failed(_));
     let failures = answer.outcomes.iter().filter(has_failed).count() as u64;
     let counted = OutcomeCounts { outcomes: answer.outcomes.len() as u64, failures };

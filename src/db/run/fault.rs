@@ -11,7 +11,7 @@ use std::fmt;
 use rusqlite::{Error, ffi};
 
 use super::codes::{self, ErrorScope};
-use crate::memory::Short;
+use crate::memory::MemoryShortage;
 use crate::os;
 
 /// SQLite says only "disk I/O error" for this.
@@ -122,7 +122,7 @@ impl Fault {
     }
 
     /// Creates a fault for work that the memory budget has refused.
-    pub(in crate::db) fn short_of(short: Short) -> Self {
+    pub(in crate::db) fn short_of(short: MemoryShortage) -> Self {
         Self::new(FaultKind::OutOfMemory, short.to_string())
     }
 

@@ -7,7 +7,7 @@ use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
 use super::execute::{Executor, ExecError};
 use super::fault::{self, Fault};
 use crate::error_code::ErrorCode;
-use crate::memory::{self, Short};
+use crate::memory::{self, MemoryShortage};
 
 impl Executor<'_> {
     /// Without memory, SQLite may roll back the whole open transaction. The request's next
@@ -27,8 +27,8 @@ impl Executor<'_> {
         match &result {
             Err(ExecError::Failed(why)) if is_lost && self.access == ConnectionMode::Write => {
                 match ErrorCode::of_message(why) {
-                    Some(ErrorCode::MemoryLimit) => Err(ExecError::Fault(Fault::short_of(Short::Never))),
-                    Some(ErrorCode::MemoryBusy) => Err(ExecError::Fault(Fault::short_of(Short::Now))),
+                    Some(ErrorCode::MemoryLimit) => Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit))),
+                    Some(ErrorCode::MemoryBusy) => Err(ExecError::Fault(Fault::short_of(MemoryShortage::Busy))),
                     _ => result,
                 }
             }
@@ -63,10 +63,10 @@ impl Executor<'_> {
 impl ExecError {
     /// A statement that can never fit fails by itself. One that could fit fails its whole request,
     /// which the client may send again.
-    pub(super) fn short_of(short: Short) -> Self {
+    pub(super) fn short_of(short: MemoryShortage) -> Self {
         match short {
-            Short::Never => ExecError::Failed(short.to_string()),
-            Short::Now => ExecError::Fault(Fault::short_of(short)),
+            MemoryShortage::ExceedsLimit => ExecError::Failed(short.to_string()),
+            MemoryShortage::Busy => ExecError::Fault(Fault::short_of(short)),
         }
     }
 }

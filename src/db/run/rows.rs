@@ -6,7 +6,7 @@ use rusqlite::types::ValueRef;
 
 use super::outcome::{Cell, Columns, Row, Rows};
 use crate::command::Value;
-use crate::memory::{self, Short};
+use crate::memory::{self, MemoryShortage};
 
 /// Maximum size of a request's buffered rows. Writes must buffer rows until their outcome is known.
 const BUFFER_BYTES_MAX: u64 = 128 * 1024 * 1024;
@@ -25,13 +25,13 @@ pub(in crate::db) enum SinkError {
     /// The client disconnected or the query was aborted.
     Cancelled,
     /// The memory budget has no space for a row.
-    Short(Short),
+    Short(MemoryShortage),
 }
 
 impl SinkError {
     /// A write runs to its end without its rows, so its error must say that it has.
     pub(super) fn of_write(self) -> Self {
-        if self == Self::Short(Short::Never) { Self::TooLarge(buffer_bytes_max()) } else { self }
+        if self == Self::Short(MemoryShortage::ExceedsLimit) { Self::TooLarge(buffer_bytes_max()) } else { self }
     }
 }
 

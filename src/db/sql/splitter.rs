@@ -294,7 +294,7 @@ impl<'r> Statements<'r> {
             let rest = &self.chunk[self.at..];
             let end = self.splitter.find_end(rest);
             let length = end.map_or(rest.len(), |position| position + 1);
-            memory::charge(length).map_err(|short| invalid(short.sentence()))?;
+            memory::charge(length).map_err(|short| invalid(short.message()))?;
             self.charged += length;
             text.extend_from_slice(&rest[..length]);
             self.at += length;

@@ -18,7 +18,7 @@ use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
 use crate::db::run::effects::RequestEffects;
 use crate::db::state_machine::StateMachine;
-use crate::memory::{self, Job, Short};
+use crate::memory::{self, MemoryJob, MemoryShortage};
 use crate::os;
 use crate::raft::EntryId;
 
@@ -138,7 +138,7 @@ impl StateMachine {
     ) -> Result<(Vec<Drafted>, Vec<CallResult>), Fault> {
         self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
         let drafted = self
-            .within_budget(Job::of_writer(writer_bytes(), requests.len()), |machine| {
+            .within_budget(MemoryJob::of_writer(writer_bytes(), requests.len()), |machine| {
                 machine.draft_requests(requests, isolates_bulk, pause)
             });
         // A rollback leaves its data in free pages, which must not reach the next entry.
@@ -162,11 +162,11 @@ impl StateMachine {
     /// keeps nothing, because any of its statements may have failed through no fault of its own.
     fn within_budget<T>(
         &mut self,
-        mut job: Job,
+        mut job: MemoryJob,
         work: impl FnOnce(&mut Self) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         match (job.run(|| work(self)), job.shortage()) {
-            (done, None) | (done @ Ok(_), Some(Short::Never)) => done,
+            (done, None) | (done @ Ok(_), Some(MemoryShortage::ExceedsLimit)) => done,
             (_, Some(short)) => {
                 self.drafting = None;
                 Err(Fault::short_of(short))
@@ -235,7 +235,7 @@ impl StateMachine {
         path: &Path,
         pause: PauseHook<'_>,
     ) -> Result<Drafted, Fault> {
-        let job = Job::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
+        let job = MemoryJob::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
         self.within_budget(job, |machine| {
             machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
             let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;

@@ -17,7 +17,7 @@ use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
 use crate::db::snapshot::{self, Pins, Unpinned};
 use crate::db::{compress, connection, vacuum};
-use crate::memory::{self, Held};
+use crate::memory::{self, Reservation};
 use crate::node::messages::{Order, ask};
 use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
@@ -66,7 +66,7 @@ pub(in crate::node) struct Backups {
 /// A permit for one running backup, released on drop.
 pub(super) struct Slot {
     running: Arc<AtomicUsize>,
-    memory: Option<Held>,
+    memory: Option<Reservation>,
 }
 
 impl Drop for Slot {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::errand::Errand;
 use crate::db::session::{SessionStepResult, SessionStep};
-use crate::memory::Short;
+use crate::memory::MemoryShortage;
 use crate::node::requests::{ProposeError, ReadError};
 
 /// A batch, and how far it has got.
@@ -29,7 +29,7 @@ pub(in crate::node) enum Need {
 pub(crate) enum SessionError {
     Read(ReadError),
     Write(ProposeError),
-    Memory(Short),
+    Memory(MemoryShortage),
 }
 
 impl Progress {

@@ -18,7 +18,7 @@ use crate::db::session::{SessionContext, StatementDescription, SessionStepResult
 use crate::db::session_reader::SessionReader;
 use crate::error_code::NOT_PERMITTED;
 use crate::injected_bug::{InjectedBug, planted};
-use crate::memory::Job;
+use crate::memory::MemoryJob;
 use crate::node::board::{Board, Pass};
 use crate::node::requests::ProposeError;
 use crate::os;
@@ -294,7 +294,7 @@ impl Session {
         (board, readers): (&Board, &Readers),
     ) -> Result<Option<SessionStepResult>, SessionError> {
         let mut job =
-            Job::begin(READ_BYTES, visit.patience.clone()).map_err(SessionError::Memory)?;
+            MemoryJob::begin(READ_BYTES, visit.patience.clone()).map_err(SessionError::Memory)?;
         let done = job.run(|| {
             if step.kind != StepAction::Describe {
                 return self.read_in_transaction(step, visit, (board, readers));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::session::Session;
 use super::tenure::SessionLimits;
-use crate::memory::{self, Held};
+use crate::memory::{self, Reservation};
 use crate::node::board::Posted;
 use crate::os;
 use crate::raft::Term;
@@ -57,7 +57,7 @@ struct Waiting {
     term: Term,
     since: Instant,
     bytes: u64,
-    _held: Option<Held>,
+    _held: Option<Reservation>,
 }
 
 impl Sessions {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::errand::Sender;
 use crate::db::readers::Gone;
 use crate::db::session_step::ResultBudget;
-use crate::memory::{self, Held, Patience};
+use crate::memory::{self, Reservation, MemoryTimeout};
 
 /// Smaller results are not charged to the pool.
 const UNCHARGED_BYTES: u64 = 16 << 10;
@@ -15,7 +15,7 @@ pub(crate) struct Visit {
     pub(crate) sender: Sender,
     pub(crate) may_write: bool,
     pub(crate) gone: Gone,
-    pub(crate) patience: Patience,
+    pub(crate) patience: MemoryTimeout,
     pub(crate) query_time_max: Option<Duration>,
     /// The limit of a statement in the draft; 0 means the default.
     pub(crate) instructions_max: u64,
@@ -25,12 +25,12 @@ pub(crate) struct Visit {
     /// Whether the request has committed anything, so that it must not be sent again.
     pub(crate) has_committed: bool,
     /// The memory of the results.
-    pub(crate) held: Option<Held>,
+    pub(crate) held: Option<Reservation>,
 }
 
 impl Visit {
     pub(super) fn charge_results(&mut self) {
-        if self.results.bytes > self.held.as_ref().map_or(0, Held::bytes) + UNCHARGED_BYTES {
+        if self.results.bytes > self.held.as_ref().map_or(0, Reservation::bytes) + UNCHARGED_BYTES {
             self.held = Some(memory::work().record(self.results.bytes));
         }
     }

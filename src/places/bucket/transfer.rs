@@ -7,7 +7,7 @@ use std::io::{self, Read};
 
 use super::failure::{Failure, Kind};
 use super::wire::Answer;
-use crate::memory::{self, Held};
+use crate::memory::{self, Reservation};
 use crate::places::place::{Metadata, Reader};
 
 /// Maximum number of consecutive resumes without progress.
@@ -130,7 +130,7 @@ fn begins_at(answer: &Answer) -> Option<u64> {
 }
 
 /// Waits until the memory budget has room for a part of `bytes`.
-pub(in crate::places) fn reserve(bytes: u64) -> Result<Option<Held>, Failure> {
+pub(in crate::places) fn reserve(bytes: u64) -> Result<Option<Reservation>, Failure> {
     memory::reserve(bytes).map_err(Failure::of_ours)
 }
 

@@ -35,7 +35,7 @@ use self::schema_sql::{terminated, with_writable_schema};
 use super::compress;
 use super::pipe::{Pipe, PipeSink, chunk_bytes};
 use super::snapshot::Snapshot;
-use crate::memory::{Job, Patience};
+use crate::memory::{MemoryJob, MemoryTimeout};
 
 pub(in crate::db) use column::lossy;
 pub(in crate::db) use loose::LoosenedTable;
@@ -65,7 +65,7 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     Pipe::start("dump", move |sink| {
         let may_go_on = || snapshot.check();
         let buffers = (4 * chunk_bytes()) as u64 + compress::memory_bytes();
-        let mut job = Job::begin(buffers, Patience::USUAL).map_err(io::Error::other)?;
+        let mut job = MemoryJob::begin(buffers, MemoryTimeout::DEFAULT).map_err(io::Error::other)?;
         let write = |connection: &Connection| {
             let plan = DumpPlan::read(connection, &selection)?;
             let is_utf16 = plan.encoding != "UTF-8";

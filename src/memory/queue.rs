@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 /// The two parts of a pool, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Size {
+pub(crate) struct PoolSize {
     /// For all holders but the largest.
     pub(crate) common: u64,
     /// The most that one holder can get.
     pub(crate) largest: u64,
 }
 
-impl Size {
+impl PoolSize {
     /// Far more than any machine has, and small enough to add up.
     pub(super) const UNLIMITED: Self = Self { common: 1 << 60, largest: 1 << 60 };
 
@@ -25,19 +25,19 @@ impl Size {
 }
 
 /// A holder's position in the queue. Lower numbers are served first.
-pub(super) type Ticket = u64;
+pub(super) type QueueTicket = u64;
 
 /// A holder's request to grow.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wish {
-    pub(super) ticket: Ticket,
+pub(super) struct ResizeRequest {
+    pub(super) ticket: QueueTicket,
     pub(super) from: u64,
     pub(super) to: u64,
 }
 
 /// The kinds of requests that wait in front of one.
 #[derive(Clone, Copy, Default)]
-struct Ahead {
+struct WaitersAhead {
     small: bool,
     large: bool,
     /// A newcomer that waits for holders to leave, and so must not hold them up.
@@ -46,18 +46,18 @@ struct Ahead {
 
 /// The holders and the waiters of one pool. `W` is what wakes a waiter.
 #[derive(Debug)]
-pub(super) struct Line<W> {
-    size: Size,
+pub(super) struct WaitQueue<W> {
+    size: PoolSize,
     /// No newcomer is admitted beyond this sum, unless it is alone.
     admitted_max: u64,
     held: u64,
     /// The largest holder and its bytes. Without one, all holders fit into the common part.
-    largest: Option<(Ticket, u64)>,
-    waiting: BTreeMap<Ticket, (Wish, W)>,
+    largest: Option<(QueueTicket, u64)>,
+    waiting: BTreeMap<QueueTicket, (ResizeRequest, W)>,
 }
 
-impl<W> Line<W> {
-    pub(super) const fn new(size: Size, admitted_max: u64) -> Self {
+impl<W> WaitQueue<W> {
+    pub(super) const fn new(size: PoolSize, admitted_max: u64) -> Self {
         Self { size, admitted_max, held: 0, largest: None, waiting: BTreeMap::new() }
     }
 
@@ -70,38 +70,38 @@ impl<W> Line<W> {
     }
 
     /// Grants a request if it is its turn and it fits.
-    pub(super) fn grant(&mut self, wish: Wish) -> bool {
-        let earlier = self.waiting.range(..wish.ticket).map(|(_, (wish, _))| *wish);
-        let may = self.may(wish, earlier.fold(Ahead::default(), |ahead, it| self.with(ahead, it)));
+    pub(super) fn grant(&mut self, request: ResizeRequest) -> bool {
+        let earlier = self.waiting.range(..request.ticket).map(|(_, (request, _))| *request);
+        let may = self.may_grant(request, earlier.fold(WaitersAhead::default(), |ahead, it| self.with(ahead, it)));
         if may {
-            self.set(wish);
+            self.set(request);
         }
         may
     }
 
-    pub(super) fn wait(&mut self, wish: Wish, waker: W) {
-        self.waiting.insert(wish.ticket, (wish, waker));
+    pub(super) fn wait(&mut self, request: ResizeRequest, waker: W) {
+        self.waiting.insert(request.ticket, (request, waker));
     }
 
     /// Whether a request is still not granted.
-    pub(super) fn is_waiting(&self, ticket: Ticket) -> bool {
+    pub(super) fn is_waiting(&self, ticket: QueueTicket) -> bool {
         self.waiting.contains_key(&ticket)
     }
 
     /// Withdraws a request. Returns false if it was granted meanwhile.
-    pub(super) fn leave(&mut self, ticket: Ticket) -> bool {
+    pub(super) fn withdraw(&mut self, ticket: QueueTicket) -> bool {
         self.waiting.remove(&ticket).is_some()
     }
 
     /// Adds a holder that will not grow, whether or not it fits. The largest keeps its part, or
     /// it might wait for those that wait for it.
-    pub(super) fn add(&mut self, ticket: Ticket, bytes: u64) {
+    pub(super) fn add(&mut self, ticket: QueueTicket, bytes: u64) {
         self.held += bytes;
         self.largest.get_or_insert((ticket, bytes));
     }
 
     /// Changes what a holder has. It must be less, or be allowed.
-    pub(super) fn set(&mut self, Wish { ticket, from, to }: Wish) {
+    pub(super) fn set(&mut self, ResizeRequest { ticket, from, to }: ResizeRequest) {
         self.held = self.held - from + to;
         if self.largest.is_none_or(|(largest, bytes)| largest == ticket || to > bytes) {
             self.largest = if to > 0 { Some((ticket, to)) } else { None };
@@ -110,13 +110,13 @@ impl<W> Line<W> {
 
     /// Grants the waiting requests whose turn has come, and returns their wakers.
     pub(super) fn serve(&mut self) -> Vec<W> {
-        let (mut ahead, mut served) = (Ahead::default(), Vec::new());
-        for wish in self.waiting.values().map(|(wish, _)| *wish).collect::<Vec<_>>() {
-            if self.may(wish, ahead) {
-                self.set(wish);
-                served.extend(self.waiting.remove(&wish.ticket).map(|(_, waker)| waker));
+        let (mut ahead, mut served) = (WaitersAhead::default(), Vec::new());
+        for request in self.waiting.values().map(|(request, _)| *request).collect::<Vec<_>>() {
+            if self.may_grant(request, ahead) {
+                self.set(request);
+                served.extend(self.waiting.remove(&request.ticket).map(|(_, waker)| waker));
             } else {
-                ahead = self.with(ahead, wish);
+                ahead = self.with(ahead, request);
             }
         }
         served
@@ -126,41 +126,41 @@ impl<W> Line<W> {
         bytes > self.size.common / 2
     }
 
-    const fn is_unadmitted(&self, wish: Wish, ahead: Ahead) -> bool {
-        let is_full = self.held > 0 && self.held + wish.to > self.admitted_max;
-        wish.from == 0 && (is_full || ahead.unadmitted)
+    const fn is_unadmitted(&self, request: ResizeRequest, ahead: WaitersAhead) -> bool {
+        let is_full = self.held > 0 && self.held + request.to > self.admitted_max;
+        request.from == 0 && (is_full || ahead.unadmitted)
     }
 
-    const fn with(&self, ahead: Ahead, wish: Wish) -> Ahead {
-        if self.is_unadmitted(wish, ahead) {
-            Ahead { unadmitted: true, ..ahead }
-        } else if self.is_large(wish.to) {
-            Ahead { large: true, ..ahead }
+    const fn with(&self, ahead: WaitersAhead, request: ResizeRequest) -> WaitersAhead {
+        if self.is_unadmitted(request, ahead) {
+            WaitersAhead { unadmitted: true, ..ahead }
+        } else if self.is_large(request.to) {
+            WaitersAhead { large: true, ..ahead }
         } else {
-            Ahead { small: true, ..ahead }
+            WaitersAhead { small: true, ..ahead }
         }
     }
 
     /// A small request may pass a large one, but only into the common part, so it does not delay
     /// it.
-    fn may(&self, wish: Wish, ahead: Ahead) -> bool {
+    fn may_grant(&self, request: ResizeRequest, ahead: WaitersAhead) -> bool {
         let (largest, largest_bytes) = self.largest.unzip();
-        let (sum, largest_bytes) = (self.held - wish.from + wish.to, largest_bytes.unwrap_or(0));
+        let (sum, largest_bytes) = (self.held - request.from + request.to, largest_bytes.unwrap_or(0));
         // A small holder has no claim to the part that a large request waits for.
-        let is_placed = self.is_large(largest_bytes) || self.held > self.size.common;
-        if largest == Some(wish.ticket) && (is_placed || !ahead.large) {
+        let uses_own_part = self.is_large(largest_bytes) || self.held > self.size.common;
+        if largest == Some(request.ticket) && (uses_own_part || !ahead.large) {
             return true;
         }
-        if ahead.small || (ahead.large && self.is_large(wish.to)) {
+        if ahead.small || (ahead.large && self.is_large(request.to)) {
             return false;
         }
-        if self.is_unadmitted(wish, ahead) {
+        if self.is_unadmitted(request, ahead) {
             return false;
         }
         // The bytes in the largest holder's part do not count for the common part.
         let apart = if !ahead.large {
-            largest_bytes.max(wish.to)
-        } else if is_placed {
+            largest_bytes.max(request.to)
+        } else if uses_own_part {
             largest_bytes
         } else {
             0
@@ -174,25 +174,25 @@ mod tests {
     use super::*;
     use crate::chance::Random;
 
-    const SIZE: Size = Size { common: 100, largest: 200 };
+    const SIZE: PoolSize = PoolSize { common: 100, largest: 200 };
 
-    const fn wish(ticket: Ticket, from: u64, to: u64) -> Wish {
-        Wish { ticket, from, to }
+    const fn request(ticket: QueueTicket, from: u64, to: u64) -> ResizeRequest {
+        ResizeRequest { ticket, from, to }
     }
 
     #[test]
     fn waiters_are_served_in_order_and_small_ones_pass_a_large_one() {
-        let mut line = Line::new(SIZE, u64::MAX);
-        assert!(line.grant(wish(1, 0, 200)) && !line.grant(wish(2, 0, 150)));
-        line.wait(wish(2, 0, 150), 2);
-        assert!(line.grant(wish(3, 0, 50)) && line.grant(wish(4, 0, 40)));
-        line.wait(wish(5, 0, 20), 5);
-        assert!(!line.grant(wish(6, 0, 1)), "it fits, but 5 came first");
-        line.wait(wish(6, 0, 1), 6);
-        line.set(wish(1, 200, 0));
-        assert_eq!(line.serve(), [2]);
-        line.set(wish(4, 40, 0));
-        assert_eq!((line.serve(), line.held()), (vec![5, 6], 221));
+        let mut queue = WaitQueue::new(SIZE, u64::MAX);
+        assert!(queue.grant(request(1, 0, 200)) && !queue.grant(request(2, 0, 150)));
+        queue.wait(request(2, 0, 150), 2);
+        assert!(queue.grant(request(3, 0, 50)) && queue.grant(request(4, 0, 40)));
+        queue.wait(request(5, 0, 20), 5);
+        assert!(!queue.grant(request(6, 0, 1)), "it fits, but 5 came first");
+        queue.wait(request(6, 0, 1), 6);
+        queue.set(request(1, 200, 0));
+        assert_eq!(queue.serve(), [2]);
+        queue.set(request(4, 40, 0));
+        assert_eq!((queue.serve(), queue.held()), (vec![5, 6], 221));
     }
 
     /// Holders grow in steps, shrink, give up and leave in any order.
@@ -200,11 +200,11 @@ mod tests {
     fn the_sum_is_bounded_and_somebody_can_always_go_on() {
         for seed in 0..300 {
             let admitted_max = if seed % 3 == 0 { 80 } else { u64::MAX };
-            let (mut random, mut line) = (Random::new(seed), Line::new(SIZE, admitted_max));
-            let mut holders: BTreeMap<Ticket, u64> = (0..20).map(|ticket| (ticket, 0)).collect();
+            let (mut random, mut queue) = (Random::new(seed), WaitQueue::new(SIZE, admitted_max));
+            let mut holders: BTreeMap<QueueTicket, u64> = (0..20).map(|ticket| (ticket, 0)).collect();
             while !holders.is_empty() {
-                let awake: Vec<_> = holders.keys().filter(|it| !line.is_waiting(**it)).collect();
-                assert!(!awake.is_empty(), "seed {seed}: all wait: {line:?}");
+                let awake: Vec<_> = holders.keys().filter(|it| !queue.is_waiting(**it)).collect();
+                assert!(!awake.is_empty(), "seed {seed}: all wait: {queue:?}");
                 let place = usize::try_from(random.below(awake.len() as u64)).unwrap();
                 let (ticket, from) = (*awake[place], holders[awake[place]]);
                 let step = if random.below(8) == 0 { 200 } else { 30 };
@@ -214,16 +214,16 @@ mod tests {
                     _ => (from + 1 + random.below(step)).min(SIZE.largest),
                 };
                 if to <= from {
-                    line.set(wish(ticket, from, to));
-                } else if !line.grant(wish(ticket, from, to)) {
-                    line.wait(wish(ticket, from, to), ());
+                    queue.set(request(ticket, from, to));
+                } else if !queue.grant(request(ticket, from, to)) {
+                    queue.wait(request(ticket, from, to), ());
                 }
                 holders.insert(ticket, to);
                 holders.retain(|other, _| *other != ticket || to > 0);
-                line.serve();
-                assert!(line.held() <= SIZE.bytes(), "seed {seed}: {line:?}");
+                queue.serve();
+                assert!(queue.held() <= SIZE.bytes(), "seed {seed}: {queue:?}");
             }
-            assert_eq!(line.held(), 0, "seed {seed}");
+            assert_eq!(queue.held(), 0, "seed {seed}");
         }
     }
 }
